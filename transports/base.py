@@ -53,7 +53,8 @@ class Transport(Protocol):
         ...
 
     def send(self, peer: str, frame: bytes) -> bool:
-        """Never blocks, never raises. False: dropped (no connection, full queue, unknown peer); counted."""
+        """Never blocks, never raises. False: dropped (no connection, full queue, unknown peer); counted. What
+        cannot leave at once may wait for a `poll`."""
         ...
 
     def poll(self, timeout: float) -> None:

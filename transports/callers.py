@@ -131,6 +131,8 @@ class Callers:
         #: The monitor's last event about a failed handshake; 0: none.
         self._failed = 0
         self._put_off = 0
+        #: From when on to call `mind` again.
+        self.due = -math.inf
         self._due = self._look_at = self._hurry_until = -math.inf
         #: The least memory that this process has used since it last grew.
         self._memory = math.inf
@@ -192,8 +194,8 @@ class Callers:
             self._dropped["ended"] += 1
 
     def mind(self, now: float, waiting: Callable[[], bool]) -> float:
-        """Call this before each sleep. `waiting`: whether whole messages wait to be received. Returns how long the
-        sleep may be, in seconds."""
+        """Call this before a sleep, once it is `due`. `waiting`: whether whole messages wait to be received. Returns
+        how long the sleep may be, in seconds."""
         if now >= self._due:
             self._due = now + _HURRY
             memory = self._memory_used()
@@ -205,6 +207,7 @@ class Callers:
                 self._look(now, waiting, memory)
                 took = self._clock() - now
                 self._due = max(self._due, now + took / _SHARE)
+        self.due = now if now < self._hurry_until else self._due
         return _HURRY if now < self._hurry_until else math.inf
 
     def _memory_used(self) -> int:

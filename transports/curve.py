@@ -16,6 +16,7 @@ from typing import Protocol
 import zmq
 
 from coord.errors import ConfigurationError
+from coord.transports.base import Arrival
 from coord.transports.poller import Poller
 
 KEY_BYTES = 32
@@ -120,6 +121,12 @@ class Door:
         if key is None:
             key = self.callers[route] = _caller(frame)
         return self.believes(key, frame.bytes) if key else "~" in self._name_of(frame.bytes)
+
+    def of_clients(self, arrived: list[Arrival]) -> list[Arrival]:
+        """Of frames that came without a key, those that clients sent. The others are counted."""
+        believed = [arrival for arrival in arrived if "~" in self._name_of(arrival[1])]
+        self._dropped["forged"] += len(arrived) - len(believed)
+        return believed
 
     def believes(self, key: bytes, frame: bytes) -> bool:
         """Whether a process with that key may have sent that frame."""

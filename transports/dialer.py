@@ -19,7 +19,8 @@ from coord.transports.address import Target
 from coord.transports.base import Arrival
 from coord.transports.link import Link, Services
 from coord.transports.poller import Poller
-from coord.transports.zeromq import RECEIVE_BYTES, ZeroMQTransport
+from coord.transports.router import RECEIVE_BYTES
+from coord.transports.zeromq import ZeroMQTransport
 
 
 class Dialer(ZeroMQTransport):
@@ -60,27 +61,30 @@ class Dialer(ZeroMQTransport):
 
     def _hear(self, link: Link) -> None:
         self._heard[link] = None
-        self._readable = True
+
+    def _route_of(self, peer: str) -> bytes:
+        return peer.encode()
 
     def send(self, peer: str, frame: bytes) -> bool:
         sent = super().send(peer, frame)
         link = self._links.get(peer)
-        if link is not None:
+        if link is not None and (link.direct is None or link.direct.socket is None):
             self._used[link] = None
         return sent
 
     def reply(self, route: bytes, frame: bytes) -> bool:
         return self.send(route.decode(errors="replace"), frame)
 
-    def poll(self, timeout: float) -> None:
+    def patience(self, timeout: float) -> float:
         # Sending to a socket may clear its descriptor's signal that something has arrived, so check here.
         used, self._used = self._used, {}
         for link in used:
             link.look()
-        super().poll(timeout)
+        return super().patience(0.0 if self._heard else timeout)
 
     def receive(self, limit: int) -> list[Arrival]:
-        arrived: list[Arrival] = []
+        direct, room = self._direct, (limit + 1) // 2 if self._heard else limit
+        arrived = direct.receive(room) if direct is not None and direct.readable else []
         size = 0
         while self._heard and len(arrived) < limit and size < RECEIVE_BYTES:
             link = next(iter(self._heard))
@@ -100,7 +104,6 @@ class Dialer(ZeroMQTransport):
                     continue
                 arrived.append((route, frame))
                 size += len(frame)
-        self._readable = bool(self._heard)
         return arrived
 
     def close(self) -> None:

@@ -15,7 +15,7 @@ import stat
 
 from coord.errors import ConfigurationError
 from coord.system.logs import Log
-from coord.transports.address import Address, explain_bind, look_up
+from coord.transports.address import Address, Target, explain_bind, look_up
 from coord.transports.probe import somebody_listens
 from coord.transports.room import is_scarce
 
@@ -25,6 +25,8 @@ _log = Log("coord.net")
 _LOOK_SECONDS = 0.5
 #: Connections that may wait until they are accepted.
 _BACKLOG = 128
+#: Added to a path, for the socket of `coord.transports.direct`.
+DIRECT = ".direct"
 
 
 class PathClaim:
@@ -146,6 +148,8 @@ class Paths:
 
     def __init__(self) -> None:
         self._claims: list[PathClaim] = []
+        #: The sockets for direct connections: each path, and what it led to.
+        self._beside: dict[str, os.stat_result] = {}
         self._look_at = -math.inf
         self._hidden = False
 
@@ -156,6 +160,17 @@ class Paths:
         listener = listen_at(address.path, private=private)
         claim.bound()
         return listener.detach()
+
+    def listen_beside(self, path: str) -> socket.socket:
+        """Listen at a claimed path with DIRECT added, for this user alone. Raises OSError."""
+        if os.path.lexists(path) and (
+            not stat.S_ISSOCK(os.lstat(path).st_mode) or somebody_listens(Target("", socket.AF_UNIX, path))
+        ):
+            raise FileExistsError(path)
+        listener = listen_at(path, private=True)
+        with contextlib.suppress(OSError):
+            self._beside[path] = os.lstat(path)
+        return listener
 
     def mind(self, now: float) -> None:
         """Look, now and then, how many descriptors are left."""
@@ -172,6 +187,10 @@ class Paths:
 
     def release(self) -> None:
         """Give the paths up, once the sockets are closed."""
+        for path, made in self._beside.items():
+            with contextlib.suppress(OSError):
+                if os.path.samestat(made, os.lstat(path)):
+                    os.unlink(path)
         for claim in self._claims:
             claim.release()
 

@@ -11,19 +11,21 @@ import select
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
 
 import zmq
 
 from coord.system.logs import Log
+from coord.transports import nonblocking
 from coord.transports.address import Address, Target
 from coord.transports.base import DENIED, DOWN, GONE, STILL, UP, PeerEvent
+from coord.transports.direct import BESIDE, Connection
 from coord.transports.inquiry import Inquiry
 from coord.transports.poller import Poller
 from coord.transports.probe import PENDING, REFUSED, Greeting, Probe
 
 _log = Log("coord.net")
 
+_EVENTS, _POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)
 _EVENT = struct.Struct("=Hi")
 #: Why there will be no connection, as a sentence about the peer. After the first two libzmq does not try again.
 _DENIALS = {
@@ -62,6 +64,10 @@ class Services:
     resolve: Callable[[Address], None]
     report: Callable[[PeerEvent], None]
     clock: Callable[[], float]
+    #: Called with the link's `due` whenever that has changed.
+    planned: Callable[[float], None]
+    #: Make a direct connection to the peer, if that can be.
+    dial_directly: Callable[[str, Target], Connection | None]
     #: Called when there may be something to receive; None: the transport looks for that by itself, now and then.
     heard: Callable[[Link], None] | None = None
 
@@ -92,6 +98,7 @@ class Link:
         "_services",
         "_target",
         "address",
+        "direct",
         "due",
         "key",
         "peer",
@@ -106,8 +113,10 @@ class Link:
         self.up = False
         self.resolved = False
         self.due = math.inf
-        #: The DEALER's own send; only while `up`.
-        self.send: Callable[..., Any] | None = None
+        #: Sends a frame by the DEALER, or returns False; only while `up`.
+        self.send: Callable[[bytes], bool] | None = None
+        #: Takes the frames instead while `up`, as long as it has its socket.
+        self.direct: Connection | None = None
         self._services = services
         self._dealer: zmq.Socket[bytes] | None = None
         self._monitor: zmq.Socket[bytes] | None = None
@@ -189,6 +198,8 @@ class Link:
             return frames, thrown, True
         try:
             while len(frames) + thrown < limit:
+                if not _has_frame(dealer):
+                    return frames, thrown, True
                 frame = dealer.recv(zmq.NOBLOCK, False)
                 if not frame.more:
                     frames.append(frame.bytes)
@@ -244,6 +255,7 @@ class Link:
     def _close_sockets(self) -> None:
         """The monitor goes first: libzmq never finishes closing a socket whose monitor is open."""
         self._drop_greeting()
+        self._drop_direct()
         self.up = False
         self.send = None
         dealer, monitor = self._dealer, self._monitor
@@ -345,11 +357,7 @@ class Link:
         self._schedule_lookup(always=True)
 
     def _read_dealer(self) -> None:
-        if self._dealer is None:
-            return
-        events = self._dealer.getsockopt(zmq.EVENTS)
-        assert isinstance(events, int)
-        if events & zmq.POLLIN and self._services.heard is not None:
+        if self._dealer is not None and _has_frame(self._dealer) and self._services.heard is not None:
             self._services.heard(self)
 
     def _connected(self) -> None:
@@ -359,13 +367,25 @@ class Link:
         self._reached = self._target
         self._denied.clear()
         self._denied_why = ""
-        # The one below pyzmq's own layer in Python, which takes longer than the call does.
-        self.send = super(zmq.Socket, self._dealer).send
+        self.send = nonblocking.sender(self._dealer)
+        self._drop_direct()
+        if not self.key and self._target is not None:
+            self.direct = self._services.dial_directly(self.peer, self._target)
+        if self.direct is not None:
+            self._read_dealer()  # which makes the new connection usable
+            self.send(BESIDE)
         self._resolve_at = math.inf
         self._resolve_pause, self._dial_pause = RESOLVE_PAUSE, DIAL_PAUSE
         self._services.report(PeerEvent(UP, self.peer))
 
+    def _drop_direct(self) -> None:
+        direct, self.direct = self.direct, None
+        if direct is not None:
+            direct.close()
+
     def _disconnected(self) -> None:
+        if self.direct is not None:
+            self.direct.hang_up()
         self.up = False
         self.send = None
         self._services.report(PeerEvent(DOWN, self.peer))
@@ -436,6 +456,14 @@ class Link:
     def _update_due(self) -> None:
         asks_at = math.inf if self._inquiry is None else self._inquiry.due
         self.due = min(self._probe_at, self._resolve_at, self._dial_at, asks_at)
+        self._services.planned(self.due)
+
+
+def _has_frame(dealer: zmq.Socket[bytes]) -> bool:
+    """Cheaper than running into Again, and without releasing the GIL."""
+    events = dealer.get(_EVENTS)
+    assert isinstance(events, int)
+    return bool(events & _POLLIN)
 
 
 def descriptor(zmq_socket: zmq.Socket[bytes]) -> int:

@@ -1,7 +1,7 @@
 """Sleeps until a file descriptor is ready or another thread wakes the sleeper, at little cost.
 
-Plain `poll(2)` over descriptors, libzmq's included, costs a fifth of `zmq_poll` over sockets. The price: libzmq's are
-edge-triggered, so each handler must drain its socket before the next sleep.
+It uses epoll, or else `poll(2)`, over descriptors, libzmq's included: that costs a fifth of `zmq_poll` over sockets.
+The price: libzmq's are edge-triggered, so each handler must drain its socket before the next sleep.
 What must not live here: sockets of any kind.
 """
 
@@ -13,6 +13,10 @@ import os
 import select
 import sys
 from collections.abc import Callable, Sequence
+from typing import Any
+
+from coord.system.green_threads import instead_of_threads
+from coord.transports import nonblocking
 
 _ONE = (1).to_bytes(8, sys.byteorder)
 #: poll(2) takes an int of milliseconds.
@@ -27,17 +31,23 @@ class Poller:
     """
 
     def __init__(self) -> None:
-        self._poll = select.poll()
+        # gevent lets other greenlets go on in `poll(2)` only.
+        self._has_epoll = hasattr(select, "epoll") and not instead_of_threads()
+        self._poll: Any = select.epoll() if self._has_epoll else select.poll()
         self._handlers: dict[int, Callable[[], None]] = {}
         self._parked = False
         self._woken = False
         self._ends: _Ends | None = _Ends()
-        self.watch(self._ends.read_fd, self._swallow)
+        if self._has_epoll and self._ends.read_fd == self._ends.write_fd:
+            # Each write to an eventfd is an edge, and it never fills up, so it need not be read.
+            self._poll.register(self._ends.read_fd, select.EPOLLIN | select.EPOLLET)
+        else:
+            self.watch(self._ends.read_fd, self._swallow)
 
     def watch(self, fd: int, handler: Callable[[], None], events: int = select.POLLIN) -> None:
-        """Call `handler` from `poll` whenever `fd` is ready."""
+        """Call `handler` from `poll` whenever `fd` is ready. It replaces an earlier watch."""
+        (self._poll.modify if fd in self._handlers else self._poll.register)(fd, events)
         self._handlers[fd] = handler
-        self._poll.register(fd, events)
 
     def forget(self, fd: int) -> None:
         """End the watch, if there is one. Call it before `fd` is closed."""
@@ -49,7 +59,9 @@ class Poller:
         self._parked = True
         if self._woken or timeout < 0.0:
             timeout = 0.0
-        ready = self._poll.poll(min(timeout, _TIMEOUT_MAX) * 1000.0)
+        elif timeout > _TIMEOUT_MAX:
+            timeout = _TIMEOUT_MAX
+        ready = self._poll.poll(timeout, len(self._handlers) + 1) if self._has_epoll else self._poll.poll(timeout * 1e3)
         self._parked = False
         self._woken = False
         for fd, _ in ready:
@@ -71,14 +83,15 @@ class Poller:
     def _write(self) -> None:
         ends = self._ends
         if ends is not None:
-            with contextlib.suppress(BlockingIOError):  # it is full, so the sleeper cannot miss it
-                os.write(ends.write_fd, _ONE)
+            nonblocking.write(ends.write_fd, _ONE)  # if it is full, the sleeper cannot miss it
 
     def close(self) -> None:
         """Let go of the descriptors. Idempotent."""
         self._parked = False
         self._ends = None
         self._handlers.clear()
+        if self._has_epoll:
+            self._poll.close()
 
     def abandon(self) -> None:
         """`close` in a forked child, where a thread that no longer exists may have been about to wake."""

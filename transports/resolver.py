@@ -25,7 +25,8 @@ class Resolver:
         self._notify = notify
         self._lock = threading.Lock()
         self._questions: deque[Address] = deque()
-        self._answers: deque[tuple[Address, list[Target], str]] = deque()
+        #: What `answers` will return.
+        self.found: deque[tuple[Address, list[Target], str]] = deque()
         self._running = False
         self._closed = False
 
@@ -43,15 +44,15 @@ class Resolver:
         except RuntimeError as error:  # no thread can start: there are too many, or the interpreter is ending
             with self._lock:
                 self._running = False
-                self._answers.extend((question, [], str(error)) for question in self._questions)
+                self.found.extend((question, [], str(error)) for question in self._questions)
                 self._questions.clear()
             self._notify()
 
     def answers(self) -> list[tuple[Address, list[Target], str]]:
         """What was found since the last call: each address, its targets, and the reason if there are none."""
         found = []
-        while self._answers:
-            found.append(self._answers.popleft())
+        while self.found:
+            found.append(self.found.popleft())
         return found
 
     def close(self) -> None:
@@ -77,5 +78,5 @@ class Resolver:
                 if self._closed:
                     self._running = False
                     return
-                self._answers.append((address, targets, reason))
+                self.found.append((address, targets, reason))
             self._notify()

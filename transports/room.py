@@ -26,6 +26,12 @@ def _open_one() -> int:
     return os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
 
 
+def is_plenty(newest: int) -> bool:
+    """Whether descriptors may be spent on speed alone, to judge by the newest one: three in four are free."""
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return limit == resource.RLIM_INFINITY or newest < limit // 4
+
+
 def is_scarce() -> bool:
     """Whether few descriptors are left. The system gives out the lowest free number, which tells how many are used."""
     try:

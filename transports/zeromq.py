@@ -6,12 +6,9 @@ connection: these are the routes. Clients listen on no address, so they are answ
 until it ends. A member that is not who it claims to be is refused in the same way; a DEALER gets nothing else back, and
 there is no hurry.
 
-One weakness of libzmq remains: tiny frames can come faster than they can be thrown away here, and each takes 64 bytes
-of memory. Any process that can connect can do that, so without keys only loopback and ipc addresses may be bound.
-
 What must not live here: what is inside a frame (`coord.wire.peer_codec`), one peer's connection
-(`coord.transports.link`), those that others made (`coord.transports.callers`), a client's end
-(`coord.transports.dialer`), encryption (`coord.transports.curve`).
+(`coord.transports.link`), those that others made (`coord.transports.router`), the way past libzmq on one host
+(`coord.transports.direct`), a client's end (`coord.transports.dialer`), encryption (`coord.transports.curve`).
 """
 
 from __future__ import annotations
@@ -24,22 +21,23 @@ import zlib
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any
 
 import zmq
 
 from coord.errors import ConfigurationError
 from coord.system.logs import Log, clean_up
-from coord.transports.address import Address, Target, bind_endpoint, explain_bind, look_up, parse_bind, parse_peers
+from coord.transports.address import Address, Target, look_up, parse_bind, parse_peers
 from coord.transports.base import Arrival, PeerEvent
-from coord.transports.callers import Callers, source_of
+from coord.transports.callers import Callers
 from coord.transports.contexts import terminate
 from coord.transports.curve import Door, Keyring
+from coord.transports.direct import Connection, Direct
 from coord.transports.ipc import Paths
-from coord.transports.link import Link, Services, descriptor, milliseconds
+from coord.transports.link import Link, Services, milliseconds
 from coord.transports.poller import Poller
 from coord.transports.resolver import Resolver
 from coord.transports.room import CONTEXT, check_room
+from coord.transports.router import Router
 
 #: Earlier ones let an unauthenticated peer crash the process (CVE-2020-15166 and before).
 LIBZMQ_MIN = (4, 3, 3)
@@ -51,18 +49,6 @@ DEALER_FRAME_BYTES_MAX = 4096
 ANSWERS_QUEUED = 256
 ANSWERS_PAUSE = 0.1
 ANSWERS_TAKEN = 16
-#: Parts of malformed messages thrown away in one `receive`, for each frame asked for.
-PARTS_PER_FRAME = 4
-#: One `receive` ends once it has taken in so many bytes, so that large frames are not all in memory at once.
-RECEIVE_BYTES = 16 << 20
-#: If more arrives than is taken in for FLOOD_AFTER seconds, there is a flood. One `receive` then takes FLOOD_SHARE
-#: frames of each connection, and throws away the rest unread, up to FLOOD_FRAMES in all, to save memory.
-FLOOD_AFTER = 0.2
-FLOOD_SHARE = 64
-FLOOD_FRAMES = 8192
-#: Replies that wait for one connection, besides those in the system's buffers; further ones are dropped. All replies of
-#: one turn must fit. A process that does not read misses heartbeats too, so none waits longer than their timeout.
-REPLIES_QUEUED = 1024
 #: Events that the owner has not taken; the oldest are dropped first. They are hints, so that does no harm.
 EVENTS_MAX = 1024
 
@@ -90,7 +76,6 @@ _open: set[ZeroMQTransport] = set()
 #: Transports may share a context, in which each name is used once.
 _monitor_numbers = itertools.count()
 
-_EVENTS, _POLLIN, _NOBLOCK = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.NOBLOCK)
 _log = Log("coord.net")
 
 
@@ -104,7 +89,7 @@ class ZeroMQTransport:
     connection that brings one is dropped. `queue_frames`: frames that may wait for one peer, which take at most
     `queue_frames * max_frame_bytes`. Times are in seconds: a connection is dropped after `heartbeat_timeout` of
     silence, and tried again after `reconnect_interval`, doubled each time up to `reconnect_interval_max`. `clock`
-    measures intervals only.
+    measures intervals only. `direct`: False has all frames go through libzmq, as they do between hosts.
 
     Construction checks the arguments (ConfigurationError) and does nothing else.
     """
@@ -123,6 +108,7 @@ class ZeroMQTransport:
         reconnect_interval: float = 0.01,
         reconnect_interval_max: float = 1.0,
         clock: Callable[[], float] = time.monotonic,
+        direct: bool = True,
     ) -> None:
         assert max_frame_bytes > 0
         assert queue_frames > 0
@@ -143,22 +129,21 @@ class ZeroMQTransport:
         self._reconnect_interval = reconnect_interval
         self._reconnect_interval_max = reconnect_interval_max
         self._clock = clock
+        self._wants_direct = direct
 
         self._address = self._attach_address = ""
         self._context: zmq.Context[zmq.Socket[bytes]] | None = None
-        self._router: zmq.Socket[bytes] | None = None
+        self._socket: zmq.Socket[bytes] | None = None
+        self._router: Router | None = None
+        self._direct: Direct | None = None
         self._poller: Poller | None = None
         self._resolver: Resolver | None = None
         self._paths = Paths()
         self._callers: Callers | None = None
         self._links: dict[str, Link] = {}
         self._orphans: dict[str, Link] = {}
-        #: The ROUTER may hold something. Its descriptor is edge-triggered, so this stays true until all is read.
-        self._readable = False
-        #: Since when the ROUTER has held more than was taken.
-        self._behind_since = math.inf
-        #: In the middle of a message with too many parts.
-        self._discarding = False
+        #: When a link has something to do at the earliest.
+        self._links_due = math.inf
         #: When to check next for what peers sent back.
         self._answers_at = -math.inf
         self._events: deque[PeerEvent] = deque(maxlen=EVENTS_MAX)
@@ -192,10 +177,11 @@ class ZeroMQTransport:
             self._poller = Poller()
             self._poller.wake()  # so that a `wake` that came before this is not lost
             self._resolver = Resolver(self._poller.wake)
+            self._direct = Direct(self._poller, self._max_frame_bytes, self._dropped, wanted=self._wants_direct)
             self._context = self._take_context()
             _open.add(self)
             if self._bind is not None or self._attach is not None:
-                self._listen(self._poller)
+                self._listen(self._poller, self._direct)
         except (OSError, zmq.ZMQError) as error:
             self.close()
             raise ConfigurationError(
@@ -216,8 +202,12 @@ class ZeroMQTransport:
         steps: list[Callable[[], object]] = [link.close for link in links.values()]
         if self._resolver is not None:
             steps.append(self._resolver.close)
-        if self._router is not None:
-            steps.append(partial(self._close_router, self._router))
+        if self._direct is not None:
+            steps.append(self._direct.close)
+        if self._callers is not None:
+            steps.append(self._callers.close)
+        if self._socket is not None:
+            steps.append(partial(self._socket.close, linger=0))
         steps.append(self._door.close)
         if self._context is not None:
             steps.append(partial(self._end_context, self._context))
@@ -225,16 +215,8 @@ class ZeroMQTransport:
         if self._poller is not None:
             steps.append(self._poller.close)
         clean_up(_log, *steps)
-        self._readable = False
-        _open.discard(self)
-
-    def _close_router(self, router: zmq.Socket[bytes]) -> None:
-        assert self._poller is not None
         self._router = None
-        steps: list[Callable[[], object]] = [partial(self._poller.forget, descriptor(router))]
-        if self._callers is not None:
-            steps += [partial(self._poller.forget, self._callers.fd), self._callers.close]
-        clean_up(_log, *steps, partial(router.close, linger=0))
+        _open.discard(self)
 
     def _take_context(self) -> zmq.Context[zmq.Socket[bytes]]:
         """libzmq's threads, which do the sending and receiving."""
@@ -255,60 +237,36 @@ class ZeroMQTransport:
         self._closed = True
         # No call into libzmq: in a child its sockets spin or abort. The links are kept, so that nothing finalizes them.
         self._orphans, self._links = self._links, {}
-        self._readable = False
+        self._router = None
         self._paths.abandon()
+        if self._direct is not None:
+            self._direct.abandon()
         if self._poller is not None:
             self._poller.abandon()
         if self._callers is not None:
             self._callers.abandon()
 
-    def _listen(self, poller: Poller) -> None:
+    def _listen(self, poller: Poller, direct: Direct) -> None:
         assert self._context is not None
-        router = self._router = self._context.socket(zmq.ROUTER)
-        self._set_common_options(router)
-        # No limit: at its limit a connection stops reading, and when its peer then goes, the heartbeat of libzmq (up to
-        # 4.3.5 at least) finds a dead engine and aborts the process. Members and honest clients limit themselves: they
-        # wait for answers after a window of appends, a window of proposals, or one request. What others send is dropped
-        # as fast as it can be read, and every connection gets its share.
-        router.setsockopt(zmq.RCVHWM, 0)
-        router.setsockopt(zmq.SNDHWM, REPLIES_QUEUED)
-        # Otherwise a reply to a connection that is gone, or that does not read, would be dropped silently.
-        router.setsockopt(zmq.ROUTER_MANDATORY, 1)
-        router.setsockopt(zmq.MAXMSGSIZE, self._door.longest(self._max_frame_bytes))
-        router.setsockopt(zmq.ROUTER_HANDOVER, 0)
+        socket = self._socket = self._context.socket(zmq.ROUTER)
+        self._set_common_options(socket)
+        longest, dropped, clock = self._max_frame_bytes, self._dropped, self._clock
         callers = self._callers = Callers(
-            *(self._context, router, self._monitor_endpoint()),
-            longest=self._max_frame_bytes,
+            *(self._context, socket, self._monitor_endpoint()),
+            longest=longest,
             handshake=HANDSHAKE_TIMEOUT_MS / 1000,
-            dropped=self._dropped,
-            clock=self._clock,
+            dropped=dropped,
+            clock=clock,
         )
-        poller.watch(callers.fd, callers.read)
+        self._router = Router(socket, callers, self._door, poller, longest=longest, dropped=dropped, clock=clock)
         # Bound first: a socket that once asks for keys always does. This path needs none, because the processes that
         # may use it may read the data, too.
         if self._attach is not None:
-            self._attach_address = self._bind_to(router, self._attach, "attach")
-        self._door.lock(self._context, router, poller)
+            self._attach_address = self._router.bind(self._attach, "attach", self._paths, direct.listen)
+        self._door.lock(self._context, socket, poller)
         if self._bind is not None:
-            self._address = self._bind_to(router, self._bind, "bind")
-        callers.read()
-        poller.watch(descriptor(router), self._router_ready)
-        self._readable = True
-
-    def _bind_to(self, router: zmq.Socket[bytes], address: Address, field: str) -> str:
-        """Have the ROUTER listen there; returns the address as others dial it."""
-        endpoint, ipv6 = bind_endpoint(address)
-        router.setsockopt(zmq.IPV6, int(ipv6))
-        try:
-            if address.path and not address.path.startswith("@"):
-                # Not left to libzmq, which makes a socket for everybody where the umask is 0.
-                router.setsockopt(zmq.USE_FD, self._paths.listen(address, field, private=field == "attach"))
-            router.bind(endpoint)
-        except (OSError, zmq.ZMQError) as error:
-            raise ConfigurationError(explain_bind(address, field, error.errno, error.strerror or str(error))) from error
-        finally:
-            router.setsockopt(zmq.USE_FD, -1)
-        return router.getsockopt_string(zmq.LAST_ENDPOINT)
+            beside = None if self._door.locked else direct.listen
+            self._address = self._router.bind(self._bind, "bind", self._paths, beside)
 
     # -----------------------------------------------------------------------------------------------------------------
     # Peers.
@@ -342,7 +300,20 @@ class ZeroMQTransport:
             resolve=self._resolve,
             report=self._events.append,
             clock=self._clock,
+            planned=self._plan,
+            dial_directly=self._dial_directly,
         )
+
+    def _plan(self, due: float) -> None:
+        self._links_due = min(self._links_due, due)
+
+    def _dial_directly(self, peer: str, target: Target) -> Connection | None:
+        assert self._direct is not None
+        return self._direct.dial(target.endpoint, self._route_of(peer))
+
+    def _route_of(self, peer: str) -> bytes:
+        """What a peer sends back has no route, so it cannot be replied to."""
+        return b""
 
     def _resolve(self, address: Address) -> None:
         assert self._resolver is not None
@@ -405,48 +376,62 @@ class ZeroMQTransport:
         if len(frame) > self._max_frame_bytes:
             self._dropped["oversize"] += 1
             return False
-        try:
-            link.send(frame, _NOBLOCK)
-        except zmq.ZMQError:
-            # Again: the queue is full, or the connection ended and its event has not been read yet.
-            self._dropped["queue_full"] += 1
-            return False
-        return True
+        direct = link.direct
+        if direct.send(frame) if direct is not None and direct.socket is not None else link.send(frame):
+            return True
+        # Or the connection ended, and its event has not been read yet.
+        self._dropped["queue_full"] += 1
+        return False
 
     def poll(self, timeout: float) -> None:
         if self._closed:
             return
         assert self._poller is not None
-        if self._readable:
-            timeout = 0.0
-        now = self._clock()
-        if self._door.mind(now):
-            timeout = 0.0
-        if self._callers is not None:
-            timeout = min(timeout, self._callers.mind(now, self._messages_wait))
-            self._paths.mind(now)
-        due = min((link.due for link in self._links.values()), default=math.inf)
-        if due < math.inf:
-            timeout = min(timeout, due - self._clock())
-        self._poller.poll(timeout)
         assert self._resolver is not None
-        for address, targets, reason in self._resolver.answers():
-            self._take_targets(address, targets, reason)
-        if due < math.inf:
-            now = self._clock()
+        self._poller.poll(self.patience(timeout))
+        if self._resolver.found:
+            for address, targets, reason in self._resolver.answers():
+                self._take_targets(address, targets, reason)
+        if self._links_due < math.inf and self._links_due <= (now := self._clock()):
             for link in self._links.values():
                 if link.due <= now:
                     link.run_timers(now)
+            self._links_due = min((link.due for link in self._links.values()), default=math.inf)
+
+    def patience(self, timeout: float) -> float:
+        """Do what is due before a sleep. Returns how long that may be, `timeout` seconds at most."""
+        assert self._direct is not None
+        now, router, callers = self._clock(), self._router, self._callers
+        if self._door.locked and self._door.mind(now):
+            timeout = 0.0
+        if router is not None and callers is not None:
+            if now >= callers.due:
+                timeout = min(timeout, callers.mind(now, router.messages_wait))
+                self._paths.mind(now)
+            if router.readable:
+                return 0.0
+        if self._direct.readable:
+            return 0.0
+        return timeout if now + timeout <= self._links_due else self._links_due - now
 
     def receive(self, limit: int) -> list[Arrival]:
-        answers = self._receive_answers(limit) if self._clock() >= self._answers_at else []
-        return answers if len(answers) == limit else answers + self._receive(limit - len(answers))
+        router, direct = self._router, self._direct
+        arrived = self._receive_answers(limit) if self._clock() >= self._answers_at else []
+        if direct is not None and direct.readable:
+            room = limit - len(arrived)
+            found = direct.receive((room + 1) // 2 if router is not None and router.readable else room)
+            arrived += self._door.of_clients(found) if self._door.locked else found
+        if router is not None and router.readable and len(arrived) < limit:
+            arrived += router.receive(limit - len(arrived))
+        return arrived
 
     def _receive_answers(self, limit: int) -> list[Arrival]:
-        """What peers sent back. It has no route, so it cannot be replied to."""
+        """What peers sent back through libzmq."""
         self._answers_at = self._clock() + ANSWERS_PAUSE
         answers: list[Arrival] = []
         for link in self._links.values():
+            if link.direct is not None and link.direct.socket is not None:
+                continue
             frames, thrown, _ = link.receive(min(limit - len(answers), ANSWERS_TAKEN))
             believed = [frame for frame in frames if not link.key or self._door.believes(link.key, frame)]
             answers += [(b"", frame) for frame in believed]
@@ -454,111 +439,19 @@ class ZeroMQTransport:
             self._dropped["parts"] += thrown
         return answers
 
-    def _receive(self, limit: int) -> list[Arrival]:
-        frames: list[Arrival] = []
-        if not self._readable:
-            return frames
-        assert self._router is not None
-        assert self._callers is not None
-        if self._clock() - self._behind_since > FLOOD_AFTER:
-            return self._receive_flood(limit)
-        # Past pyzmq's own layer in Python, which takes longer than these calls do.
-        plain: Any = super(zmq.Socket, self._router)
-        receive, get, door, heard = plain.recv, plain.get, self._door, self._callers.heard
-        size = 0
-        try:
-            for _ in range(limit * PARTS_PER_FRAME):
-                if self._discarding:
-                    self._discarding = receive(_NOBLOCK, False).more
-                else:
-                    route = receive(_NOBLOCK)  # libzmq's id of the connection, which does not say who sent this
-                    frame = receive(_NOBLOCK, False)
-                    if route not in heard:
-                        heard[route] = source_of(frame)
-                    if frame.more:
-                        self._dropped["parts"] += 1
-                        self._discarding = True
-                        continue
-                    if door.locked and not door.believes_caller(route, frame):
-                        self._dropped["forged"] += 1
-                        continue
-                    data = frame.bytes
-                    frames.append((route, data))
-                    size += len(data)
-                    if len(frames) == limit or size >= RECEIVE_BYTES:
-                        break
-                # Cheaper than running into Again, and without releasing the GIL.
-                if not self._discarding and not get(_EVENTS) & _POLLIN:
-                    self._all_read()
-                    return frames
-        except zmq.Again:
-            self._all_read()
-            return frames
-        if limit:
-            self._behind_since = min(self._behind_since, self._clock())
-        return frames
-
-    def _all_read(self) -> None:
-        self._readable = False
-        self._behind_since = math.inf
-
-    def _receive_flood(self, limit: int) -> list[Arrival]:
-        """As `_receive`, but with a share for each connection. Frames that are thrown away are not even copied."""
-        assert self._router is not None
-        assert self._callers is not None
-        receive, door, heard = self._router.recv, self._door, self._callers.heard
-        frames: list[Arrival] = []
-        taken: dict[bytes, int] = {}
-        size = 0
-        try:
-            for _ in range(FLOOD_FRAMES):
-                if self._discarding:
-                    self._discarding = receive(_NOBLOCK, False).more
-                    continue
-                route = receive(_NOBLOCK)
-                frame = receive(_NOBLOCK, False)
-                number = taken[route] = taken.get(route, 0) + 1
-                if route not in heard:
-                    heard[route] = source_of(frame)
-                if frame.more:
-                    self._dropped["parts"] += 1
-                    self._discarding = True
-                elif number > FLOOD_SHARE:
-                    self._dropped["flood"] += 1
-                else:
-                    if door.locked and not door.believes_caller(route, frame):
-                        self._dropped["forged"] += 1
-                        continue
-                    data = frame.bytes
-                    frames.append((route, data))
-                    size += len(data)
-                    if len(frames) == limit or size >= RECEIVE_BYTES:
-                        break
-        except zmq.Again:
-            self._all_read()
-        return frames
-
     def reply(self, route: bytes, frame: bytes) -> bool:
-        router = self._router
-        if router is None:
+        if self._router is None or self._direct is None:
             self._dropped["route_gone"] += 1
             return False
         if len(frame) > self._max_frame_bytes:
             self._dropped["oversize"] += 1
             return False
-        # Sending may clear the edge-triggered descriptor's signal that something has arrived.
-        self._readable = True
-        try:
-            router.send(route, zmq.SNDMORE | zmq.NOBLOCK)
-        except zmq.Again:
-            self._dropped["route_full"] += 1
-            return False
-        except zmq.ZMQError:  # EHOSTUNREACH: the connection has ended
-            self._dropped["route_gone"] += 1
-            return False
-        # libzmq has promised room for it; if the connection ends in between, it is dropped silently.
-        router.send(frame, zmq.NOBLOCK)
-        return True
+        connection = self._direct.accepted.get(route)
+        if connection is None:
+            return self._router.reply(route, frame)
+        sent = connection.send(frame)
+        self._dropped["route_full"] += not sent
+        return sent
 
     def events(self) -> list[PeerEvent]:
         if not self._events:
@@ -588,13 +481,3 @@ class ZeroMQTransport:
 
     def dropped(self) -> Mapping[str, int]:
         return self._dropped
-
-    def _router_ready(self) -> None:
-        self._readable = True
-
-    def _messages_wait(self) -> bool:
-        assert self._router is not None
-        events = self._router.getsockopt(zmq.EVENTS)  # which may clear the descriptor's signal
-        assert isinstance(events, int)
-        self._readable = self._readable or bool(events & zmq.POLLIN)
-        return bool(events & zmq.POLLIN)

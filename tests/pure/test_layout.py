@@ -48,7 +48,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "coord.wire.peer_codec": ("coord.raft", "coord.wire.frame", "coord.wire.version"),
     "coord.engine.counters": ("coord.wire.frame", "coord.raft.roles"),
     "coord.storage": ("coord.storage", "coord.raft", "coord.errors", "coord.system.threads"),
-    "coord.transports": ("coord.transports", "coord.errors", "coord.system.logs", "coord.options"),
+    "coord.transports": ("coord.transports", "coord.errors", "coord.system.logs", "coord.system.green_threads"),
     "coord.metrics": ("coord.metrics", "coord.engine.counters"),
     "coord.metrics.register": ("coord.metrics", "coord.errors", "coord.system", "coord.transports.address"),
     #: The one that may reach for the command line, and only once a command has come.

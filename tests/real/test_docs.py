@@ -29,7 +29,8 @@ from coord.member.clients.service import SHED
 from coord.options import _RANGES
 from coord.security.permissions import USUAL, Rights
 from coord.transports.address import IPC_PATH_BYTES_MAX
-from coord.transports.zeromq import HANDSHAKE_TIMEOUT_MS, REASONS, REPLIES_QUEUED
+from coord.transports.router import REPLIES_QUEUED
+from coord.transports.zeromq import HANDSHAKE_TIMEOUT_MS, REASONS
 from coord.wire import frame as frames
 from coord.wire.client_codec import MESSAGE_BYTES_MAX
 from coord.wire.client_messages import WATCHES_MAX

@@ -1,4 +1,4 @@
-"""What the transport tests share: members driven step by step, and the three ways to connect them."""
+"""What the transport tests share: members driven step by step, and the ways to connect them."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class Lab:
     """Makes members that reach each other over one kind of transport, and closes what a test leaves open."""
 
     def __init__(self, kind: str, directory: Path) -> None:
-        self.kind = kind
+        self.kind, self.direct = kind.removesuffix(" direct"), kind.endswith(" direct")
         self._directory = directory
         self._network = MemoryNetwork(seed=1, queue_frames=64)
         self._addresses: dict[str, str] = {}
@@ -85,7 +85,8 @@ class Lab:
         if self.kind == "memory":
             transport = MemoryTransport(self._network, name, queue_frames=64)
         else:
-            transport = ZeroMQTransport(self._addresses.get(name, self._first_address(name)), max_frame_bytes=1 << 20)
+            address = self._addresses.get(name, self._first_address(name))
+            transport = ZeroMQTransport(address, max_frame_bytes=1 << 20, direct=self.direct)
         self._made.append(transport)
         return transport
 

@@ -58,6 +58,7 @@ CALLS: list[tuple[Any, str, Callable[[], Exception]]] = [
     (socket.socket, "__init__", no_descriptor),
     (socket.socket, "accept", no_descriptor),
     (select, "poll", no_descriptor),
+    (select, "epoll", no_descriptor),
     *((os, name, broken) for name in ("pwritev", "pwrite", "pread", "fsync", "fdatasync", "posix_fallocate")),
     *((os, name, broken) for name in ("rename", "unlink", "listdir", "lstat", "close")),
 ]

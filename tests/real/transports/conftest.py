@@ -1,4 +1,4 @@
-"""The transport tests' fixtures: three ways to connect members, and members in processes of their own."""
+"""The transport tests' fixtures: the ways to connect members, and members in processes of their own."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ import pytest
 from transport_lab import Lab, OtherProcess
 
 
-@pytest.fixture(params=["tcp", "ipc", "memory"])
+@pytest.fixture(params=["tcp", "ipc", "tcp direct", "ipc direct", "memory"])
 def lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Lab]:
     made = Lab(request.param, tmp_path)
     yield made
     made.close()
 
 
-@pytest.fixture(params=["tcp", "ipc"])
+@pytest.fixture(params=["tcp", "ipc", "tcp direct", "ipc direct"])
 def socket_lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Lab]:
     made = Lab(request.param, tmp_path)
     yield made

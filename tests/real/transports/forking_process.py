@@ -24,8 +24,8 @@ def child(transport: ZeroMQTransport, parent_lives: int, stay: bool) -> int:
     if stay:
         print("child stays", flush=True)
         os.read(parent_lives, 1)
-    # The wake-up, the lock of the path, the listening socket, and the two by which connections are looked at.
-    return 5 - closed
+    # The wake-up, epoll, the lock of the path, both listening sockets, and the two by which connections are looked at.
+    return 7 - closed
 
 
 def main() -> None:

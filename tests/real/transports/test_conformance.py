@@ -21,7 +21,7 @@ def test_frames_arrive_whole_and_in_order(lab: Lab) -> None:
     for frame in sent:
         # A full queue refuses; then the other end has to catch up.
         until(lambda frame=frame: a.transport.send("b", frame), b)
-    until(lambda: len(b.frames) >= len(sent), b)
+    until(lambda: len(b.frames) >= len(sent), a, b)
     assert b.frames == sent
     assert a.frames == []
 
@@ -31,7 +31,7 @@ def test_a_frame_of_any_size_up_to_the_limit(lab: Lab, size: int) -> None:
     a, b = lab.pair()
     frame = bytes(range(256)) * (size // 256) + b"x" * (size % 256)
     assert a.transport.send("b", frame)
-    until(lambda: b.frames == [frame], b)
+    until(lambda: b.frames == [frame], a, b)
     assert type(b.frames[0]) is bytes
 
 
@@ -122,7 +122,7 @@ def test_a_full_queue_refuses_and_recovers(lab: Lab) -> None:
         taken += 1
         assert taken < 2000, "nothing bounds the queue"
     assert a.transport.dropped()["queue_full"] == 1
-    until(lambda: len(b.frames) == taken, b)
+    until(lambda: len(b.frames) == taken, a, b)
     until(lambda: a.transport.send("b", b"room again"), a, b)
     until(lambda: b.frames[-1] == b"room again", b)
 

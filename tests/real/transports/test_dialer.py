@@ -17,7 +17,8 @@ from coord.errors import ConfigurationError
 from coord.transports.base import DOWN, GONE, UP, Arrival, Transport
 from coord.transports.dialer import Dialer
 from coord.transports.memory import MemoryNetwork, MemoryTransport
-from coord.transports.zeromq import REPLIES_QUEUED, ZeroMQTransport
+from coord.transports.router import REPLIES_QUEUED
+from coord.transports.zeromq import ZeroMQTransport
 from transport_lab import PATIENCE, READY_DEALER, Member, shake_hands, turns_for, until
 
 
@@ -51,15 +52,19 @@ def start() -> Iterator[Make]:
         transport.close()
 
 
-@pytest.fixture(params=["tcp", "ipc", "memory"])
+@pytest.fixture(params=["tcp", "ipc", "tcp direct", "ipc direct", "memory"])
 def ends(request: pytest.FixtureRequest, start: Make, tmp_path: Path) -> tuple[End, End, End]:
     """A home and two clients connected to it."""
     if request.param == "memory":
         network = MemoryNetwork()
         home, *clients = (start(MemoryTransport(network, name)) for name in ("home", "one", "two"))
     else:
-        bind = "tcp://127.0.0.1:0" if request.param == "tcp" else f"ipc://{tmp_path}/home"
-        home, *clients = start(ZeroMQTransport(bind)), start(Dialer()), start(Dialer())
+        bind = "tcp://127.0.0.1:0" if "tcp" in request.param else f"ipc://{tmp_path}/home"
+        home, *clients = (
+            start(ZeroMQTransport(bind, direct="direct" in request.param)),
+            start(Dialer()),
+            start(Dialer()),
+        )
     for client in clients:
         client.transport.set_peers({"home": home.transport.address})
     until(lambda: all(client.kinds("home") == [UP] for client in clients), home, *clients)
@@ -204,7 +209,7 @@ def test_a_signal_is_not_lost_by_sending_in_between(start: Make) -> None:
 
 def test_frames_of_several_parts_and_large_ones_are_left_out(start: Make) -> None:
     home, client = (
-        start(ZeroMQTransport("tcp://127.0.0.1:0", max_frame_bytes=1 << 20)),
+        start(ZeroMQTransport("tcp://127.0.0.1:0", max_frame_bytes=1 << 20, direct=False)),
         start(Dialer(max_frame_bytes=999)),
     )
     client.transport.set_peers({"home": home.transport.address})
@@ -212,7 +217,7 @@ def test_frames_of_several_parts_and_large_ones_are_left_out(start: Make) -> Non
     client.transport.send("home", b"x")
     until(lambda: len(home.arrived) == 1, home, client)
     route = home.arrived[0][0]
-    router = home.transport._router
+    router = home.transport._socket
     router.send_multipart([route, b"one", b"two", b"three"])
     assert home.transport.reply(route, b"whole")
     until(lambda: client.arrived == [(b"home", b"whole")], home, client)

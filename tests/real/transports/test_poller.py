@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from coord.transports import nonblocking
 from coord.transports.poller import Poller
 from transport_lab import PATIENCE
 
@@ -123,7 +124,7 @@ def test_waking_a_sleeper_that_is_full_of_wake_ups(poller: Poller) -> None:
 
 def test_a_thread_that_stands_still_keeps_no_other_from_waking(poller: Poller, monkeypatch: pytest.MonkeyPatch) -> None:
     """As one does that a signal handler has interrupted just there."""
-    stands, go_on, write = threading.Event(), threading.Event(), os.write
+    stands, go_on, write = threading.Event(), threading.Event(), nonblocking.write
 
     def write_later(fd: int, data: bytes) -> int:
         if threading.current_thread() is still:
@@ -131,7 +132,7 @@ def test_a_thread_that_stands_still_keeps_no_other_from_waking(poller: Poller, m
             assert go_on.wait(PATIENCE * 3)
         return write(fd, data)
 
-    monkeypatch.setattr(os, "write", write_later)
+    monkeypatch.setattr(nonblocking, "write", write_later)
     still, other = (threading.Thread(target=poller.wake) for _ in range(2))
     poller._parked = True
     still.start()

@@ -1,0 +1,246 @@
+"""Direct connections: Unix sockets that carry the frames between processes of one user on one Linux host.
+
+Through libzmq a frame wakes three threads: libzmq's own at both ends, and the reader's. Here it wakes the reader's
+alone. A direct connection is made beside one of libzmq that has no keys, and ends with it: libzmq still decides whether
+the peer is there. Without a direct connection, for whatever reason, frames go through libzmq.
+
+Each frame follows its length, 4 bytes, little endian.
+What must not live here: when a peer is dialled (`coord.transports.link`).
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import select
+import socket
+import struct
+import sys
+from contextlib import suppress
+from functools import partial
+
+from coord.transports import nonblocking
+from coord.transports.base import Arrival
+from coord.transports.ipc import DIRECT, Paths
+from coord.transports.poller import Poller
+from coord.transports.room import is_plenty
+
+#: The only frame on a connection of libzmq beside a direct one. Without it, that would pass for a stranger's.
+BESIDE = b"\0direct"
+
+_LENGTH = struct.Struct("<I")
+_CREDENTIALS = struct.Struct("=iII")
+#: Linux gives this number to all users of other user namespaces, so it proves nothing.
+_NOBODY = 65534
+#: How many frames of the greatest length may wait for a peer that does not read.
+_BACKLOG_FRAMES = 4
+
+
+class Connection:
+    """One end of a direct connection."""
+
+    __slots__ = ("_direct", "_unread", "_unsent", "route", "socket")
+
+    def __init__(self, direct: Direct, connected: socket.socket, route: bytes) -> None:
+        self._direct = direct
+        #: None once it is closed.
+        self.socket: socket.socket | None = connected
+        self.route = route
+        self._unread, self._unsent = bytearray(), bytearray()
+        direct.poller.watch(connected.fileno(), self._on_ready)
+
+    def send(self, frame: bytes) -> bool:
+        """False: it is dropped, because too much waits already. Only while there is a `socket`."""
+        assert self.socket is not None
+        data = _LENGTH.pack(len(frame)) + frame
+        if self._unsent:
+            if len(self._unsent) > _BACKLOG_FRAMES * self._direct.longest:
+                return False
+            self._unsent += data
+        elif (sent := nonblocking.send(self.socket, data)) < len(data):
+            self._unsent += memoryview(data)[max(sent, 0) :]
+            self._direct.poller.watch(self.socket.fileno(), self._on_ready, select.POLLIN | select.POLLOUT)
+        return True
+
+    def _on_ready(self) -> None:
+        self._direct.readable[self] = None
+        if self._unsent and self.socket is not None:
+            try:
+                del self._unsent[: self.socket.send(self._unsent, nonblocking.NO_SIGNAL)]
+            except BlockingIOError:
+                return
+            except OSError:
+                self._unsent.clear()
+                self.hang_up()
+            if not self._unsent:
+                self._direct.poller.watch(self.socket.fileno(), self._on_ready)
+
+    def receive(self, limit: int, arrived: list[Arrival]) -> bool:
+        """Add up to `limit` frames to `arrived`. True: more may wait here, of which the socket does not tell."""
+        unread = self._unread
+        # Nothing is read while whole frames wait, so a flood stays in its sender's memory.
+        if (not unread or not self._cut(limit, arrived)) and self.socket is not None:
+            data = self._direct.read(self.socket)
+            if data:
+                size = len(data) - _LENGTH.size
+                if not unread and 0 <= size <= self._direct.longest and _LENGTH.unpack_from(data)[0] == size:
+                    arrived.append((self.route, data[_LENGTH.size :]))
+                    return False
+                unread += data
+                return self._cut(limit, arrived) == limit
+            if data is not None:
+                self.close()
+            return False
+        return self.socket is not None
+
+    def _cut(self, limit: int, arrived: list[Arrival]) -> int:
+        """Move whole frames from what was read to `arrived`; returns how many."""
+        unread, count = self._unread, 0
+        while count < limit and len(unread) >= _LENGTH.size:
+            (size,) = _LENGTH.unpack_from(unread)
+            if size > self._direct.longest:
+                self._direct.dropped["oversize"] += 1
+                self.close()
+            end = _LENGTH.size + size
+            if len(unread) < end:
+                break
+            arrived.append((self.route, bytes(unread[_LENGTH.size : end])))
+            del unread[:end]
+            count += 1
+        return count
+
+    def hang_up(self) -> None:
+        """End it for both sides. What has arrived is still received; then it closes by itself."""
+        if self.socket is not None:
+            with suppress(OSError):
+                self.socket.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        if self.socket is None:
+            return
+        self.hang_up()  # a forked child may have the descriptor, too
+        connected, self.socket = self.socket, None
+        self._unread.clear()
+        self._unsent.clear()
+        self._direct.forget(self)
+        self._direct.poller.forget(connected.fileno())
+        connected.close()
+
+
+class Direct:
+    """All direct connections of one transport, and the sockets at which it accepts them."""
+
+    def __init__(self, poller: Poller, longest: int, dropped: dict[str, int], *, wanted: bool) -> None:
+        """longest: bytes of a frame at most. dropped: where longer ones are counted. wanted: False makes none."""
+        self.poller, self.longest, self.dropped = poller, longest, dropped
+        self.read = nonblocking.receiver()
+        #: Those that may have something to receive, in the order in which they are served.
+        self.readable: dict[Connection, None] = {}
+        #: Those that others made, by route.
+        self.accepted: dict[bytes, Connection] = {}
+        self._wanted = wanted and sys.platform == "linux"
+        self._connections: set[Connection] = set()
+        self._listeners: list[socket.socket] = []
+        self._numbers = itertools.count()
+
+    def listen(self, endpoint: str, paths: Paths) -> None:
+        """Accept connections beside those to this endpoint of libzmq, if that can be. A path must be claimed."""
+        if not self._wanted:
+            return
+        name = _name_beside(endpoint)
+        with suppress(OSError):
+            if name.startswith("\0"):
+                listener = socket.create_server(name, family=socket.AF_UNIX)
+            else:
+                listener = paths.listen_beside(name)
+            self._listeners.append(listener)
+            listener.setblocking(False)
+            self.poller.watch(listener.fileno(), partial(self._accept, listener))
+
+    def _accept(self, listener: socket.socket) -> None:
+        try:
+            accepted, _ = listener.accept()
+        except BlockingIOError:
+            return
+        except OSError:
+            # No descriptor is left. Whoever waits here has sent frames already, and must learn to use libzmq.
+            self._stop_listening(listener)
+            return
+        # libzmq's own routes have 5 bytes, and it lets no peer choose one of more than 255.
+        connection = self._adopt(accepted, b"%256d" % next(self._numbers))
+        if connection is not None:
+            self.accepted[connection.route] = connection
+            self.readable[connection] = None
+
+    def dial(self, endpoint: str, route: bytes) -> Connection | None:
+        """Connect to the process at this endpoint of libzmq; None if that cannot be. route: of what comes back."""
+        if not self._wanted:
+            return None
+        try:
+            return self._adopt(socket.socket(socket.AF_UNIX), route, _name_beside(endpoint))
+        except OSError:
+            return None
+
+    def _adopt(self, opened: socket.socket, route: bytes, connect_to: str = "") -> Connection | None:
+        """Make a connection of the socket, or close it."""
+        with suppress(OSError):
+            if is_plenty(opened.fileno()):
+                opened.setblocking(False)
+                if connect_to:
+                    opened.connect(connect_to)
+                if user_of(opened) == os.geteuid() != _NOBODY:
+                    connection = Connection(self, opened, route)
+                    self._connections.add(connection)
+                    return connection
+        opened.close()
+        return None
+
+    def receive(self, limit: int) -> list[Arrival]:
+        """Up to `limit` frames, with a fair share for each connection."""
+        arrived: list[Arrival] = []
+        readable = self.readable
+        share = limit // len(readable) or 1
+        for connection in list(readable)[:limit]:
+            del readable[connection]
+            if connection.receive(share, arrived):
+                readable[connection] = None
+        return arrived
+
+    def forget(self, connection: Connection) -> None:
+        """The connection is closed."""
+        self._connections.discard(connection)
+        self.readable.pop(connection, None)
+        self.accepted.pop(connection.route, None)
+
+    def _stop_listening(self, listener: socket.socket) -> None:
+        self._listeners.remove(listener)
+        self.poller.forget(listener.fileno())
+        listener.close()
+
+    def close(self) -> None:
+        for listener in list(self._listeners):
+            self._stop_listening(listener)
+        for connection in list(self._connections):
+            connection.close()
+
+    def abandon(self) -> None:
+        """In a forked child: close its descriptors, and leave the parent's connections as they are."""
+        for opened in (*self._listeners, *(connection.socket for connection in self._connections)):
+            if opened is not None:
+                opened.close()
+        self.readable.clear()
+        self.accepted.clear()
+
+
+def user_of(connected: socket.socket) -> int:
+    """The user id of the process at the other end."""
+    found = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+    return int(_CREDENTIALS.unpack(found)[1])
+
+
+def _name_beside(endpoint: str) -> str:
+    """A name that no more processes reach than the endpoint itself: a path beside a path, and otherwise an abstract
+    name, which belongs to the network namespace as a port does."""
+    if endpoint.startswith("ipc://") and not endpoint.startswith("ipc://@"):
+        return endpoint.removeprefix("ipc://") + DIRECT
+    return f"\0coord {endpoint}"

@@ -1,0 +1,209 @@
+"""The ROUTER at which a member listens: what arrives there, also in a flood, and replies.
+
+One weakness of libzmq remains: tiny frames can come faster than they can be thrown away here, and each takes 64 bytes
+of memory. Any process that can connect can do that, so without keys only loopback and ipc addresses may be bound.
+
+What must not live here: connections that do harm (`coord.transports.callers`), encryption (`coord.transports.curve`).
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any
+
+import zmq
+
+from coord.errors import ConfigurationError
+from coord.transports.address import Address, bind_endpoint, explain_bind
+from coord.transports.base import Arrival
+from coord.transports.callers import Callers, source_of
+from coord.transports.curve import Door
+from coord.transports.direct import BESIDE
+from coord.transports.ipc import Paths
+from coord.transports.link import descriptor
+from coord.transports.poller import Poller
+
+#: Parts of malformed messages thrown away in one `receive`, for each frame asked for.
+PARTS_PER_FRAME = 4
+#: One `receive` ends once it has taken in so many bytes, so that large frames are not all in memory at once.
+RECEIVE_BYTES = 16 << 20
+#: If more arrives than is taken in for FLOOD_AFTER seconds, there is a flood. One `receive` then takes FLOOD_SHARE
+#: frames of each connection, and throws away the rest unread, up to FLOOD_FRAMES in all, to save memory.
+FLOOD_AFTER = 0.2
+FLOOD_SHARE = 64
+FLOOD_FRAMES = 8192
+#: Replies that wait for one connection, besides those in the system's buffers; further ones are dropped. All replies of
+#: one turn must fit. A process that does not read misses heartbeats too, so none waits longer than their timeout.
+REPLIES_QUEUED = 1024
+
+_EVENTS, _POLLIN, _NOBLOCK = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.NOBLOCK)
+_SEND_MORE = int(zmq.SNDMORE | zmq.NOBLOCK)
+
+
+class Router:
+    """Uses a ROUTER, which its transport makes and closes."""
+
+    def __init__(
+        self,
+        router: zmq.Socket[bytes],
+        callers: Callers,
+        door: Door,
+        poller: Poller,
+        *,
+        longest: int,
+        dropped: dict[str, int],
+        clock: Callable[[], float],
+    ) -> None:
+        """longest: bytes of a frame at most. dropped: where frames are counted that are thrown away."""
+        self._socket, self._callers, self._door = router, callers, door
+        self._dropped, self._clock = dropped, clock
+        #: It may hold something. Its descriptor is edge-triggered, so this stays true until all is read.
+        self.readable = True
+        #: Since when it has held more than was taken.
+        self._behind_since = math.inf
+        #: In the middle of a message with too many parts.
+        self._discarding = False
+        # No limit: at its limit a connection stops reading, and when its peer then goes, the heartbeat of libzmq (up to
+        # 4.3.5 at least) finds a dead engine and aborts the process. Members and honest clients limit themselves: they
+        # wait for answers after a window of appends, a window of proposals, or one request. What others send is dropped
+        # as fast as it can be read, and every connection gets its share.
+        router.setsockopt(zmq.RCVHWM, 0)
+        router.setsockopt(zmq.SNDHWM, REPLIES_QUEUED)
+        # Otherwise a reply to a connection that is gone, or that does not read, would be dropped silently.
+        router.setsockopt(zmq.ROUTER_MANDATORY, 1)
+        router.setsockopt(zmq.MAXMSGSIZE, door.longest(longest))
+        router.setsockopt(zmq.ROUTER_HANDOVER, 0)
+        poller.watch(callers.fd, callers.read)
+        poller.watch(descriptor(router), self._on_ready)
+
+    def bind(self, address: Address, field: str, paths: Paths, beside: Callable[[str, Paths], None] | None) -> str:
+        """Listen there; returns the address as others dial it. beside: `Direct.listen`, if that is wanted."""
+        router = self._socket
+        endpoint, ipv6 = bind_endpoint(address)
+        router.setsockopt(zmq.IPV6, int(ipv6))
+        try:
+            if address.path and not address.path.startswith("@"):
+                # Not left to libzmq, which makes a socket for everybody where the umask is 0.
+                router.setsockopt(zmq.USE_FD, paths.listen(address, field, private=field == "attach"))
+            if beside is not None and (address.path or address.port):
+                # First, because a peer looks for it only once: when libzmq has let it in.
+                beside(endpoint, paths)
+            router.bind(endpoint)
+        except (OSError, zmq.ZMQError) as error:
+            raise ConfigurationError(explain_bind(address, field, error.errno, error.strerror or str(error))) from error
+        finally:
+            router.setsockopt(zmq.USE_FD, -1)
+        self._callers.read()
+        bound = router.getsockopt_string(zmq.LAST_ENDPOINT)
+        if beside is not None and not (address.path or address.port):
+            beside(bound, paths)
+        return bound
+
+    def receive(self, limit: int) -> list[Arrival]:
+        """Up to `limit` frames. Call it while `readable`."""
+        frames: list[Arrival] = []
+        if self._clock() - self._behind_since > FLOOD_AFTER:
+            return self._receive_flood(limit)
+        # Past pyzmq's own layer in Python, which takes longer than these calls do.
+        plain: Any = super(zmq.Socket, self._socket)
+        receive, get, door, heard = plain.recv, plain.get, self._door, self._callers.heard
+        size = 0
+        try:
+            for _ in range(limit * PARTS_PER_FRAME):
+                if self._discarding:
+                    self._discarding = receive(_NOBLOCK, False).more
+                else:
+                    route = receive(_NOBLOCK)  # libzmq's id of the connection, which does not say who sent this
+                    frame = receive(_NOBLOCK, False)
+                    if route not in heard:
+                        heard[route] = source_of(frame)
+                    if frame.more:
+                        self._dropped["parts"] += 1
+                        self._discarding = True
+                        continue
+                    data = frame.bytes
+                    if data == BESIDE:
+                        continue
+                    if door.locked and not door.believes_caller(route, frame):
+                        self._dropped["forged"] += 1
+                        continue
+                    frames.append((route, data))
+                    size += len(data)
+                    if len(frames) == limit or size >= RECEIVE_BYTES:
+                        break
+                # Cheaper than running into Again, and without releasing the GIL.
+                if not self._discarding and not get(_EVENTS) & _POLLIN:
+                    self._all_read()
+                    return frames
+        except zmq.Again:
+            self._all_read()
+            return frames
+        if limit:
+            self._behind_since = min(self._behind_since, self._clock())
+        return frames
+
+    def _all_read(self) -> None:
+        self.readable = False
+        self._behind_since = math.inf
+
+    def _receive_flood(self, limit: int) -> list[Arrival]:
+        """As `receive`, but with a share for each connection. Frames that are thrown away are not even copied."""
+        receive, door, heard = self._socket.recv, self._door, self._callers.heard
+        frames: list[Arrival] = []
+        taken: dict[bytes, int] = {}
+        size = 0
+        try:
+            for _ in range(FLOOD_FRAMES):
+                if self._discarding:
+                    self._discarding = receive(_NOBLOCK, False).more
+                    continue
+                route = receive(_NOBLOCK)
+                frame = receive(_NOBLOCK, False)
+                number = taken[route] = taken.get(route, 0) + 1
+                if route not in heard:
+                    heard[route] = source_of(frame)
+                if frame.more:
+                    self._dropped["parts"] += 1
+                    self._discarding = True
+                elif number > FLOOD_SHARE:
+                    self._dropped["flood"] += 1
+                else:
+                    data = frame.bytes
+                    if data == BESIDE:
+                        continue
+                    if door.locked and not door.believes_caller(route, frame):
+                        self._dropped["forged"] += 1
+                        continue
+                    frames.append((route, data))
+                    size += len(data)
+                    if len(frames) == limit or size >= RECEIVE_BYTES:
+                        break
+        except zmq.Again:
+            self._all_read()
+        return frames
+
+    def reply(self, route: bytes, frame: bytes) -> bool:
+        router = self._socket
+        # Sending may clear the edge-triggered descriptor's signal that something has arrived.
+        self.readable = True
+        try:
+            router.send(route, _SEND_MORE)
+        except zmq.Again:
+            self._dropped["route_full"] += 1
+            return False
+        except zmq.ZMQError:  # EHOSTUNREACH: the connection has ended
+            self._dropped["route_gone"] += 1
+            return False
+        # libzmq has promised room for it; if the connection ends in between, it is dropped silently.
+        router.send(frame, _NOBLOCK)
+        return True
+
+    def _on_ready(self) -> None:
+        self.readable = True
+
+    def messages_wait(self) -> bool:
+        events = self._socket.getsockopt(zmq.EVENTS)  # which may clear the descriptor's signal
+        assert isinstance(events, int)
+        self.readable = self.readable or bool(events & zmq.POLLIN)
+        return bool(events & zmq.POLLIN)

@@ -22,7 +22,7 @@ class ClusterClock:
     def advance(self, stamp: int) -> None:
         """Take the stamp of the entry being applied."""
         if stamp > self.now:
-            self.now = min(stamp, TIME_MAX)
+            self.now = stamp if stamp < TIME_MAX else TIME_MAX
 
     def after(self, duration: int) -> int:
         """The time `duration` nanoseconds from now."""

@@ -15,6 +15,7 @@ from typing import Any
 import msgpack
 
 from coord.machine.limits import Limits, read_limits
+from coord.machine.values import pack
 
 # Operation numbers never change, because logs contain them. 48 to 79 belong to the lock table.
 OPEN_SESSION, EXPIRE_SESSION, TICK, SET_LIMITS, REPORT_HASH, SET_EPOCH = 1, 2, 3, 4, 5, 6
@@ -81,39 +82,39 @@ def open_session(session: int, owner: str, instance: int, ttl: int, replaces: in
     come from a process that died long ago, and must not end its successor's session. `gone`: the process of the
     previous session is known to be dead, so the locks it held are free without lock-delay. Harmless to repeat.
     """
-    return _pack((OPEN_SESSION, session, owner, instance, ttl, replaces, gone))
+    return pack((OPEN_SESSION, session, owner, instance, ttl, replaces, gone))
 
 
 def expire_session(session: int, proposer_term: int) -> bytes:
     """End `session`, unless the command's entry has another term: a deposed leader must not expire any session."""
-    return _pack((EXPIRE_SESSION, session, proposer_term))
+    return pack((EXPIRE_SESSION, session, proposer_term))
 
 
 def tick() -> bytes:
     """Delete expired keys and end lock-delays that are due. Every command moves the clock; only this one acts on it."""
-    return _pack((TICK,))
+    return pack((TICK,))
 
 
 def set_limits(limits: Limits, replaces: int) -> bytes:
     """Set the limits, if those in force were set at index `replaces` (0: never); so a late duplicate does nothing."""
-    return _pack((SET_LIMITS, replaces, limits.row()))
+    return pack((SET_LIMITS, replaces, limits.row()))
 
 
 def report_hash(owner: str, index: int, state_hash: int) -> bytes:
     """Tell all members that the member `owner` had this state hash at log index `index`. The state does not change: see
     `Machine.hash_reports`."""
-    return _pack((REPORT_HASH, owner, index, state_hash))
+    return pack((REPORT_HASH, owner, index, state_hash))
 
 
 def set_epoch(epoch: int) -> bytes:
     """Raise the epoch, with which every fencing token begins, to `epoch`, 1 to EPOCH_MAX. Does nothing if the epoch is
     that high already. No lock is granted before the first epoch is set."""
-    return _pack((SET_EPOCH, epoch))
+    return pack((SET_EPOCH, epoch))
 
 
 def close_session(session: int, sequence: int, low_water: int) -> bytes:
     """End `session` and all it holds."""
-    return _pack((CLOSE_SESSION, session, sequence, low_water))
+    return pack((CLOSE_SESSION, session, sequence, low_water))
 
 
 def put(
@@ -128,19 +129,19 @@ def put(
 ) -> bytes:
     """Set `key` to an encoded value. An `ephemeral` key ends with its session, one with a `ttl` above 0 some time after
     that has passed. With `expected`, nothing happens unless the key has that revision (ABSENT: does not exist)."""
-    return _pack((PUT, session, sequence, low_water, key, value, ephemeral, ttl, expected))
+    return pack((PUT, session, sequence, low_water, key, value, ephemeral, ttl, expected))
 
 
 def delete(session: int, sequence: int, low_water: int, key: str, expected: int = ANY) -> bytes:
     """Delete `key`, on condition of `expected` as in `put`."""
-    return _pack((DELETE, session, sequence, low_water, key, expected))
+    return pack((DELETE, session, sequence, low_water, key, expected))
 
 
 def transaction(
     session: int, sequence: int, low_water: int, compares: Sequence[Command], operations: Sequence[Command]
 ) -> bytes:
     """If all `compares` hold, do all `operations`, at one revision; else nothing. No key twice in `operations`."""
-    return _pack((TRANSACTION, session, sequence, low_water, compares, operations))
+    return pack((TRANSACTION, session, sequence, low_water, compares, operations))
 
 
 def compare_revision(key: str, revision: int) -> Command:
@@ -193,7 +194,7 @@ def acquire(
     not at all. If the session is lost while it holds the lock, the lock stays closed for `delay`; a request of the same
     owner with `reclaim` gets it all the same, ahead of all waiters. `value` is for others to see.
     """
-    return _pack((ACQUIRE, session, sequence, low_water, name, shared, permits, priority, wait, delay, reclaim, value))
+    return pack((ACQUIRE, session, sequence, low_water, name, shared, permits, priority, wait, delay, reclaim, value))
 
 
 def release(
@@ -201,22 +202,22 @@ def release(
 ) -> bytes:
     """Release the hold that `request` of this session has on `name` with this token. The first waiter of the owner
     `successor` moves to the head of the queue before the lock is granted again."""
-    return _pack((RELEASE, session, sequence, low_water, name, request, token, successor))
+    return pack((RELEASE, session, sequence, low_water, name, request, token, successor))
 
 
 def cancel(session: int, sequence: int, low_water: int, name: str, request: int) -> bytes:
     """End `request` of this session for the lock `name`, whether it waits, holds, or has not arrived yet."""
-    return _pack((CANCEL, session, sequence, low_water, name, request))
+    return pack((CANCEL, session, sequence, low_water, name, request))
 
 
 def set_value(session: int, sequence: int, low_water: int, name: str, request: int, token: int, value: bytes) -> bytes:
     """Change what others see of the hold that `request` of this session has on `name` with this token."""
-    return _pack((SET_VALUE, session, sequence, low_water, name, request, token, value))
+    return pack((SET_VALUE, session, sequence, low_water, name, request, token, value))
 
 
 def downgrade(session: int, sequence: int, low_water: int, name: str, request: int, token: int) -> bytes:
     """Make the exclusive hold of `request` on `name` with this token a shared one. The reply has its new token."""
-    return _pack((DOWNGRADE, session, sequence, low_water, name, request, token))
+    return pack((DOWNGRADE, session, sequence, low_water, name, request, token))
 
 
 def check_key(key: object) -> None:
@@ -229,11 +230,6 @@ def check_key(key: object) -> None:
         raise ValueError(f"config key has a lone surrogate at {error.start}; it cannot be stored as UTF-8") from error
     if not 0 < length <= KEY_BYTES_MAX:
         raise ValueError(f"config key of {length} bytes in UTF-8; it must have 1 to {KEY_BYTES_MAX}")
-
-
-def _pack(command: Command) -> bytes:
-    packed: bytes = msgpack.packb(command)
-    return packed
 
 
 def kind_of(command: bytes) -> int:

@@ -269,6 +269,8 @@ class LockTable:
 
     def take_events(self) -> list[LockEvent]:
         """Return what happened to requests since the last call, in order."""
+        if not self._events:
+            return []
         events, self._events = self._events, []
         return [tuple.__new__(LockEvent, event) for event in events]
 

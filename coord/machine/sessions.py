@@ -75,9 +75,11 @@ class Session:
     def acknowledge(self, low_water: int) -> None:
         """Forget the replies up to `low_water`, which is higher than the one before."""
         replies = self.replies
-        passed: Iterable[int] = range(self.low_water + 1, low_water + 1)
-        if low_water - self.low_water > len(replies):
+        passed: Iterable[int] = (low_water,)
+        if (count := low_water - self.low_water) > len(replies):
             passed = [number for number in replies if number <= low_water]
+        elif count > 1:
+            passed = range(self.low_water + 1, low_water + 1)
         for number in passed:
             reply = replies.pop(number, None)
             if reply is not None and reply[0] == CONFLICT:

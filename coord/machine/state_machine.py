@@ -17,6 +17,7 @@ from coord.machine.config_store import ConfigStore, key_bytes
 from coord.machine.history import BYTES_MAX, REVISIONS_MAX, History
 from coord.machine.limits import Limits, read_limits
 from coord.machine.lock_table import LockEvent, LockTable
+from coord.machine.overwrites import Overwrites
 from coord.machine.records import CHANGE_OVERHEAD_BYTES, Change, Row, Write, changes_of, make_row
 from coord.machine.replies import Reply
 from coord.machine.sessions import CLOSED, EXPIRED, REPLY_VALUE_BYTES_MAX, SUPERSEDED, Session, SessionTable
@@ -32,6 +33,8 @@ HASH_REPORTS_MAX = 4
 
 #: How every put begins: an array of nine fields, and the operation number.
 _PUT_BEGINS = bytes([0x99, commands.PUT])
+#: How a plain one ends: not ephemeral, no time to live, any revision.
+_PLAIN_PUT_ENDS = b"\xc2\x00\xff"
 _unpackb = msgpack.unpackb
 
 #: (session, sequence, reply): which command is answered, and the reply. Sequence 0: the open of the session.
@@ -42,7 +45,7 @@ class Machine:
     """The replicated state.
 
     Invariant: everything here is a function of the commands applied so far, their indexes, terms and times; except
-    `hash_reports`, `_history`, `_pending` and the events, which are about what this member saw happen.
+    `hash_reports`, `eventful`, `_history`, `_pending` and the events, which are about what this member saw happen.
     """
 
     def __init__(
@@ -65,6 +68,8 @@ class Machine:
         #: By log index: the state hash that each member reported. The newest few, to compare; not part of the state.
         self.hash_reports: dict[int, dict[str, int]] = {}
         self.hash_report_count = 0
+        #: Rises whenever more has happened than plain puts, which concern no session, lock or timer.
+        self.eventful = 0
         self.store = ConfigStore()
         self.locks = LockTable()
         self._clock = ClusterClock()
@@ -164,8 +169,31 @@ class Machine:
                 return outcome
         return self._apply_any(index, term, payload)
 
+    def replay(self, runs: Iterable[tuple[int, int, Iterable[bytes]]]) -> None:
+        """Come to the state that `apply` would, in half the time, but without replies and changes. History
+        begins anew. `runs`: the entries that follow, as (term, time, payloads)."""
+        index, unseen = self.applied_index, None
+        for term, time, payloads in runs:
+            self._clock.advance(time)
+            for payload in payloads:
+                index += 1
+                if payload[:2] == _PUT_BEGINS and len(payload) <= commands.HARMLESS_BYTES:
+                    unseen = unseen or Overwrites(self.store, self.limits)
+                    if self._put_plain(index, payload, unseen):
+                        continue
+                if unseen is not None:
+                    unseen.commit()
+                    unseen = None
+                self._apply_any(index, term, payload)
+        if unseen is not None:
+            unseen.commit()
+        self.applied_index = index
+        self._history.begin_anew(self.store.revision)
+        self.drop_changes()
+
     def _apply_any(self, index: int, term: int, payload: bytes) -> Outcome | None:
         """Apply a command of any kind."""
+        self.eventful += 1
         try:
             command = commands.decode(payload, self.protocol)
         except BadCommand as error:
@@ -223,10 +251,11 @@ class Machine:
         self._sessions.touch(session)
         return id, sequence, reply
 
-    def _put_plain(self, index: int, payload: bytes) -> Outcome | None:
+    def _put_plain(self, index: int, payload: bytes, unseen: Overwrites | None = None) -> Outcome | None:
         """The short path. Most entries are puts that ask for nothing more: no condition, no time to live, no session
         that the key ends with. This does all that `_apply_any` does with one of these, in half the time. None, and
-        nothing changed: it is not such a put, or it is refused, and the general path says how."""
+        nothing changed: it is not such a put, or it is refused, and the general path says how. unseen: takes the put
+        in place of the store and the history."""
         try:
             _, id, sequence, low_water, key, value, ephemeral, ttl, expected = _unpackb(payload, use_list=False)
             session = self._sessions.live[id]
@@ -247,15 +276,18 @@ class Machine:
                 return None
         except (ValueError, TypeError, KeyError, msgpack.UnpackException):
             return None
-        writes = self.store.put_plain(index, key, value, self.limits)
-        if writes is None:
+        if unseen is None:
+            writes = self.store.put_plain(index, key, value, self.limits)
+            if writes is None:
+                return None
+            before = writes[0][1]
+            size = CHANGE_OVERHEAD_BYTES + len(key) + len(value)
+            self._history.add(index, writes, size if before is None else size + len(before[0]))
+            self._pending.append((index, writes, False))
+        elif not unseen.put(index, key, value):
             return None
         if low_water > session.low_water:
             session.acknowledge(low_water)
-        before = writes[0][1]
-        size = CHANGE_OVERHEAD_BYTES + len(key) + len(value)
-        self._history.add(index, writes, size if before is None else size + len(before[0]))
-        self._pending.append((index, writes, False))
         reply = (replies.OK, index, 1)
         session.replies[sequence] = reply
         self._sessions.touch(session)
@@ -468,6 +500,7 @@ class Machine:
                 "watches and readers would go back. Restore it into a fresh machine instead"
             )
         self._pending.extend((number, writes, True) for number, writes in self.store.differences(state.store))
+        self.eventful += 1
         state.sessions.follow(self._sessions)
         self._history.begin_anew(max(self.store.revision, state.store.revision))
         self._sessions = state.sessions
@@ -476,6 +509,11 @@ class Machine:
         self.applied_index = state.index
         self.store.become(state.store)
         self.locks.become(state.locks)
+
+
+def is_plain_put(payload: bytes) -> bool:
+    """Whether it looks like a put without a condition. Nearly each of these makes a revision."""
+    return payload.startswith(_PUT_BEGINS) and payload.endswith(_PLAIN_PUT_ENDS)
 
 
 def _revision(row: Row | None) -> int:

@@ -21,6 +21,10 @@ Value = None | bool | int | float | str | bytes | list[Any] | dict[str, Any]
 DEPTH_MAX = 64
 INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 64) - 1
 
+#: Packers that nobody uses now, and the size of their buffers.
+_packers: list[Any] = []
+_PACKER_BYTES = 4096
+
 _ADVICE: dict[type, str] = {
     tuple: "cannot be stored, it would come back as a list; use a list",
     set: "cannot be stored; use a sorted list",
@@ -35,14 +39,14 @@ def encode_value(value: Value, path: str = "value") -> bytes:
     """Return `value` as bytes for a command. `path` names it in the text of UnstorableValue."""
     if type(value) is str or type(value) is bytes:  # the common case: nothing inside to look at
         try:
-            return _pack(value)
+            return pack(value)
         except UnicodeEncodeError:
             pass
     found = _find_problem(value, 0)
     if found is not None:
         problem, steps = found
         raise UnstorableValue(f"{path}{''.join(reversed(steps))}: {problem}")
-    return _pack(value)
+    return pack(value)
 
 
 def decode_value(data: bytes) -> Value:
@@ -59,8 +63,15 @@ def decode_value(data: bytes) -> Value:
     return value
 
 
-def _pack(value: Value) -> bytes:
-    packed: bytes = msgpack.packb(value)
+def pack(item: object) -> bytes:
+    """As `msgpack.packb`, which spends most of its time on making a packer. From any thread or signal handler."""
+    try:
+        packer = _packers.pop()
+    except IndexError:
+        packer = msgpack.Packer(buf_size=_PACKER_BYTES)
+    packed: bytes = packer.pack(item)
+    if len(packed) <= _PACKER_BYTES:  # otherwise it would keep its grown buffer
+        _packers.append(packer)
     return packed
 
 

@@ -74,13 +74,15 @@ class Batch:
         return self.last - self.first + 1
 
     def payloads(self) -> Iterator[bytes]:
-        """Yield each entry's payload, in order."""
-        data, offset = self.data, HEADER_BYTES
+        """Each entry's payload, in order."""
+        if self.last == self.first:
+            return iter((self.data[HEADER_BYTES + ENTRY_OVERHEAD_BYTES :],))
+        data, offset, found = self.data, HEADER_BYTES, []
         for _ in range(self.count):
-            (length,) = _LENGTH.unpack_from(data, offset)
-            offset += ENTRY_OVERHEAD_BYTES
-            yield data[offset : offset + length]
-            offset += length
+            start = offset + ENTRY_OVERHEAD_BYTES
+            offset = start + _LENGTH.unpack_from(data, offset)[0]
+            found.append(data[start:offset])
+        return iter(found)
 
 
 def make_batch(kind: int, term: int, first: int, time: int, entries: Iterable[bytes], count: int) -> Batch:
@@ -93,14 +95,14 @@ def make_batch(kind: int, term: int, first: int, time: int, entries: Iterable[by
 
 def read_batch(buffer: bytes | memoryview, offset: int = 0) -> Batch:
     """Check and return the batch that starts at `offset`, with a copy of its bytes; DamagedBatch if there is none."""
-    view = memoryview(buffer)
-    if len(view) - offset < HEADER_BYTES:
+    size = len(buffer)
+    if size - offset < HEADER_BYTES:
         raise DamagedBatch("shorter than a batch header")
-    crc, length, kind, count, term, first, time = _HEADER.unpack_from(view, offset)
+    crc, length, kind, count, term, first, time = _HEADER.unpack_from(buffer, offset)
     end = offset + HEADER_BYTES + length
-    if length > BATCH_BYTES_MAX or end > len(view):
+    if length > BATCH_BYTES_MAX or end > size:
         raise DamagedBatch(f"header claims a body of {length} bytes")
-    data = bytes(view[offset:end])
+    data = bytes(buffer[offset:end])
     if zlib.crc32(memoryview(data)[4:]) != crc:
         raise DamagedBatch("checksum does not match")
     if kind not in KINDS or not 0 < count <= length // ENTRY_OVERHEAD_BYTES or first < 1:

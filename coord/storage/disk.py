@@ -30,6 +30,8 @@ SEGMENT_BYTES = 16 << 20
 #: While a write and its sync usually take less than this, the caller of `sync` does them. Handing them to the sync
 #: thread and being woken by it can take longer than the disk does, and the interpreter changes threads four times.
 INLINE_SYNC_SECONDS = 1e-3
+#: So many times as long after a pause: then there is no other write for the caller to work on meanwhile.
+_AFTER_A_PAUSE = 5
 #: How long the sync thread waits for more before it marks on disk that the last records are there. Whoever writes a few
 #: times a second needs no marks: each record says that of those before it.
 _IDLE_SECONDS = 0.5
@@ -91,6 +93,7 @@ class DiskStorage:
         self._seen = 0
         #: Seconds that a write and its sync take, the last ones counting most.
         self._usual = 0.0
+        self._written_at = 0.0
         self._releasing = threading.Lock()
         # `close` gave up waiting for the thread, which then has to let go of the directory itself.
         self._left_to_thread = False
@@ -219,8 +222,12 @@ class DiskStorage:
         """Tell whether the caller of `sync` writes: never while the thread still has earlier records to write."""
         if self._thread is None:
             return True
-        idle = self._given == self._done and not self.full
-        return idle and self.fsync == "auto" and self._usual < INLINE_SYNC_SECONDS
+        if self._given != self._done or self._backlog or self.fsync != "auto":
+            return False
+        usual = self._usual
+        return usual < INLINE_SYNC_SECONDS or (
+            usual < _AFTER_A_PAUSE * INLINE_SYNC_SECONDS and time.monotonic() - self._written_at > usual
+        )
 
     def _leave(self, item: list[Persist] | int | None) -> None:
         self._given += 1
@@ -234,14 +241,15 @@ class DiskStorage:
                 self.fsync = "thread"
             if self.fsync != "inline":
                 self._start_thread()
-        elif not self._looks or self.full or self._log.wants_room:
+        elif not self._looks or self._backlog or self._log.wants_room:
             self._looks = True
             self._leave([])
 
     def _timed(self, group: list[Persist]) -> None:
         began = time.monotonic()
         self._write_group(group)
-        took = time.monotonic() - began
+        self._written_at = time.monotonic()
+        took = self._written_at - began
         self._usual += (took - self._usual) / 8
         self.timed(took)
 

@@ -265,6 +265,8 @@ def encode_record(
 def encode_persist(persist: Persist) -> tuple[int, list[Buffer]]:
     """Return the parts and the body of `persist`; the batches' bytes as they are."""
     reset = persist.reset
+    if reset is None and persist.hard_state is None and persist.truncate_from is None and len(persist.batches) == 1:
+        return 0, [persist.batches[0].data]
     position = None if reset is None else (reset.index, reset.term)
     parts, fixed = encode_parts(persist.hard_state, position, persist.truncate_from)
     body: list[Buffer] = [fixed] if fixed else []

@@ -177,7 +177,7 @@ class LogReading:
     segments: list[SegmentFile] = field(default_factory=list)
     #: Segments rewritten by an earlier start and not yet deleted.
     superseded: list[str] = field(default_factory=list)
-    #: The records of the last segment.
+    #: The records of the last segment, unless there is `damage`.
     tail: list[Record] = field(default_factory=list)
     next_sequence: int = 1
     #: Records up to this sequence are known to have been on disk.
@@ -207,7 +207,7 @@ def read_log(files: Files, directory: str) -> LogReading:
             break
     reading.damage = reading.damage or header_damage
     if reading.damage:
-        reading.cut = None
+        reading.cut, reading.tail = None, []
     return reading
 
 
@@ -290,7 +290,7 @@ def _read_single_entries(
             or batch_what != _ONE_COMMAND
             or first != last + 1
             or term < last_term
-            or max(first, term, time) >= NUMBER_LIMIT
+            or first | term | time >= NUMBER_LIMIT
             or not size - HEADER_BYTES == batch_size == entry_size + ENTRY_OVERHEAD_BYTES <= BATCH_BYTES_MAX
             or end > len(data)
             or crc32(view[offset + _RECORD_UNCHECKED : end], seed) != crc
@@ -298,7 +298,9 @@ def _read_single_entries(
         ):
             break
         batches.append(Batch(COMMANDS, term, first, 1, time, data[begin:end]))
-        tail.append(Record(data, offset, (before, size, PERSIST, 0, 0, 1, number, durable, commit), crc))
+        found = offset, (before, size, PERSIST, 0, 0, 1, number, durable, commit), crc
+        if limit is None:
+            tail.append(Record(data, *found))
         if replay.commit < commit <= first:
             replay.commit = commit
         if durable > reading.durable:
@@ -306,6 +308,8 @@ def _read_single_entries(
         last, last_term, taken = first, term, taken + 1
         offset, previous, sequence = end, crc, sequence + 1
     if taken:
+        if limit is not None:
+            tail.append(Record(data, *found))  # of other segments than the last, only the end is of use
         segment.last_index = max(segment.last_index, last)
     return taken
 

@@ -59,7 +59,9 @@ class StreamEnd:
         for batch in persist.batches:
             self.extend(batch.first, batch.last, batch.term)
         # Never beyond what the stream has by then (trap 43).
-        self.commit = max(self.commit, min(persist.commit, self.last_index))
+        commit = persist.commit if persist.commit < self.last_index else self.last_index
+        if commit > self.commit:
+            self.commit = commit
         after = persist.hard_state
         if after is not None:
             before = self.hard_state

@@ -15,6 +15,8 @@ from __future__ import annotations
 import errno
 import threading
 from collections.abc import Callable
+from itertools import groupby
+from operator import attrgetter
 
 from coord.raft.messages import Persist
 from coord.storage.files import Files
@@ -363,6 +365,7 @@ def end_of(replay: Replay) -> StreamEnd:
     end = StreamEnd()
     end.hard_state, end.commit = replay.hard_state, replay.commit
     end.reset(replay.base)
-    for batch in replay.batches:
-        end.extend(batch.first, batch.last, batch.term)
+    for term, some in groupby(replay.batches, attrgetter("term")):
+        run = list(some)
+        end.extend(run[0].first, run[-1].last, term)
     return end

@@ -151,6 +151,15 @@ def test_only_the_first_sync_that_hangs_holds_the_caller(
     storage.close()
 
 
+@pytest.mark.parametrize(("usual", "pause", "here"), [(2, 3, True), (2, 0, False), (6, 30, False)])
+def test_a_slower_disk_is_synced_by_who_asks_after_a_pause(tmp_path, monkeypatch, usual, pause, here):
+    monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", PATIENCE)
+    storage = open_auto(OsFiles(), tmp_path)
+    storage._usual, storage._written_at = usual * PATIENCE, disk_module.time.monotonic() - pause * PATIENCE
+    assert storage._is_mine() is here
+    storage.close()
+
+
 def test_nobody_overtakes_the_thread(files: GatedFiles, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", 0.0)
     storage = open_auto(files, tmp_path)

@@ -22,7 +22,7 @@ PUT_REVERSED = {OPERATION}
 
 def put_reversed(session: int, sequence: int, low_water: int, key: str, value: bytes) -> bytes:
     """Set `key` to the bytes of `value` in reverse."""
-    return _pack((PUT_REVERSED, session, sequence, low_water, key, value))
+    return pack((PUT_REVERSED, session, sequence, low_water, key, value))
 
 
 def _check_put_reversed(command: Command) -> None:

@@ -71,10 +71,6 @@ if TYPE_CHECKING:  # and never at run time: it loads prometheus_client
 _ROLES = {FOLLOWER: "follower", PRE_CANDIDATE: "candidate", CANDIDATE: "candidate", LEADER: "leader"}
 
 
-#: Seconds between two checks that the data directory is still there.
-_LOOK_SECONDS = 1.0
-
-
 class Node(Coordinator):
     """A member of a group: it votes, keeps the data, and offers `config` and `cluster`.
 
@@ -408,7 +404,7 @@ class Node(Coordinator):
         replica.peer_news.doubt = loop.transport.doubt
         if directory is not None:
             replica.own.wait_until(promised(directory.path).undelayed)
-            _mind_directory(loop, replica, directory)
+            loop.chores.append(partial(_mind_directory, replica, directory))
         if isinstance(storage, DiskStorage):
             storage.timed = replica.counters.fsync.add
         if self._keys is not None:
@@ -420,8 +416,12 @@ class Node(Coordinator):
         def session() -> int:
             return replica.lease.session if replica.session_open else 0
 
+        def bury(process: Any) -> None:
+            replica.asked = True
+            owners.bury(process)
+
         owners = replica.service.dead_owners
-        deaths = Deaths(loop.transport.watch, loop.transport.forget, owners.bury)
+        deaths = Deaths(loop.transport.watch, loop.transport.forget, bury)
         loop.at_end.append(deaths.close)
         path = os.path.abspath(directory.path) if directory is not None else None
         owners.watch(deaths, loop.background, path, session)
@@ -505,12 +505,10 @@ def _stop_forgotten(loop: Loop, control: Control, unexpose: Callable[[], None] |
         life.release()
 
 
-def _mind_directory(loop: Loop, replica: Replica, directory: DataDirectory) -> None:
+def _mind_directory(replica: Replica, directory: DataDirectory) -> None:
     """Stop the member soon after its directory was deleted or moved: the lock there keeps nobody out any more."""
     if directory.lost():
         replica.fail(directory_lost(directory.path))
-    else:
-        loop.later(_LOOK_SECONDS, partial(_mind_directory, loop, replica, directory))
 
 
 def _mint() -> int:

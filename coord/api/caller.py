@@ -10,7 +10,7 @@ import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from functools import partial
+from dataclasses import dataclass
 from typing import Any, NoReturn, Protocol
 
 from coord.api.config_writes import check_revision
@@ -137,10 +137,14 @@ class Caller:
         )
 
     def deadline(self, loop: Loop, timeout: float | None) -> float:
+        return loop.clock() + self._seconds(timeout)
+
+    def _seconds(self, timeout: float | None) -> float:
         seconds = self.default_timeout if timeout is None else timeout
-        if not isinstance(seconds, int | float) or isinstance(seconds, bool) or not seconds >= 0:
+        is_number = type(seconds) is float or (isinstance(seconds, int | float) and not isinstance(seconds, bool))
+        if not is_number or not seconds >= 0:
             raise ValueError(f"timeout={timeout!r}: expected seconds, 0 or more, or None for {self.default_timeout:g}")
-        return loop.clock() + seconds
+        return seconds
 
     def config(self) -> Reader:
         """The config map, for plain reads."""
@@ -171,9 +175,10 @@ class Caller:
         """Send a command, and return the machine's reply. Unavailable: the command certainly never takes effect.
         OutcomeUnknown: it was sent, and no answer came in time."""
         loop = self.running_loop()
-        deadline = self.deadline(loop, timeout)
+        seconds = self._seconds(timeout)
+        deadline = loop.clock() + seconds
         waiter = loop.waiter()
-        proposal = loop.propose(maker, arguments, waiter.done, deadline - loop.clock())
+        proposal = loop.propose(maker, arguments, waiter.done, seconds)
         if proposal is None:
             raise QueueFull(_QUEUE_FULL.format(loop.engine.unanswered))
         try:
@@ -196,8 +201,9 @@ class Caller:
     ) -> Future[Any]:
         """`propose` without the wait. `convert` turns the reply into the result, or raises, on the loop's thread."""
         loop = self.running_loop()
-        future = loop.future()
-        if not self.propose_for(future, maker, arguments, timeout, convert, blocking=True):
+        future, seconds = loop.future(), self._seconds(timeout)
+        done = _Completion(self, future, convert, timeout)
+        if loop.propose(maker, arguments, done, seconds, loop.clock() + seconds) is None:
             raise QueueFull(_QUEUE_FULL.format(loop.engine.unanswered))
         return future
 
@@ -215,21 +221,8 @@ class Caller:
         is no room for the command now, or if `blocking` within the timeout; it had no effect."""
         loop = self.running_loop()
         deadline = self.deadline(loop, timeout)
-        done = partial(self._complete, future, convert, timeout)
+        done = _Completion(self, future, convert, timeout)
         return loop.propose(maker, arguments, done, blocking * (deadline - loop.clock()), deadline) is not None
-
-    def _complete(self, future: Completable, convert: Callable[[Any], Any], timeout: float | None, reply: Any) -> None:
-        """On the loop's thread."""
-        try:
-            if reply is EXPIRED or reply is WITHDRAWN:
-                raise self.no_answer(reply is WITHDRAWN, timeout)
-            if isinstance(reply, CoordError):
-                raise fresh(reply)
-            result = convert(reply)
-        except Exception as error:
-            future.set_exception(error)
-        else:
-            future.set_result(result)
 
     def confirm_reads(self, timeout: float | None) -> None:
         """Wait until the local state is as new as the group's was when this was called."""
@@ -254,6 +247,29 @@ class Caller:
     def no_answer(self, unsent: bool, timeout: float | None) -> CoordError:
         """The exception for a call that got no answer. unsent: the call certainly had no effect."""
         return self.view.no_answer(unsent, self.default_timeout if timeout is None else timeout)
+
+
+@dataclass(slots=True)
+class _Completion:
+    """Completes a future with a reply, on the loop's thread. One object, where a `partial` is four: with many writes
+    under way the garbage collector goes through all of them again and again."""
+
+    caller: Caller
+    future: Completable
+    convert: Callable[[Any], Any]
+    timeout: float | None
+
+    def __call__(self, reply: Any) -> None:
+        try:
+            if reply is EXPIRED or reply is WITHDRAWN:
+                raise self.caller.no_answer(reply is WITHDRAWN, self.timeout)
+            if isinstance(reply, CoordError):
+                raise fresh(reply)
+            result = self.convert(reply)
+        except Exception as error:
+            self.future.set_exception(error)
+        else:
+            self.future.set_result(result)
 
 
 class HandleMaker(Protocol):

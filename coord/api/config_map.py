@@ -284,7 +284,9 @@ class ConfigMap(MutableMapping[str, Any]):
     ) -> Future[int]:
         """As `put`, but returns at once, with a future of the revision. Calls of one thread take effect in order.
         Blocks only while too many writes are under way."""
-        return self._write_async(commands.put, self._put_arguments(key, value, ephemeral, ttl), timeout, 1)
+        return self._caller.propose_async(
+            commands.put, self._put_arguments(key, value, ephemeral, ttl), timeout, self._revision_in
+        )
 
     def compare_and_set_async(
         self,
@@ -298,11 +300,11 @@ class ConfigMap(MutableMapping[str, Any]):
     ) -> Future[int]:
         """As `compare_and_set`, with a future of the new revision."""
         arguments = (*self._put_arguments(key, value, ephemeral, ttl), check_revision(revision))
-        return self._write_async(commands.put, arguments, timeout, 1)
+        return self._caller.propose_async(commands.put, arguments, timeout, self._revision_in)
 
     def delete_async(self, key: str, *, revision: int | None = None, timeout: float | None = None) -> Future[bool]:
         """As `delete`, with a future of whether it was there."""
-        return self._write_async(commands.delete, delete_arguments(key, revision), timeout, 2)
+        return self._caller.propose_async(commands.delete, delete_arguments(key, revision), timeout, self._was_there)
 
     # -- watching
 
@@ -380,13 +382,11 @@ class ConfigMap(MutableMapping[str, Any]):
         """Send a write, and return (OK, revision, keys changed)."""
         return outcome(self._caller.propose(maker, arguments, timeout), self._caller.view.config)
 
-    def _write_async(
-        self, maker: Callable[..., bytes], arguments: tuple[Any, ...], timeout: float | None, position: int
-    ) -> Future[Any]:
-        kind = bool if position == 2 else int
-        return self._caller.propose_async(
-            maker, arguments, timeout, lambda reply: kind(outcome(reply, self._caller.view.config)[position])
-        )
+    def _revision_in(self, reply: Any) -> int:
+        return outcome(reply, self._caller.view.config)[1]
+
+    def _was_there(self, reply: Any) -> bool:
+        return bool(outcome(reply, self._caller.view.config)[2])
 
 
 def open_watch(

@@ -18,6 +18,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from coord.api.caller import Caller, HandleMaker, caller_of
+from coord.engine.engine import Submission
 from coord.engine.lock_requests import OVER, Request
 from coord.errors import (
     AlreadyHeld,
@@ -163,7 +164,7 @@ class Hold:
             stood = not self._ended and self._lease().stands(self._loop.clock())
             if not self._has_now(RELEASED):
                 raise NotHeld(f"{self._kind} {self.name!r} cannot be released: {self._what_became_of_it()}")
-            self._loop.post(partial(release, waiter.done))
+            self._loop.post(Submission(release, waiter.done))
             waiter.wait(self._caller.default_timeout)
         except NotHeld:
             raise

@@ -25,6 +25,7 @@ from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import FOR_EVER, check_name, check_number, patience
 from coord.api.hold import GIVEN_UP, blocks_inside, end_of, enter, give_up, lease_of, leave, request_of
 from coord.api.hold import Hold as Hold
+from coord.engine.engine import Submission
 from coord.engine.lock_requests import GRANTED, REFUSED
 from coord.engine.view import HoldName, LockFacts
 from coord.errors import (
@@ -341,7 +342,7 @@ class Acquisition:
             lock._occupy(hold, self._user, self._in_block)
             if not self._waits and lock._caller.view.lacks_majority():
                 raise lock._caller.no_answer(True, 0.0)
-            loop.post(partial(loop.engine.requests.ask, request))
+            loop.post(Submission(loop.engine.requests.ask, request))
             lost = False
             if not (yield Step(told, deadline - loop.clock())) and request.give_up():
                 if not self._waits:

@@ -6,6 +6,7 @@ What must not live here: how it runs (`coord.engine.loop`).
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Protocol
 
 from coord.engine.context import Context
@@ -15,6 +16,11 @@ from coord.engine.reads import Read
 from coord.engine.session import OwnSession
 from coord.errors import CoordError
 from coord.transports.base import Arrival, PeerEvent
+
+
+class Submission(partial[None]):
+    """A call for the loop's thread that does no more than submit commands and answer callers. Unlike other calls it
+    does not set `Engine.asked`, so the next turn may go the short way."""
 
 
 class Engine(Context, Protocol):

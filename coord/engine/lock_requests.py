@@ -12,7 +12,7 @@ What must not live here: waiting and clocks (`coord.api.lock`), what a command m
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -243,10 +243,12 @@ class Requests:
     # ----------------------------------------------------------------------------------------------------------------
     # What happens to the session and its locks. On the loop's thread, called by the engine and the session.
 
-    def publish(self, events: Iterable[LockEvent]) -> None:
+    def publish(self, events: Sequence[LockEvent]) -> None:
         """After each step of the replicated state: tell callers and observers what it did to their locks."""
         if self._backlog:
             self._drain()
+        if not events:
+            return
         named, observers = self._named, self._observers
         observed: dict[str, None] = {}
         for event in events:
@@ -441,8 +443,11 @@ class Requests:
             self._cancel(request)
             return
         done = self._over(request)
-        if done is not None:
+        if done is not None and isinstance(reply, Exception):
             done(reply)
+        elif done is not None:
+            # After the next holder, if that is in this process: the lock is of no use until that one runs.
+            self._context.defer(done, reply)
 
     def _note_end(self, request: Request) -> None:
         self._context.counters.lock_hold.add(self._context.now - request.granted_at)

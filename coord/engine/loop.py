@@ -22,7 +22,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from coord.engine.engine import Engine
+from coord.engine.engine import Engine, Submission
 from coord.engine.proposals import Maker, Proposal
 from coord.engine.reads import Read
 from coord.errors import ClosedError, CoordError, Unavailable
@@ -52,6 +52,8 @@ _FRAMES_PER_TURN = 256
 #: A turn is due so long after the last one even when nothing happens. Only a turn that is due can be late, and by that
 #: a member notices that its host starves this thread; a follower that hears its leader has no other timers.
 _BEAT_SECONDS = 0.25
+#: Seconds between two rounds of `Loop.chores`, at least.
+_CHORES_SECONDS = 0.9
 #: How long `stop` waits at most until the log handlers have everything that was logged.
 _FLUSH_SECONDS = 0.5
 #: While stopping, how long a turn may sleep at most.
@@ -101,8 +103,9 @@ class Loop:
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._timer_numbers = itertools.count()
         self._executors: list[Dispatcher] = []
-        #: When to look again whether one of them needs a thread, which the system did not have to give before.
-        self._executors_due = float("-inf")
+        #: Called on the loop's thread about once a second, in a turn that happens anyway.
+        self.chores: list[Callable[[], None]] = []
+        self._chores_due = -math.inf
         #: Called once on the loop's thread when it ends, or in a forked child.
         self.at_end: list[Callable[[], None]] = []
         self._ready = Event()
@@ -200,8 +203,10 @@ class Loop:
     ) -> Proposal | None:
         """Put a command on its way; None when there is no room for more within `patience` seconds. See `Proposal` for
         `done` and `expires_at`."""
-        self.check()
-        engine = self.engine
+        engine = self._engine
+        if engine is None or engine.failure is not None or self._closed:
+            self.check()
+        assert engine is not None
         options = engine.options
         proposal = None
         try:
@@ -377,7 +382,8 @@ class Loop:
             return
         self._ready.set()
         try:
-            while self._stop_deadline is None and self.engine.failure is None:
+            engine = self.engine
+            while self._stop_deadline is None and engine.failure is None:
                 self._turn()
             if self.engine.failure is None:
                 self._leave()
@@ -415,40 +421,49 @@ class Loop:
                 self.transport.poll(0.0)  # not only frames count: connections come and go, and timers fall due
             self._note_lag(now, 0.0)
             return
-        self.engine.counters.busy += now - self._woke_at
-        under_way = self.engine.under_way
+        engine = self.engine
+        engine.counters.busy += now - self._woke_at
+        under_way = engine.under_way
         self._many = under_way > FEW
         if self._many or not under_way:
             relax(self)
-        self.transport.poll(min(max(0.0, min(due, self._next_beat) - now), longest))
+        self.transport.poll(min(due - now, self._next_beat - now, longest) if due > now else 0.0)
         self._woke_at = woke_at = clock()
-        self._note_lag(woke_at, woke_at - max(due, now))
+        self._note_lag(woke_at, woke_at - (due if due > now else now))
 
     def _note_lag(self, now: float, late: float) -> None:
         """A turn begins, `late` seconds after it was due while the thread slept. The beat may have fallen due while it
         worked, and counts too."""
-        late = max(late, now - self._next_beat)
+        if now > self._next_beat:
+            late = max(late, now - self._next_beat)
         self._next_beat = now + self._beat
-        if now >= self._executors_due:
-            self._executors_due = now + self._beat
-            for executor in (self.dispatcher, *self._executors):
-                executor.go_on()
-        self.lag = lag = max(0.0, late)
-        if lag > 0.0:
-            self.engine.counters.late(lag)
-        if lag > _LATE_SECONDS:
-            _log.warning("%s: woke %.2f s late; the host keeps its interpreter or processor busy", self.name, lag)
+        self.lag = late if late > 0.0 else 0.0
+        if late > 0.0:
+            self.engine.counters.late(late)
+            if late > _LATE_SECONDS:
+                _log.warning("%s: woke %.2f s late; the host keeps its interpreter or processor busy", self.name, late)
+
+    def _do_chores(self, now: float) -> None:
+        self._chores_due = now + _CHORES_SECONDS
+        for executor in (self.dispatcher, *self._executors):
+            executor.go_on()  # the system may have had no thread to give before
+        for chore in self.chores:
+            chore()
 
     def _work(self) -> float | None:
         """Do all there is to do. Returns when the next turn is due at the latest; None: now."""
-        engine, transport = self.engine, self.transport
+        engine, transport = self._engine, self.transport
+        assert engine is not None
         while self._calls:
-            engine.asked = True
             count = len(self._calls)
             # If a thread began a write and then posted a call, the write goes before what the call submits.
-            engine.enqueue(_drain(self._proposals))
+            if self._proposals:
+                engine.enqueue(_drain(self._proposals))
             for _ in range(count):
-                self._calls.popleft()()
+                call = self._calls.popleft()
+                if type(call) is not Submission:
+                    engine.asked = True
+                call()
                 if engine.failure is not None:
                     return None
         timers = self._timers
@@ -456,11 +471,16 @@ class Loop:
             engine.asked = True
             heapq.heappop(timers)[2]()
         frames = transport.receive(_FRAMES_PER_TURN)
-        due = engine.turn(clock(), frames, transport.events(), _drain(self._proposals), _drain(self._reads))
+        proposals = _drain(self._proposals) if self._proposals else ()
+        reads = _drain(self._reads) if self._reads else ()
+        now = clock()
+        due = engine.turn(now, frames, transport.events(), proposals, reads)
+        if now >= self._chores_due:
+            self._do_chores(now)
         if self._conditions:
             self._look()
         self._flooded = len(frames) == _FRAMES_PER_TURN
-        if self._flooded or self._proposals or self._reads or self._calls:
+        if self._flooded or self._proposals or self._reads or self._calls or engine.failure is not None:
             return None
         return min(due, timers[0][0]) if timers else due
 

@@ -74,7 +74,7 @@ class Proposal:
         self.entry = b""
         #: Which command it is, once encoded: `commands.PUT` and so on.
         self.kind = 0
-        self.claim = [True]
+        self.claim = bytearray(1)  # not a list, which the garbage collector would go through
         #: `queued`: the loop has taken it. `sent`: it was given to some leader.
         self.queued = False
         self.sent = False
@@ -146,7 +146,8 @@ class Numbering:
         for room, at most `patience` seconds; then None. QuotaExceeded when it takes more than `max_bytes`. Have the
         loop's thread call `advance` if there is no proposal, and `lags`."""
         deadline = clock() + patience
-        if not self._has_room(most) and not self._wait_until(partial(self._has_room, most), deadline):
+        is_full = len(self._open) >= most or self._drawn - self._low_water >= WINDOW
+        if is_full and not self._wait_until(partial(self._has_room, most), deadline):
             return None
         drawn: list[int] = []
         try:
@@ -155,7 +156,7 @@ class Numbering:
             sequence = self._drawn = drawn[0]
             proposal = self._open[sequence] = Proposal(sequence, maker, arguments, done, expires_at)
             # Others may have drawn the last numbers of the window at the same time.
-            if not self._fits(sequence) and not self._wait_until(partial(self._fits, sequence), deadline):
+            if sequence - self._low_water > WINDOW and not self._wait_until(partial(self._fits, sequence), deadline):
                 self._drop(drawn)
                 return None
             proposal.encode(self.session, self._low_water)
@@ -195,8 +196,12 @@ class Numbering:
         """The proposal is answered, or given up: nobody will ask for its reply again."""
         proposal = self._open.pop(sequence, None)
         if proposal is not None:
-            self._ended.add(sequence)
-            self.advance()
+            if sequence == self._low_water + 1:
+                self._low_water = sequence
+            else:
+                self._ended.add(sequence)
+            if self._ended or self._crowd:
+                self.advance()
         return proposal
 
     @property
@@ -235,6 +240,8 @@ class Numbering:
 
     def unanswered(self) -> list[Proposal]:
         """The open proposals that the loop has seen, oldest first."""
+        if not self._open:
+            return []
         return sorted((proposal for proposal in list(self._open.values()) if proposal.queued), key=_sequence)
 
     def __len__(self) -> int:

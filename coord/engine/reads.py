@@ -40,13 +40,13 @@ class Reads:
         self._gathered: list[Read] = []
         self._asked: dict[int, list[Read]] = {}
         #: (log index, reads). Indexes never fall, because a later question gets no lower index.
-        self._ready: deque[tuple[int, list[Read]]] = deque()
+        self.ready: deque[tuple[int, list[Read]]] = deque()
         self._number = 0
         self._not_before = 0.0
 
     def __len__(self) -> int:
         """How many callers wait."""
-        waiting = [self._gathered, *self._asked.values(), *(reads for _, reads in self._ready)]
+        waiting = [self._gathered, *self._asked.values(), *(reads for _, reads in self.ready)]
         return sum(type(read) is not Confirmation for reads in waiting for read in reads)
 
     def add(self, reads: Sequence[Read]) -> None:
@@ -69,7 +69,7 @@ class Reads:
     def answered(self, numbers: Sequence[int], index: int) -> None:
         """The core has answered these questions: their reads need a state that includes log index `index`."""
         for number in numbers:
-            self._ready.append((index, self._asked.pop(number, [])))
+            self.ready.append((index, self._asked.pop(number, [])))
 
     def refused(self, numbers: Sequence[int], again_at: float) -> list[Confirmation]:
         """The core could not answer these questions. Their reads are asked again, not before `again_at`; confirmations
@@ -87,8 +87,8 @@ class Reads:
     def applied(self, index: int) -> list[Read]:
         """Remove and return the reads for which the state at log index `index` is new enough."""
         taken: list[Read] = []
-        while self._ready and self._ready[0][0] <= index:
-            taken += self._ready.popleft()[1]
+        while self.ready and self.ready[0][0] <= index:
+            taken += self.ready.popleft()[1]
         return taken
 
     def prune(self) -> None:
@@ -98,7 +98,7 @@ class Reads:
     def drop(self) -> list[Read]:
         """Remove and return all reads."""
         taken = [*self._gathered, *(read for asked in self._asked.values() for read in asked)]
-        taken += [read for _, ready in self._ready for read in ready]
+        taken += [read for _, ready in self.ready for read in ready]
         self._gathered, self._asked = [], {}
-        self._ready.clear()
+        self.ready.clear()
         return taken

@@ -124,8 +124,9 @@ class OwnSession:
         """After each step of the replicated state: the session may have been opened, or ended, or both at once."""
         machine, session = self._context.machine, self.lease.session
         events = machine.take_session_events()
-        if events:
-            self._context.counters.sessions_expired += sum(event == sessions.EXPIRED for _, event in events)
+        if self.is_open and not events and machine.has_session(session):
+            return
+        self._context.counters.sessions_expired += sum(event == sessions.EXPIRED for _, event in events)
         ended = [event for id, event in events if id == session and event != sessions.OPENED]
         is_open = machine.has_session(session)
         if ended or (self.is_open and not is_open):
@@ -155,6 +156,12 @@ class OwnSession:
     def renew_now(self) -> None:
         """Renew in this turn. What an older leader was sent is lost, and a new one counts from its own beginning."""
         self._renew_at = self._context.now
+
+    @property
+    def renewable_at(self) -> float:
+        """From when on the next renewal may go with a heartbeat, which spares it a turn of its own."""
+        early = min(self._options.heartbeat, self._options.keepalive / 4)
+        return self._renew_at - early
 
     def _renew(self, now: float) -> None:
         session = self.lease.session

@@ -82,6 +82,7 @@ class Turn:
 
     def _answer(self) -> None:
         """Wake callers last: each one woken may take the interpreter from this thread."""
-        answers, self._answers = self._answers, []
-        for done, reply in answers:
-            done(reply)
+        while self._answers:
+            answers, self._answers = self._answers, []
+            for done, reply in answers:
+                done(reply)

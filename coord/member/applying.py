@@ -5,6 +5,7 @@ What must not live here: when an entry is committed (`coord.raft`), what a comma
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from coord.engine.counters import Counters
@@ -12,6 +13,7 @@ from coord.engine.lock_requests import Requests
 from coord.engine.reads import Confirmation, Reads
 from coord.engine.watches import Watches
 from coord.machine.replies import SESSION_ENDED
+from coord.machine.state_machine import is_plain_put
 from coord.member.clients.service import Service
 from coord.member.divergence import Comparison
 from coord.member.leader_history import LeaderHistory
@@ -20,9 +22,12 @@ from coord.member.snapshots import Snapshots
 from coord.member.status import ReplicaStatus
 from coord.raft.batch import COMMANDS, Batch
 from coord.raft.messages import Apply
+from coord.security.permissions import ELECTION
 
 #: Batches applied at a time, before watches and callers that wait for the state are told.
 _BATCHES_TOLD = 64
+#: Entries replayed at a time: their changes are all in memory.
+_ENTRIES_REPLAYED = 20_000
 
 
 class Applying(ReplicaStatus):
@@ -38,15 +43,42 @@ class Applying(ReplicaStatus):
     #: None unless this member leads.
     leader_tasks: LeaderTasks | None
     _comparison: Comparison
+    #: `Machine.eventful` at the last `_publish`.
+    _published = -1
 
     def on_apply(self, command: Apply) -> None:
+        batches = command.batches
+        if self.counters.turns == 1 and not (len(self.numbering) or len(self.watches) or self.service.clients):
+            batches = batches[self._replay(batches) :]
         # In pieces: gathering the changes of a long log all at once would make a start take long.
-        for start in range(0, len(command.batches), _BATCHES_TOLD):
-            some = command.batches[start : start + _BATCHES_TOLD]
-            for batch in some:
-                self._apply(batch)
-            self.core.applied_to(some[-1].last)
+        last, untold = batches[-1], 0
+        for batch in batches:
+            self._apply(batch)
+            untold += 1
+            if batch is last or untold == _BATCHES_TOLD:
+                untold = 0
+                self.core.applied_to(batch.last)
+                self._publish()
+
+    def _replay(self, batches: Sequence[Batch]) -> int:
+        """At the start, while nobody looks on: apply those batches whose changes the history would not keep anyway, the
+        quick way. Returns how many they are."""
+        end, later = len(batches), 0
+        while end and later <= self.options.history_revisions:
+            end -= 1
+            later += sum(map(is_plain_put, batches[end].payloads()))
+        start = 0
+        while start < end:
+            stop, before = start, min(self.snapshots.next_cut, batches[start].first + _ENTRIES_REPLAYED)
+            while stop < end - 1 and batches[stop].kind == COMMANDS and batches[stop].last < before:
+                stop += 1
+            self.machine.replay((batch.term, batch.time, batch.payloads()) for batch in batches[start:stop])
+            self.counters.entries_applied += batches[stop].first - batches[start].first
+            self._apply(batches[stop])
+            self.core.applied_to(batches[stop].last)
             self._publish()
+            start = stop + 1
+        return end
 
     def _apply(self, batch: Batch) -> None:
         machine, session, clients = self.machine, self.numbering.session, self.service.sessions
@@ -63,7 +95,7 @@ class Applying(ReplicaStatus):
                 elif outcome is not None and outcome[0] in clients:
                     clients[outcome[0]].outcomes.append((outcome[1], outcome[2]))
                 index += 1
-            self.counters.entries_applied += batch.count
+            self.counters.entries_applied += index - batch.first
             if self.leader_tasks is not None and term == self.core.term:
                 self.counters.commit.add((self.core.cluster_time() - time) / 1e9)
         self.snapshots.applied(batch)
@@ -87,11 +119,22 @@ class Applying(ReplicaStatus):
             self.watches.publish(changes)
         else:
             changed = self.snapshots.drop_changes()
-        self.own.applied()
-        self.requests.publish(events := self.machine.take_lock_events())
-        self.service.publish(changed, events)
-        self._release_reads()
-        self._comparison.look()
+        eventful, self._published = self._published != self.machine.eventful, self.machine.eventful
+        if eventful:
+            self.own.applied()
+        self.requests.publish(events := self.machine.take_lock_events() if eventful else ())
+        if events and self.leader_tasks is not None:
+            for event in events:
+                # Others wait for their own locks, and may observe any election.
+                is_here = event.session == self.numbering.session or event.session in self.service.sessions
+                if not is_here or event.name.startswith(ELECTION):
+                    self.core.tell_commit(self.now)
+        if self.service.clients:
+            self.service.publish(changed, events)
+        if self.reads.ready:
+            self._release_reads()
+        if eventful:
+            self._comparison.look()
 
     def _release_reads(self) -> None:
         for read in self.reads.applied(self.machine.applied_index):

@@ -32,6 +32,8 @@ from coord.raft.batch import encode_entry
 from coord.raft.core import Core
 
 _NANOSECONDS = 1_000_000_000
+#: A renewal waits for the next heartbeat if its session has this share of its ttl left even then.
+_UNHURRIED = 0.8
 
 
 class LeaderTasks:
@@ -67,6 +69,10 @@ class LeaderTasks:
         #: Sessions whose end is proposed. A proposal cannot be taken back, so they stay here for the whole term.
         self._expiring: set[int] = set()
         self._look_at = core.now
+        #: Sessions that were renewed in this term: of the others, the owners' leases may be over already.
+        self._known: set[int] = set()
+        #: Renewals that wait for the next heartbeat.
+        self.unhurried: list[Confirmation] = []
 
     def when_due(self) -> None:
         core = self._core
@@ -104,12 +110,29 @@ class LeaderTasks:
     def renew(self, session: int, answer: Callable[[bool], None]) -> None:
         """The session's owner lives. `answer` is called with True: it is renewed, or False: it is over; or never."""
         received_at = self._core.now
-        self._confirm([Confirmation(partial(self._renewed, session, received_at, answer))])
+        self._confirm_renewal([session], partial(self._renewed, session, received_at, answer))
 
     def renew_all(self, sessions: Sequence[int], answer: Callable[[dict[int, bool]], None]) -> None:
         """As `renew`, for several sessions with one confirmation. `answer` gets those for which there is an answer."""
         received_at = self._core.now
-        self._confirm([Confirmation(partial(self._renewed_all, sessions, received_at, answer))])
+        self._confirm_renewal(sessions, partial(self._renewed_all, sessions, received_at, answer))
+
+    def _confirm_renewal(self, sessions: Sequence[int], done: Callable[[Any], None]) -> None:
+        """A round of its own wakes every member. So sessions that have time wait for that of the next heartbeat."""
+        then = self._core.now + self._heartbeat
+        for session in sessions:
+            found = self._machine.sessions.get(session)
+            left = self._due.get(session, then) - then if session in self._known else 0.0
+            if found is None or left < _UNHURRIED * found.ttl / _NANOSECONDS:
+                self._confirm([Confirmation(done)])
+                return
+        self.unhurried.append(Confirmation(done))
+
+    def with_heartbeat(self) -> None:
+        """A heartbeat leaves in this turn: its round confirms the renewals that have waited for it."""
+        if self.unhurried:
+            waiting, self.unhurried = self.unhurried, []
+            self._confirm(waiting)
 
     def _renewed_all(
         self, sessions: Sequence[int], received_at: float, answer: Callable[[dict[int, bool]], None], error: Any
@@ -129,6 +152,7 @@ class LeaderTasks:
         if found is not None:
             due = received_at + found.ttl / _NANOSECONDS
             self._due[session] = max(due, self._due.get(session, due))
+            self._known.add(session)
         answer(found is not None)
 
     def expire_sessions(self) -> None:
@@ -144,6 +168,7 @@ class LeaderTasks:
         if len(self._due) > 2 * len(sessions) + 64:
             self._due = {session: due for session, due in self._due.items() if session in sessions}
             self._expiring &= sessions.keys()
+            self._known &= sessions.keys()
         for session, found in sessions.items():
             due = self._due.get(session)
             if due is None:

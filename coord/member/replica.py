@@ -167,7 +167,7 @@ class Replica(ShortTurn):
         self._epoch = epoch
         self.leader_tasks: LeaderTasks | None = None
         #: When the next turn is due.
-        self._due = self._core_due = now
+        self._due = self._core_due = self._rest_due = now
         self._submitted = False
         self._answers = []
         self.connect()
@@ -188,13 +188,15 @@ class Replica(ShortTurn):
         self.now = self.core.now = now
         self.counters.turns += 1
         # Before the lease may be given up, which cancels requests: first in, first out.
-        self.enqueue(proposals)
-        if now < self._due and not events and not reads:
+        if proposals:
+            self.enqueue(proposals)
+        answered_round = self.core.answered_round
+        if (now < self._due or self._is_only_heartbeat_due(now)) and not events and not reads:
             taken, until = self.short_turn(now, frames)
             if until is not None:
                 return until
             frames = frames[taken:]
-        self.asked = self._awaits_disk = False
+        self.asked = self._awaits_disk = self._steady = False
         self._look_at_disk()
         due = now >= self._due
         if now > self._due + _LATE_HEARTBEATS * self.options.heartbeat:
@@ -208,17 +210,7 @@ class Replica(ShortTurn):
         self.service.catch_up()
         self.peer_news.take(events)
         self.reads.add(reads)
-        if now >= self._housekeeping_due:
-            self._housekeep()
-        if due:  # each of these says in `_deadline` when it has something to do again
-            if now >= self._core_due:
-                self.core.tick(now)
-            if self.leader_tasks is not None:
-                self.leader_tasks.when_due()
-            self.joining.when_due()
-            self.own.when_due()
-            if self.snapshots.due() <= now:
-                self._publish()
+        self._run_timers(now, due, now >= self.core.heartbeat_due or answered_round != self.core.answered_round)
         self._work()
         self.own.tell()
         self._submitted = False
@@ -291,6 +283,26 @@ class Replica(ShortTurn):
     # ----------------------------------------------------------------------------------------------------------------
     # One turn.
 
+    def _run_timers(self, now: float, due: bool, heartbeat: bool) -> None:
+        """heartbeat: one leaves or has come. What is due soon is done with it, and needs no turn of its own."""
+        if now >= self._housekeeping_due - heartbeat * self.options.heartbeat / 2:
+            self._housekeep()
+            self._housekeeping_due += heartbeat * self.options.heartbeat / 8  # the next heartbeat may be a bit late
+        if heartbeat and now >= self.own.renewable_at:
+            self.own.renew_now()
+            due = True
+        if due:  # each of these says in `_deadline` when it has something to do again
+            if now >= self._core_due:
+                self.core.tick(now)
+            if self.leader_tasks is not None:
+                self.leader_tasks.when_due()
+            self.joining.when_due()
+            self.own.when_due()
+            if heartbeat and self.leader_tasks is not None:
+                self.leader_tasks.with_heartbeat()
+            if self.snapshots.due() <= now:
+                self._publish()
+
     def _work(self) -> None:
         """Work until nothing more follows. Each pass performs one batch of commands and checks what is durable."""
         while self.failure is None:
@@ -337,15 +349,18 @@ class Replica(ShortTurn):
 
     def _deadline(self) -> float:
         self._core_due = self.core.deadline()
-        deadline = min(self._core_due, self.snapshots.due())
-        if self.core.role == LEADER or len(self.numbering) or len(self.membership_requests) or len(self.service):
+        deadline = self.snapshots.due()
+        if len(self.numbering) or len(self.membership_requests) or self.service.is_busy():
             deadline = min(deadline, self._housekeeping_due)
+        elif self.core.role == LEADER or self.service.clients:
+            deadline = min(deadline, self._housekeeping_due + self.options.keepalive)
         if self.core.leader is not None:
             # Without a leader nothing can be sent again: a retry that is overdue would make every turn due at once.
             deadline = min(deadline, self.outbox.deadline(), self.reads.due())
         if self.leader_tasks is not None:
             deadline = min(deadline, self.leader_tasks.deadline())
-        return min(deadline, self.joining.deadline(), self.own.deadline(), self.service.due(), self.peer_news.look())
+        self._rest_due = min(deadline, self.joining.deadline(), self.own.deadline(), self.service.due())
+        return min(self._rest_due, self._core_due, self.peer_news.look())
 
     def _receive(self, route: bytes, frame: bytes) -> None:
         self.counters.frames_received += 1
@@ -518,7 +533,7 @@ class Replica(ShortTurn):
     # Once in a while.
 
     def _housekeep(self) -> None:
-        """Once a heartbeat: what costs too much for every turn."""
+        """What costs too much for every turn: once a heartbeat while anything is under way."""
         self._housekeeping_due = self.now + self.options.heartbeat
         if self._identity_due:
             self._write_identity()

@@ -171,14 +171,21 @@ class Snapshots:
 
     def drop_changes(self) -> bool:
         """As `changes`, while there are no watches: drop the changes, and say whether there were any."""
-        untold = bool(self._untold)
+        if not self._untold:
+            return self._machine.drop_changes()
         self._untold.clear()
         self._tell_at = float("inf")
-        return self._machine.drop_changes() or untold
+        self._machine.drop_changes()
+        return True
 
     def due(self) -> float:
         """When there is more to tell watches."""
         return self._tell_at
+
+    @property
+    def next_cut(self) -> int:
+        """`applied` does nothing for batches that end before this log index."""
+        return (self._last_cut // self._every + 1) * self._every
 
     def applied(self, batch: Batch) -> None:
         """The state now includes `batch`: cut a snapshot if this passes a multiple of `snapshot_entries`."""

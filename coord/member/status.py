@@ -60,7 +60,8 @@ class ReplicaStatus(Turn):
     def under_way(self) -> int:
         """How many commands are expected to be decided soon."""
         core = self.core
-        return 0 if core.leader is None else max(self.unanswered, core.log.last_index - core.commit)
+        own, uncommitted = self.unanswered, core.log.last_index - core.commit
+        return 0 if core.leader is None else own if own > uncommitted else uncommitted
 
     def silence(self, name: str) -> float:
         """Seconds since member `name` was last heard from; infinite when never."""

@@ -99,6 +99,12 @@ class Core(State):
         else:
             self.forwarded.add(read_id)
 
+    def tell_commit(self, now: float) -> None:
+        """What has committed concerns a caller on another member: if this one leads, it tells the others at once."""
+        if self.role == LEADER and self.notices.due > now:
+            self.begin(now)
+            self.notices.hurry()
+
     def transfer_leadership(self, now: float, to: str | None = None) -> str:
         """Hand leadership to `to`, or to the best follower. "" when begun, else why not. The transfer has worked when
         this member is no longer leader; it has failed when this member still leads and `transfer_state` is None."""

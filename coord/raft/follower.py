@@ -121,8 +121,8 @@ def _accept(core: State, batches: list[Batch]) -> None:
 def follow_commit(core: State, committed: int, verified: int) -> None:
     """Raise the commit index to the leader's, but only over whole batches, and only over entries that this member is
     known to share with the leader (trap 17)."""
-    index = min(committed, verified)
-    if committed <= max(index, core.commit):
+    index = committed if committed < verified else verified
+    if committed <= index or committed <= core.commit:
         core.fresh_at = core.now
     if index > core.commit:
         core.commit, _ = core.log.newest_not_above(index, core.term)

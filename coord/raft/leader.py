@@ -110,7 +110,7 @@ def replicate_all(core: State) -> None:
             _replicate(core, name, progress, built)
         if progress.sent_round == newest and progress.sent_commit >= core.commit:
             continue
-        commit = min(progress.match, core.commit)
+        commit = progress.match if progress.match < core.commit else core.commit
         if progress.sent_round < newest or (told and progress.sent_commit < commit):
             core.send(name, Heartbeat(core.term, core.commit, newest))
             progress.sent_round = newest
@@ -254,7 +254,7 @@ def advance_commit(core: State) -> bool:
     core.notices.committed(core.now, before)
     core.commit = index
     core.reads.unpark()
-    if max(core.term_start, core.history.latest_index) > before:
+    if core.term_start > before or core.history.latest_index > before:
         # Only these commits let the members be changed; with each heartbeat the leader looks anyway.
         _settle_members(core)
     return True
@@ -280,10 +280,11 @@ def membership_to_pin(core: State) -> Membership | None:
     if not pinned.group_number:
         pinned = replace(pinned, group_number=core.rng.getrandbits(64) | 1)
     for name, record in membership.members.items():
-        known = _as_heard(core, name, record)
-        if known != record:
-            pinned = pinned.with_record(name, known)
-    protocol = min(record.protocol for record in pinned.members.values())
+        if not record.incarnation or core.speaks.get(name) != record.protocol:
+            known = _as_heard(core, name, record)
+            if known != record:
+                pinned = pinned.with_record(name, known)
+    protocol = min([record.protocol for record in pinned.members.values()])
     if protocol > pinned.protocol:
         pinned = replace(pinned, protocol=protocol)
     return pinned if pinned is not membership else None
@@ -356,7 +357,8 @@ def note_round(core: State, progress: Progress, number: int) -> None:
         if sent_at is not None:
             progress.contact = max(progress.contact, sent_at)
             progress.round_trip = core.now - sent_at
-        confirm_reads(core)
+        if core.reads.confirming:
+            confirm_reads(core)
 
 
 def _answer_read(core: State, index: int, readers: list[Reader]) -> None:

@@ -90,7 +90,7 @@ class Log:
         """The batches from the one that begins at `low` to the one that ends at `high`."""
         if low > high:
             return []
-        found = self._batches[self._position(low) : self._position(high) + 1]
+        found = self._batches[bisect_right(self._firsts, low) - 1 : bisect_right(self._firsts, high)]
         assert found[0].first == low and found[-1].last == high, f"{low}-{high} cuts {found[0]!r} or {found[-1]!r}"
         return found
 
@@ -119,9 +119,10 @@ class Log:
         This is how leader and follower skip a whole diverging tail in one step (Raft 5.3, trap 19). Only ends of
         batches count: logs that share an entry share its whole batch.
         """
-        index = min(index, self.last_index)
-        if index == self.last_index and self.last_term <= term:
-            return index, self.last_term
+        if index >= self.last_index:
+            index = self.last_index
+            if self.last_term <= term:
+                return index, self.last_term
         while index > self.base:
             batch = self._batches[self._position(index)]
             if batch.term <= term and batch.last == index:

@@ -115,8 +115,10 @@ class Progress:
         while self.inflight and self.inflight[0][0] <= index:
             self.inflight_bytes -= self.inflight.popleft()[1]
         news = index > self.match
-        self.match = max(self.match, index)
-        self.next = max(self.next, self.match + 1)
+        if news:
+            self.match = index
+        if self.next <= self.match:
+            self.next = self.match + 1
         return news
 
     def lost_since(self, round_number: int, verified: int) -> bool:

@@ -23,7 +23,7 @@ def majority(count: int) -> int:
 
 def held_by_quorum(voters: Collection[str], value: Callable[[str], Ordered]) -> Ordered:
     """The largest v such that a majority of `voters` have a value of v or more."""
-    ranked = sorted([value(name) for name in voters])
+    ranked = sorted(map(value, voters))
     return ranked[-majority(len(ranked))]
 
 

@@ -72,6 +72,10 @@ class PendingReads:
     def gathering(self) -> bool:
         return bool(self._gathering)
 
+    @property
+    def confirming(self) -> bool:
+        return bool(self._confirming)
+
     def ride(self, round_number: int, commit: int) -> None:
         """The gathered reads are confirmed when `round_number` is: they may see the state as of `commit`."""
         self._confirming.append((round_number, commit, self._gathering))

@@ -403,7 +403,6 @@ class State:
     def append_entries(self, kind: int, entries: Sequence[bytes]) -> None:
         """Leader: one more batch at the end of the log."""
         assert self.role == LEADER
-        self.notices.appended(self.now)
         first = self.log.last_index + 1
         self.append(make_batch(kind, self.term, first, self.cluster_time(), entries, len(entries)))
 

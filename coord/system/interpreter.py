@@ -31,8 +31,9 @@ _hurrying: set[object] = set()
 
 def hurry(who: object) -> None:
     """`who` waits for something from now on. Harmless to repeat."""
-    _hurrying.add(who)
-    _settle()
+    if who not in _hurrying:
+        _hurrying.add(who)
+        _settle()
 
 
 def relax(who: object) -> None:

@@ -65,32 +65,33 @@ class Waiter:
         thread = threading.get_ident()
         try:
             hurry(thread)
-            if self._lock.acquire(timeout=min(max(0.0, seconds), _SOON)):
+            if self._lock.acquire(timeout=_SOON if seconds > _SOON else max(0.0, seconds)):
                 return True
         finally:
             relax(thread)
         return seconds > _SOON and self._lock.acquire(timeout=min(seconds - _SOON, threading.TIMEOUT_MAX))
 
 
-#: Process and id of the threads that callers wait for. The garbage collector may run a finalizer there, which uses the
-#: API, and would wait for this very thread, or for one that waits for it.
-_awaited: set[tuple[int, int]] = set()
+#: The threads that callers wait for, each with its process. The garbage collector may run a finalizer there, which uses
+#: the API, and would wait for this very thread, or for one that waits for it.
+_awaited: dict[int, int] = {}
 
 
 @contextmanager
 def awaited() -> Iterator[None]:
     """Marks the present thread as one that callers wait for, and that must not wait for any."""
-    number = os.getpid(), threading.get_ident()
-    _awaited.add(number)
+    number = threading.get_ident()
+    _awaited[number] = os.getpid()
     try:
         yield
     finally:
-        _awaited.discard(number)
+        _awaited.pop(number, None)
 
 
 def is_awaited() -> bool:
     """Whether callers wait for the present thread."""
-    return (os.getpid(), threading.get_ident()) in _awaited
+    process = _awaited.get(threading.get_ident())
+    return process is not None and process == os.getpid()
 
 
 def wait_for(waits: Waits, predicate: Callable[[], bool], seconds: float | None) -> object:
@@ -246,6 +247,23 @@ def attempt(task: Task) -> None:
         _log.exception("a callback raised; it will be called again for the next event")
 
 
+class _OnDemand:
+    """A field that only waiting threads need: it is made when it is first read, and then `_in_use` is set already."""
+
+    def __init__(self, make: Callable[[], Any]) -> None:
+        self._make = make
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        if instance is None:
+            return self
+        fields = vars(instance)
+        fields["_in_use"] = True
+        return fields.setdefault(self._name, self._make())
+
+
 class LoopFuture(Future[Any]):
     """Completed by the loop's thread, which must never run users' code, so callbacks run on the dispatcher's thread.
     That thread completes no future, so a callback may wait for another one.
@@ -255,16 +273,17 @@ class LoopFuture(Future[Any]):
     many takes 60 in all. A test compares the fields with those of `Future` on each Python.
     """
 
+    _condition: Any = _OnDemand(threading.Condition)
+    _waiters: Any = _OnDemand(list)
+    _done_callbacks: Any = _OnDemand(list)
+    _invoke_callbacks: Callable[[], None]
+
     def __init__(self, dispatcher: Dispatcher) -> None:
         # The base's constructor would make all fields. The names here are the base's own, the same since Python 3.2.
         self._dispatcher = dispatcher
+        self._in_use = False
         self._state = RUNNING
         self._result = self._exception = None
-
-    def __getattr__(self, name: str) -> Any:
-        if name not in _FOR_WAITERS:
-            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
-        return self.__dict__.setdefault(name, _FOR_WAITERS[name]())
 
     def set_result(self, result: Any) -> None:
         self._result = result
@@ -277,7 +296,7 @@ class LoopFuture(Future[Any]):
     def _finish(self) -> None:
         # In this order: a thread that comes to wait makes the condition first, and then looks at the state.
         self._state = FINISHED
-        if "_condition" in self.__dict__ and not self._tell(BRIEFLY):
+        if self._in_use and not self._tell(BRIEFLY):
             # A signal handler may have interrupted the thread that has the condition, and wait for this thread.
             self._dispatcher.run(self._tell)
 
@@ -303,14 +322,6 @@ class LoopFuture(Future[Any]):
     def add_done_callback(self, fn: Callable[[Future[Any]], object]) -> None:
         # A callback must not refer to this future, which keeps it: the garbage collector would have to free them.
         super().add_done_callback(partial(_dispatch, self._dispatcher, fn))
-
-
-#: What waiting threads need, by the names that `Future` has for it.
-_FOR_WAITERS: dict[str, Callable[[], Any]] = {
-    "_condition": threading.Condition,
-    "_waiters": list,
-    "_done_callbacks": list,
-}
 
 
 def _dispatch(dispatcher: Dispatcher, fn: Callable[[Future[Any]], object], future: Future[Any]) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Protocol
 
+from coord.engine.engine import Submission
 from coord.engine.proposals import Maker, Proposal
 from coord.engine.reads import Read
 from coord.errors import ClosedError, CoordError
@@ -129,6 +130,12 @@ class WatchedReplica(Replica):
 
     def take_response(self, frame: bytes, name: str, way: Way) -> bool:
         return self._watched(super().take_response, frame, name, way)
+
+    def take_heartbeat(self, frame: bytes, name: str, way: Way) -> bool:
+        return self._watched(super().take_heartbeat, frame, name, way)
+
+    def take_heartbeat_response(self, frame: bytes, name: str, way: Way) -> bool:
+        return self._watched(super().take_heartbeat_response, frame, name, way)
 
     def take(self, handle: Callable[[Core, str, Any], None], frame: bytes, name: str, way: Way) -> bool:
         return self._watched(partial(super().take, handle), frame, name, way)
@@ -350,7 +357,7 @@ class Process:
     def turn(self) -> None:
         """As `Loop._turn`. Raises Crash when the fuse has burned down."""
         if self.calls:
-            self.replica.asked = True
+            self.replica.asked |= any(type(call) is not Submission for call in self.calls)
             self.replica.enqueue(self.proposals)
             self.proposals = []
         calls, self.calls = self.calls, deque()

@@ -306,6 +306,7 @@ _KIND_OF: dict[type[Any], _Kind] = {
     kind.build: kind  # type: ignore[misc]
     for kind in (*_FROM_CLIENT.values(), *_FROM_HOME.values())
 }
+SUBMIT_KIND = _KIND_OF[Submit].number
 HELLO_KIND = _KIND_OF[Hello].number
 #: Messages whose last field is a long list of plain values.
 _LONG = (_KIND_OF[Submit].number, _KIND_OF[Attach].number)

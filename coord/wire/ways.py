@@ -38,7 +38,7 @@ class Way:
         return (
             length == len(frame) >= end
             and frame[:CRC_START] == self._preamble
-            and zlib.crc32(memoryview(frame)[CRC_END:end], self._crc) == crc
+            and zlib.crc32(frame[CRC_END:end], self._crc) == crc
         )
 
 

@@ -25,7 +25,7 @@ def dispatcher() -> Iterator[Dispatcher]:
 def test_it_has_the_fields_of_every_future(dispatcher: Dispatcher) -> None:
     """A Python whose futures have others needs another `LoopFuture`."""
     future, usual = LoopFuture(dispatcher), Future()
-    assert vars(future).keys() - {"_dispatcher"} < vars(usual).keys()
+    assert vars(future).keys() - {"_dispatcher", "_in_use"} < vars(usual).keys()
     for name, value in vars(usual).items():
         assert type(getattr(future, name)) is type(value), name
     with pytest.raises(AttributeError):

@@ -102,7 +102,7 @@ with Group(virtual=True, seed=int(sys.argv[1]), loss=0.05, trace=lines.append) a
             nodes[group.names.index(leader.name)] = group.restart(leader)
         else:
             group.partition([leader])
-            group.run(5)
+            group.run(4)  # for an election, and less than puts a session in jeopardy
             group.heal()
     lines.append(group.wait_converged())
     lines += [repr(node.status()) for node in nodes]

@@ -154,6 +154,9 @@ class QueryService:
             if not pending.over:
                 self._try(pending)
 
+    def is_busy(self) -> bool:
+        return bool(self._pending)
+
     def housekeep(self) -> None:
         """Once a heartbeat."""
         now = self._replica.now

@@ -26,13 +26,14 @@ from coord.member.clients.dead_owners import DeadOwners
 from coord.member.clients.queries import Asked, QueryService
 from coord.member.clients.rate_limit import Admission
 from coord.member.clients.subscriptions import SubscriptionService
+from coord.member.clients.welcome import members_of, welcome
 from coord.options import Options
 from coord.raft.batch import ENTRY_OVERHEAD_BYTES, encode_entry
 from coord.raft.messages import AnyMessage, KeepaliveResponses, Keepalives, MemberAlive
 from coord.raft.roles import LEADER
 from coord.security.permissions import Rights
 from coord.system.logs import Log
-from coord.wire.client_codec import ADDRESS_BYTES_MAX, decode_from_client, encode, is_client_kind, kind_number
+from coord.wire.client_codec import decode_from_client, encode, is_client_kind, kind_number
 from coord.wire.client_messages import (
     ATTACHED,
     BYTES,
@@ -71,7 +72,6 @@ from coord.wire.client_messages import (
     Taken,
     Unwatch,
     Watch,
-    Welcome,
     pages_of,
 )
 from coord.wire.frame import BadFrame, Identity, group_hash
@@ -118,6 +118,8 @@ class Service:
         #: By session: the number of its newest renewal, for the leader. None is sent before `_renewals_due`.
         self._renewals: dict[int, int] = {}
         self._renewals_due = 0.0
+        #: What is said of a single command with its reply, or within a heartbeat: the client wakes once for both.
+        self._taken: dict[Client, Taken] = {}
         #: The leader, the term and the log index of the membership, as clients were last told.
         self._told: tuple[str, int, int] = ("", 0, 0)
         self._strangers = 0
@@ -126,9 +128,12 @@ class Service:
         self._silence_due = 0.0
         self._full_logged = False
 
-    def __len__(self) -> int:
-        """How many clients and dead owners there are to look after."""
-        return len(self.clients) + len(self.dead_owners)
+    def is_busy(self) -> bool:
+        """Whether something waits for `housekeep`, or for a later `flush`."""
+        if not self.clients:
+            return bool(len(self.dead_owners))
+        waiting = self._renewals or self.queries.is_busy() or self.subscriptions.is_busy() or len(self.dead_owners)
+        return bool(waiting or self._taken) or self._told != self._news()
 
     # ----------------------------------------------------------------------------------------------------------------
     # What arrives.
@@ -213,34 +218,7 @@ class Service:
         client.rights = self.rights_of(route, client.name)
         if state == ATTACHED:
             self.clients[route] = client
-        self.send(client, self._welcome(state))
-
-    def _welcome(self, state: str) -> Welcome:
-        core, options = self._replica.core, self._options
-        settings = {
-            "heartbeat": int(options.heartbeat * _NANOSECONDS),
-            "election_timeout": int(options.election_timeout[1] * _NANOSECONDS),
-            "session_ttl": int(options.session_ttl * _NANOSECONDS),
-            "max_value_bytes": options.max_value_bytes,
-            "max_transaction_bytes": options.max_transaction_bytes,
-            "max_batch_bytes": options.max_batch_bytes,
-            "max_frame_bytes": options.max_frame_bytes,
-            "max_client_bytes": options.max_client_bytes,
-            "max_client_questions": options.max_client_questions,
-        }
-        members = [] if state == OTHER_GROUP else self._members()
-        return Welcome(
-            *(self._group_hash, state, core.leader or "", core.term, members),
-            *(core.membership.protocol, settings, self._replica.machine.applied_index),
-        )
-
-    def _members(self) -> list[tuple[str, str, bool]]:
-        """(name, address, voter) of each member, without addresses so long that clients would drop the message."""
-        replica = self._replica
-        found, members = replica.peers(), replica.core.membership.members
-        addresses = {name: found.get(name, record.address) for name, record in members.items()}
-        fitting = {name for name, address in addresses.items() if len(address.encode()) <= ADDRESS_BYTES_MAX}
-        return [(name, addresses[name] if name in fitting else "", members[name].voter) for name in members][:ROWS_MAX]
+        self.send(client, welcome(self._replica, self._group_hash, state))
 
     def _stranger(self, route: bytes, sender: Identity) -> None:
         """The sender said no Hello on this connection, or was forgotten: ask it for one."""
@@ -260,6 +238,7 @@ class Service:
         if not client.session:
             self.send(client, Busy(FRAME, 0, HELLO))  # its Attach was lost
             return
+        self._tell_taken(client)
         streams = client.subscriptions
         before = expected = streams.get(message.stream, 0)
         refused = ""
@@ -277,7 +256,13 @@ class Service:
             if expected == before and refused in (BYTES, FORBIDDEN):
                 self.send(client, Busy(SUBMIT, message.stream, refused))
                 return
-        self.send(client, Taken(message.stream, expected, not refused))
+        self._taken[client] = Taken(message.stream, expected, not refused)
+        if refused or message.number != before or len(client.in_flight) != 1:
+            self._tell_taken(client)
+
+    def _tell_taken(self, client: Client) -> None:
+        if (taken := self._taken.pop(client, None)) is not None:
+            self.send(client, taken)
 
     def _take(self, client: Client, entry: bytes) -> str:
         """Put one entry in the outbox, or return the reason why not."""
@@ -328,6 +313,7 @@ class Service:
         """The outbox began anew, for another leader or for another session of this member. The clients' entries in it
         are gone, so tell clients to send them again."""
         for client in self.clients.values():
+            self._tell_taken(client)
             streams, client.subscriptions = client.subscriptions, {}
             client.in_flight.clear()
             client.bytes = 0
@@ -377,6 +363,7 @@ class Service:
         client.subscriptions.clear()
         client.in_flight.clear()
         client.outcomes.clear()
+        self._taken.pop(client, None)
 
     def _answer_attach(self, client: Client) -> None:
         """Tell the client how its session stands, once this member's state is as new as what the client has seen."""
@@ -461,8 +448,6 @@ class Service:
 
     def publish(self, changed: bool, events: Sequence[LockEvent]) -> None:
         """After each step of the replicated state: tell the clients that it concerns."""
-        if not self.clients:
-            return
         counters = self._replica.counters
         if counters.snapshots_installed != self._installed:
             self._installed = counters.snapshots_installed
@@ -496,6 +481,7 @@ class Service:
         index = self._replica.machine.applied_index
         for page in pages_of(outcomes):
             self.send(client, Replies(client.session, index, page))
+        self._tell_taken(client)
 
     def _jumped(self) -> None:
         """A snapshot skipped entries: tell clients how their sessions stand. They ask for lost replies themselves."""
@@ -512,6 +498,8 @@ class Service:
         if not self.clients:
             return
         replica = self._replica
+        for client in list(self._taken):
+            self._tell_taken(client)
         if not replica.outbox:
             self._bytes = sum(client.bytes for client in self.clients.values())
         if replica.now >= self._silence_due:
@@ -537,13 +525,16 @@ class Service:
                 client.seen_open = False
                 self.send(client, Attached(client.session, machine.applied_index, OVER, [], []))
 
-    def _tell_leader(self) -> None:
+    def _news(self) -> tuple[str, int, int]:
         core = self._replica.core
-        now = (core.leader or "", core.term, core.history.latest_index)
+        return core.leader or "", core.term, core.history.latest_index
+
+    def _tell_leader(self) -> None:
+        now = self._news()
         if now != self._told:
             self._told = now
             if self.clients:
-                hint = Leader(now[0], now[1], self._members())
+                hint = Leader(now[0], now[1], members_of(self._replica))
                 for client in list(self.clients.values()):
                     self.send(client, hint)
 

@@ -225,6 +225,9 @@ class SubscriptionService:
                 for lock in self._by_name[name]:
                     self._sight(lock)
 
+    def is_busy(self) -> bool:
+        return bool(self._watches or self._locks)
+
     def housekeep(self) -> None:
         """Once a heartbeat."""
         now = self._replica.now

@@ -25,12 +25,11 @@ def acknowledge(member: Member, peer: str = "b") -> list[Send]:
     return member.receive(peer, AppendResponse(core.term, True, core.log.last_index, core.rounds.newest))
 
 
-def test_a_write_that_comes_alone_is_made_known_at_once() -> None:
+def test_a_commit_that_concerns_another_member_is_made_known_at_once() -> None:
     member = leader()
-    member.acknowledged_by("b", "c")
-    member.wait(10 * PAUSE)
-    member.propose("three")
-    assert [heartbeat.commit for heartbeat in messages(acknowledge(member), Heartbeat)] == [member.core.commit]
+    assert acknowledge(member) == []
+    member.core.tell_commit(member.now)
+    assert [heartbeat.commit for heartbeat in messages(member.core.take(), Heartbeat)] == [member.core.commit]
 
 
 def test_the_next_append_tells_of_the_commit() -> None:

@@ -74,7 +74,7 @@ class CampaignServed(FaultyServed):
             "frames_received": replica.counters.frames_received,
             "frames_sent": replica.counters.frames_sent,
             "lag_max": replica.counters.loop_lag_max,
-            "clients": len(replica.service),
+            "clients": len(replica.service.clients),
             "shed": dict(replica.service.shed),
             "renewal_messages": self._renewals.messages,
             "renewals": self._renewals.sessions,

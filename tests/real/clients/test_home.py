@@ -54,13 +54,13 @@ def test_a_client_is_welcomed_and_told_what_it_must_know(three: Group, make_clie
     assert welcome.settings["max_value_bytes"] == 64 << 10
     assert welcome.settings["session_ttl"] == three.options.session_ttl * 1_000_000_000
     assert client.identity.fingerprint == replica.identity.fingerprint
-    assert len(replica.service) == 1
+    assert len(replica.service.clients) == 1
 
 
 def test_another_group_says_so(three: Group, make_client: Maker) -> None:
     client = make_client(group="somebody else's")
     assert client.hello("a").state == OTHER_GROUP
-    assert len(three.nodes["a"]._caller.running_loop().engine.service) == 0
+    assert len(three.nodes["a"]._caller.running_loop().engine.service.clients) == 0
 
 
 @pytest.mark.parametrize("which", [0, 1], ids=["leader", "follower"])
@@ -253,8 +253,8 @@ def test_a_silent_client_is_forgotten_and_another_connection_of_one_replaces_the
     client.dialer.set_peers({})
     client.dialer.set_peers(three.peers)
     client.hello(home)
-    assert len(serving) <= 1, "one client counts twice"
-    until(lambda: len(serving) == 0, "it is forgotten")
+    assert len(serving.clients) <= 1, "one client counts twice"
+    until(lambda: len(serving.clients) == 0, "it is forgotten")
     assert serving.shed["silent"] == 1
     client.say(home, Renew(client.session, 1))
     assert client.next(Busy).reason == HELLO
@@ -273,4 +273,4 @@ def test_a_welcome_is_the_same_however_often_it_is_asked_for(three: Group, make_
     client = make_client()
     one, other = client.hello("a"), client.hello("a")
     assert (one.state, other.state, len(client.all(Welcome))) == (ATTACHED, ATTACHED, 2)
-    assert len(three.nodes["a"]._caller.running_loop().engine.service) == 1
+    assert len(three.nodes["a"]._caller.running_loop().engine.service.clients) == 1

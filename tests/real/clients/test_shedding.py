@@ -76,7 +76,7 @@ def test_more_clients_than_may_be(three: Group, make_client: Maker, home: str) -
     assert clients[0].hello(home).state == ATTACHED
     clients[2].say(home, Attach(clients[2].session, 0))
     assert clients[2].next(Busy).reason == HELLO
-    assert len(serving_of(three, home)) == 2
+    assert len(serving_of(three, home).clients) == 2
     other = next(name for name in three.nodes if name != home)
     assert clients[3].hello(other).state == ATTACHED
 
@@ -263,6 +263,7 @@ def test_a_flood_is_dropped_unread_and_counted(
     while not serving.shed["flood"]:
         for _ in range(2000):
             client.dialer.send(home, frame)
+        client.hear()  # which sends what did not fit at once
         answered += other.ask(home, "status").status == "ok"
     assert answered > 0
     assert node.status().term == term

@@ -379,6 +379,8 @@ def test_an_observation_tells_of_every_leader_and_of_nobody(group: Group) -> Non
         assert found is not None
         assert found.name == "b"
         a.close()
+        # A candidate that does not lead leaves the queue in the background.
+        group.wait_until(lambda: queue_length(group) == 0)
         b.close()
         assert next(observation) is None
     with pytest.raises(StopIteration):

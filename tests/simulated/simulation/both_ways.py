@@ -76,6 +76,8 @@ class TwinReplica(WatchedReplica):
             sender, message = decode(frame, self.identity)
             core.step(now, sender.name, sender.incarnation, message)
         core.begin(now)  # as `tick` does when something is due
+        if now >= core.heartbeat_due:
+            core.tick(now)
         for entries in self._proposed:
             core.propose(now, entries)
         while commands := core.take():

@@ -253,7 +253,7 @@ THE_LOG = [
     mutant(
         "what is sent next may lie below what is acknowledged",
         "etcd/raft #149",
-        (Progress, "acked", "self.next = max(self.next, self.match + 1)", "pass"),
+        (Progress, "acked", "self.next = self.match + 1", "pass"),
     ),
     mutant(
         "the leader counts what its own disk has not kept",
@@ -492,6 +492,17 @@ SHORT_TURNS = [
             "or not core.written(persist):\n        return",
             "or not core.written(persist):\n        pass",
         ),
+    ),
+    mutant(
+        "the short way: reads by the lease go on while a commit is not applied",
+        "coord's own",
+        (ShortTurn, "take_response", "self.reads_until = -math.inf", "pass"),
+        world=leases,
+    ),
+    mutant(
+        "the short way: a group that was steady once is steady for ever",
+        "coord's own",
+        (Replica, "turn", "self._awaits_disk = self._steady = False", "self._awaits_disk = False"),
     ),
 ]
 

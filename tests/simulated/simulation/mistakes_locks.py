@@ -36,7 +36,7 @@ from simulation.stories_of_locks import (
     granted_while_the_lease_was_over,
 )
 
-_RENEW = "self._confirm([Confirmation(partial(self._renewed, session, received_at, answer))])"
+_RENEW = "self._confirm_renewal([session], partial(self._renewed, session, received_at, answer))"
 
 LEASES = [
     mutant(

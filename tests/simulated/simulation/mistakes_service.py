@@ -150,7 +150,7 @@ OUTCOMES = [
     mutant(
         "reads are answered before the state is as new as they need",
         "Raft section 8",
-        (Reads, "applied", "and self._ready[0][0] <= index", ""),
+        (Reads, "applied", "and self.ready[0][0] <= index", ""),
     ),
     mutant(
         "reads that nobody could confirm are forgotten",

@@ -18,6 +18,7 @@ from coord.engine.watches import Watch
 from coord.machine import lock_commands
 from coord.machine.config_store import ConfigStore
 from coord.machine.lock_table import LockTable
+from coord.machine.overwrites import Overwrites
 from coord.machine.state_machine import Machine
 from coord.member.joining import Joining
 from coord.member.leader_tasks import LeaderTasks
@@ -241,6 +242,8 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("a silent member's session is ended", Machine, "_expire_session", "self._end_session("),
     ("an ephemeral key is another's", Machine, "_write", "return replies.OWNED_BY_OTHER"),
     ("keys fall due", Machine, "_tick", "writes: list"),
+    ("a renewal waits for the next heartbeat", LeaderTasks, "_confirm_renewal", "self.unhurried.append("),
+    ("a start replays puts without their history", Overwrites, "commit", "self._store.commit("),
     ("a leader ends a session", LeaderTasks, "_expire", "self._expiring.add("),
     ("a session was renewed while its end was considered", LeaderTasks, "_expire", "return\n    if session in"),
     ("a renewal comes while its session's end is on its way", LeaderTasks, "_renewed", "return\n    found"),

@@ -65,6 +65,12 @@ class Promises:
                 "P4: answers a read with what is not committed",
                 process,
             )
+        elif (kind is Append or kind is Heartbeat) and message.commit > process.replica.machine.applied_index:
+            self._truth.require(
+                process.replica.reads_until <= process.replica.now,
+                "P4: tells of a commit while reads by its lease do not see it",
+                process,
+            )
         if kind in _LEADERS_WORDS:
             leader = self._truth.leaders.get(message.term)
             self._truth.require(leader == own, f"{kind.__name__} of term {message.term}, which another leads", process)

@@ -19,6 +19,8 @@ MISTAKES = [
     ("take_append", "follower.follow_commit(core, commit, batch.last)", "pass"),
     ("take_response", "progress.disk_slow = False", "progress.disk_slow = True"),
     ("take_response", "leader.note_round(core, progress, number)", "pass"),
+    ("take_heartbeat", "Heartbeat(core.term, commit, number)", "Heartbeat(core.term, 0, number)"),
+    ("_beat", "leader.tick_leader(core)", "core.heartbeat_due = core.now + core.settings.heartbeat"),
     ("_lead", "leader.replicate_all(core)", "pass"),
 ]
 

@@ -1,0 +1,38 @@
+"""What a member tells its clients of the group and of its own settings."""
+
+from __future__ import annotations
+
+from coord.member.clients.queries import Asked
+from coord.wire.client_codec import ADDRESS_BYTES_MAX
+from coord.wire.client_messages import OTHER_GROUP, ROWS_MAX, Welcome
+
+_NANOSECONDS = 1_000_000_000
+
+
+def welcome(replica: Asked, group_hash: int, state: str) -> Welcome:
+    """The answer to a Hello."""
+    core, options = replica.core, replica.options
+    settings = {
+        "heartbeat": int(options.heartbeat * _NANOSECONDS),
+        "election_timeout": int(options.election_timeout[1] * _NANOSECONDS),
+        "session_ttl": int(options.session_ttl * _NANOSECONDS),
+        "max_value_bytes": options.max_value_bytes,
+        "max_transaction_bytes": options.max_transaction_bytes,
+        "max_batch_bytes": options.max_batch_bytes,
+        "max_frame_bytes": options.max_frame_bytes,
+        "max_client_bytes": options.max_client_bytes,
+        "max_client_questions": options.max_client_questions,
+    }
+    members = [] if state == OTHER_GROUP else members_of(replica)
+    return Welcome(
+        *(group_hash, state, core.leader or "", core.term, members),
+        *(core.membership.protocol, settings, replica.machine.applied_index),
+    )
+
+
+def members_of(replica: Asked) -> list[tuple[str, str, bool]]:
+    """(name, address, voter) of each member, without addresses so long that clients would drop the message."""
+    found, members = replica.peers(), replica.core.membership.members
+    addresses = {name: found.get(name, record.address) for name, record in members.items()}
+    fitting = {name for name, address in addresses.items() if len(address.encode()) <= ADDRESS_BYTES_MAX}
+    return [(name, addresses[name] if name in fitting else "", members[name].voter) for name in members][:ROWS_MAX]

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Literal
 
 from coord.api.coordinator import Coordinator
 from coord.errors import ConfigurationError
-from coord.loading import load_parts
+from coord.loading import await_parts, load_parts
 
 if TYPE_CHECKING:  # and at run time from `load_parts` on
     from coord.api.caller import Caller
@@ -318,3 +318,6 @@ def _check_cache(cache: object) -> tuple[str, ...]:
                 f"cache: {prefix!r} is no prefix of a key: expected a str of up to {KEY_BYTES_MAX} bytes"
             )
     return tuple(cache)
+
+
+await_parts(globals())

@@ -11,9 +11,11 @@ What must not live here: the list of what they use (`coord.parts`).
 
 from __future__ import annotations
 
+import builtins
 import sys
 from importlib import import_module
 from importlib.util import find_spec, module_from_spec
+from typing import Any
 
 import coord._version as version
 from coord.system import forks
@@ -43,7 +45,22 @@ def load_parts() -> None:
             for name in WAITING:
                 waiting = vars(import_module(name))
                 waiting.update({each: part for each, part in parts.items() if each not in waiting})
+                waiting["__builtins__"] = vars(builtins)
             _loaded = True
+
+
+class _Awaited(dict[str, Any]):
+    """The built-in names, and behind them the parts."""
+
+    def __missing__(self, name: str) -> Any:
+        load_parts()
+        return vars(import_module("coord.parts"))[name]
+
+
+def await_parts(names: dict[str, Any]) -> None:
+    """For the last line of a waiting module, with its globals. Then `typing.get_type_hints`, and whatever else
+    evaluates its annotations, loads the parts that they name."""
+    names["__builtins__"] = _Awaited(vars(builtins))
 
 
 def _check_release() -> None:

@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Literal
 
-from coord.loading import load_parts
+from coord.loading import await_parts, load_parts
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Unset
 
 if TYPE_CHECKING:  # and at run time from `load_parts` on
@@ -83,3 +83,6 @@ def open(
         **what,
     )
     return opened.start_later() if lazy else opened.start(timeout)
+
+
+await_parts(globals())

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from coord.errors import ClosedError
-from coord.loading import load_parts
+from coord.loading import await_parts, load_parts
 
 if TYPE_CHECKING:  # and at run time from `load_parts` on
     from coord.api import election as elections
@@ -287,3 +287,6 @@ class Coordinator:
     def counter(self, name: str, default: int = 0) -> Counter:
         """A number that every process may add to: see `coord.Counter`."""
         return Counter(self._caller, name, default)
+
+
+await_parts(globals())

@@ -148,3 +148,9 @@ thread.join()
 def test_a_fork_waits_until_all_is_loaded() -> None:
     """What its parent has half imported, a child could never import."""
     assert run(FORK) == "0\n"
+
+
+def test_annotations_can_be_evaluated_before_anything_was_made() -> None:
+    for function, name in (("connect", "keys"), ("Client.status", "return"), ("Coordinator.lock", "return")):
+        said = run(f"import coord, typing; print(typing.get_type_hints(coord.{function})[{name!r}])")
+        assert "coord." in said and "Error" not in said, said

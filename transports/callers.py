@@ -38,6 +38,8 @@ _MONITORED = zmq.Event.LISTENING | zmq.Event.ACCEPTED | zmq.Event.DISCONNECTED |
 _PAUSE = 10.0
 #: Seconds between two checks while memory grows: for _GROWING seconds after it has grown by _GROWTH bytes.
 _HURRY, _GROWING, _GROWTH = 0.02, 1.0, 8 << 20
+#: Seconds between two looks at the memory while no stranger is connected.
+_AMONG_OURSELVES = 0.5
 #: Checks take no more than this share of the time.
 _SHARE = 0.05
 #: Bytes that may come with a message, besides its one frame.
@@ -170,7 +172,7 @@ class Callers:
                 with self._opened(value) as listener:
                     self._places.add(_place(listener))
             elif kind == zmq.Event.ACCEPTED:
-                now = self._clock()
+                now = self.due = self._clock()
                 self._callers[value] = _Caller(now, endpoint.startswith(b"ipc"), marked_at=now)
                 self._silent.pop(value, None)
                 self._silent[value] = None
@@ -193,9 +195,9 @@ class Callers:
         else:
             self._dropped["ended"] += 1
 
-    def mind(self, now: float, waiting: Callable[[], bool]) -> float:
-        """Call this before a sleep, once it is `due`. `waiting`: whether whole messages wait to be received. Returns
-        how long the sleep may be, in seconds."""
+    def mind(self, now: float, waiting: Callable[[], bool], trusted: int) -> float:
+        """Call this before a sleep, once it is `due`. `waiting`: whether whole messages wait to be received.
+        `trusted`: how many of the connections are of this process's own user. Returns how long the sleep may be."""
         if now >= self._due:
             self._due = now + _HURRY
             memory = self._memory_used()
@@ -207,8 +209,10 @@ class Callers:
                 self._look(now, waiting, memory)
                 took = self._clock() - now
                 self._due = max(self._due, now + took / _SHARE)
-        self.due = now if now < self._hurry_until else self._due
-        return _HURRY if now < self._hurry_until else math.inf
+        if now < self._hurry_until:
+            return _HURRY
+        self.due = self._due if len(self._callers) > trusted else now + _AMONG_OURSELVES
+        return math.inf
 
     def _memory_used(self) -> int:
         """Bytes that this process uses; 0 if that is not known."""

@@ -82,6 +82,18 @@ class Dialer(ZeroMQTransport):
             link.look()
         return super().patience(0.0 if self._heard else timeout)
 
+    def fileno(self) -> int:
+        """As `Poller.fileno`."""
+        assert self._poller is not None, "start comes first"
+        return self._poller.fileno()
+
+    def park(self, timeout: float) -> float:
+        """For a thread that sleeps elsewhere: returns the seconds, `timeout` at most, after which to call `poll(0)`
+        unless `fileno` becomes readable before."""
+        assert self._poller is not None, "start comes first"
+        timeout = self.patience(timeout)
+        return timeout if self._poller.park() else 0.0
+
     def receive(self, limit: int) -> list[Arrival]:
         direct, room = self._direct, (limit + 1) // 2 if self._heard else limit
         arrived = direct.receive(room) if direct is not None and direct.readable else []

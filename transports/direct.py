@@ -199,6 +199,11 @@ class Direct:
         """Up to `limit` frames, with a fair share for each connection."""
         arrived: list[Arrival] = []
         readable = self.readable
+        if len(readable) == 1 and limit:  # as usual
+            connection, _ = readable.popitem()
+            if connection.receive(limit, arrived):
+                readable[connection] = None
+            return arrived
         share = limit // len(readable) or 1
         for connection in list(readable)[:limit]:
             del readable[connection]

@@ -9,8 +9,10 @@ from __future__ import annotations
 import math
 import select
 import struct
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 import zmq
 
@@ -25,7 +27,11 @@ from coord.transports.probe import PENDING, REFUSED, Greeting, Probe
 
 _log = Log("coord.net")
 
-_EVENTS, _POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)
+# By way of pyzmq's own extension, because the process may have loaded another libzmq, too.
+_extension = getattr(sys.modules.get("zmq.backend.cython._zmq"), "__file__", None)
+_zmq_send: Any = nonblocking.find(_extension, "zmq_send") if _extension else None
+
+_EVENTS, _POLLIN, _NOBLOCK = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.NOBLOCK)
 _EVENT = struct.Struct("=Hi")
 #: Why there will be no connection, as a sentence about the peer. After the first two libzmq does not try again.
 _DENIALS = {
@@ -367,7 +373,7 @@ class Link:
         self._reached = self._target
         self._denied.clear()
         self._denied_why = ""
-        self.send = nonblocking.sender(self._dealer)
+        self.send = sender(self._dealer)
         self._drop_direct()
         if not self.key and self._target is not None:
             self.direct = self._services.dial_directly(self.peer, self._target)
@@ -457,6 +463,23 @@ class Link:
         asks_at = math.inf if self._inquiry is None else self._inquiry.due
         self.due = min(self._probe_at, self._resolve_at, self._dial_at, asks_at)
         self._services.planned(self.due)
+
+
+def sender(dealer: zmq.Socket[bytes]) -> Callable[[bytes], bool]:
+    """A function that sends one frame and keeps the interpreter, or returns False. Not for a closed socket."""
+    handle = nonblocking.pointer(dealer.underlying) if _zmq_send is not None else None
+
+    def send_frame(frame: bytes) -> bool:
+        if handle is not None and _zmq_send(handle, frame, len(frame), _NOBLOCK) >= 0:
+            return True
+        # Also after a failure: pyzmq repeats a call that a signal has interrupted.
+        try:
+            dealer.send(frame, _NOBLOCK)
+        except zmq.ZMQError:
+            return False
+        return True
+
+    return send_frame
 
 
 def _has_frame(dealer: zmq.Socket[bytes]) -> bool:

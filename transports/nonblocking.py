@@ -16,8 +16,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-import zmq
-
 with suppress(ImportError):
     import ctypes
 
@@ -25,10 +23,9 @@ with suppress(ImportError):
 PIECE_BYTES = 128 << 10
 #: A peer that is gone must not end a host that does not ignore SIGPIPE.
 NO_SIGNAL = int(getattr(socket, "MSG_NOSIGNAL", 0))
-_NOBLOCK = int(zmq.NOBLOCK)
 
 
-def _find(library: str | None, name: str) -> Any:
+def find(library: str | None, name: str) -> Any:
     """That C function of the library, or of one that it is linked with; None if there is none. Its arguments are not
     declared, which would double the cost of a call: pass bytes, ctypes' own types, and small positive numbers."""
     if sys.platform != "linux" or "ctypes" not in globals():
@@ -39,10 +36,7 @@ def _find(library: str | None, name: str) -> Any:
         return None
 
 
-_write, _send, _receive = _find(None, "write"), _find(None, "send"), _find(None, "recv")
-# By way of pyzmq's own extension, because the process may have loaded another libzmq, too.
-_extension = getattr(sys.modules.get("zmq.backend.cython._zmq"), "__file__", None)
-_zmq_send = _find(_extension, "zmq_send") if _extension else None
+_write, _send, _receive = find(None, "write"), find(None, "send"), find(None, "recv")
 
 
 def write(fd: int, data: bytes) -> None:
@@ -86,18 +80,6 @@ def _receive_as_usual(connection: socket.socket) -> bytes | None:
         return None
 
 
-def sender(dealer: zmq.Socket[bytes]) -> Callable[[bytes], bool]:
-    """A function that sends one frame, or returns False. Let go of it before the socket is closed."""
-    handle = ctypes.c_void_p(dealer.underlying) if _zmq_send is not None else None
-
-    def send_frame(frame: bytes) -> bool:
-        if handle is not None and _zmq_send(handle, frame, len(frame), _NOBLOCK) >= 0:
-            return True
-        # Also after a failure: pyzmq repeats a call that a signal has interrupted.
-        try:
-            dealer.send(frame, _NOBLOCK)
-        except zmq.ZMQError:
-            return False
-        return True
-
-    return send_frame
+def pointer(address: int) -> Any:
+    """An address as an argument for what `find` has found."""
+    return ctypes.c_void_p(address)

@@ -70,6 +70,15 @@ class Poller:
             if handler is not None:
                 handler()
 
+    def fileno(self) -> int:
+        """A descriptor that is readable when `poll` would return at once, after `park`; -1 if the system has none."""
+        return int(self._poll.fileno()) if self._has_epoll else -1
+
+    def park(self) -> bool:
+        """The owner goes to sleep elsewhere, where it watches `fileno`. False: it must not, as it was woken before."""
+        self._parked = True
+        return not self._woken
+
     def wake(self) -> None:
         """End the current or next `poll` at once. From any thread or signal handler, also after `close`."""
         self._woken = True

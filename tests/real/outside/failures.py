@@ -78,6 +78,8 @@ class Failing:
     def wrap(self, real: Callable[..., Any], name: str, error: Callable[[], Exception]) -> Callable[..., Any]:
         def call(*arguments: Any, **more: Any) -> Any:
             frame: Any = sys._getframe(1)
+            if frame.f_code.co_name == "accept" and "fileno" in more:  # it has its descriptor already
+                return real(*arguments, **more)
             lines: list[str] = []
             while frame is not None and len(lines) < 4:
                 if frame.f_code.co_filename.startswith(ROOT):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from node.group import until
 from processes.harness import Group
 
 #: Far longer than what happens here, so that no noise of the machine deposes anybody. A follower asks after a fifth.
@@ -22,7 +23,7 @@ def test_a_busy_leader_leads_on_and_a_stopped_one_is_replaced(tmp_path: Path) ->
         witness = group.followers()[0]
         leader.pause()
         witness.call("put", key="k", value=2, timeout=60.0)
-        assert f"after {leader.name}: the leader's process stands still" in witness.tail()
+        until(lambda: f"after {leader.name}: the leader's process stands still" in witness.tail(), "its log")
         leader.resume()
         assert leader.call("entry", key="k", linearizable=True, timeout=60.0)[0] == 2
         assert leader.call("status")["role"] == "follower"

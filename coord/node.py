@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from coord.api.coordinator import Coordinator
 from coord.errors import ClosedError, ConfigurationError, IdentityError, Unavailable
-from coord.loading import load_parts
+from coord.loading import await_parts, load_parts
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Unset
 from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 
@@ -30,8 +30,9 @@ if TYPE_CHECKING:  # and at run time from `load_parts` on
     from coord.client import Client
     from coord.control.on_demand import Control
     from coord.engine.counters import Counters
-    from coord.engine.loop import Loop, founding_epoch
+    from coord.engine.loop import Loop
     from coord.health import Health, MemberHealth
+    from coord.member.epoch import founding_epoch
     from coord.member.figures import figures_of, round_trips_of
     from coord.member.promised_leases import promised
     from coord.member.replica import Replica, member_of
@@ -521,3 +522,6 @@ def _forget(number: int, fingerprint: int) -> None:
 
 def _rights_of(keys: Keys, transport: Transport, route: bytes, name: str) -> Rights | None:
     return keys.rights(transport.key_of(route), name)
+
+
+await_parts(globals())

@@ -28,8 +28,9 @@ from coord.api.status import Member, Status
 from coord.client import Client
 from coord.control.on_demand import Control
 from coord.engine.counters import Counters
-from coord.engine.loop import Loop, founding_epoch
+from coord.engine.loop import Loop
 from coord.health import ClientHealth, Health, MemberHealth
+from coord.member.epoch import founding_epoch
 from coord.member.figures import figures_of, round_trips_of
 from coord.member.promised_leases import promised
 from coord.member.replica import Replica, member_of

@@ -19,12 +19,12 @@ from hashlib import blake2b, sha256
 
 from coord.cli.output import print_json, printable
 from coord.control.errors import OK, USAGE, CommandError
-from coord.engine.loop import founding_epoch
 from coord.errors import ConfigurationError, StorageError
 from coord.machine import commands
 from coord.machine.config_store import ConfigStore
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import Cut, State, read_state
+from coord.member.epoch import founding_epoch
 from coord.raft.batch import COMMANDS, MEMBERSHIP, encode_entry, make_batch
 from coord.raft.membership import FIRST_PROTOCOL, Membership, membership_in, membership_of
 from coord.raft.messages import HardState, SnapshotMeta

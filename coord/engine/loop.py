@@ -18,13 +18,15 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from coord.engine.engine import Engine, Submission
 from coord.engine.proposals import Maker, Proposal
 from coord.engine.reads import Read
+from coord.engine.shared_thread import Guest, Turns, share
 from coord.errors import ClosedError, CoordError, Unavailable
 from coord.system import logs
 from coord.system.clock import clock
@@ -32,6 +34,7 @@ from coord.system.forks import Guard
 from coord.system.green_threads import refuse_eventlet
 from coord.system.interpreter import FEW, hurry, relax
 from coord.system.threads import (
+    Bell,
     Dispatcher,
     Event,
     LoopFuture,
@@ -44,6 +47,7 @@ from coord.system.threads import (
     wait_for,
 )
 from coord.transports.base import Transport
+from coord.transports.dialer import Dialer
 
 _log = logs.Log("coord.host")
 
@@ -60,10 +64,6 @@ _FLUSH_SECONDS = 0.5
 _LEAVING_SECONDS = 0.05
 #: Seconds until it is tried again to start a thread, if the system had none to give.
 _NO_THREAD_SECONDS = 0.5
-#: Epochs count minutes from here, 2025-01-01: a group that forgot everything gets a later one when it is founded anew.
-_EPOCH_BEGAN = 1_735_689_600
-#: Of the volatile group that this process has founded last.
-_last_epoch = 0
 #: A turn that starts this much later than it was due is logged, because the host starves this thread.
 _LATE_SECONDS = 0.5
 
@@ -86,8 +86,8 @@ class Loop:
         self.started_at = 0.0
         #: Seconds by which the last turn came after it was due.
         self.lag = 0.0
-        #: When the thread last began to work.
-        self._woke_at = clock()
+        #: When the next turn is due, while the thread sleeps; infinite while it does not.
+        self._due = math.inf
         self._beat, self._next_beat = beat, float("inf")
         self._build: Callable[[Loop, random.Random], Engine] | None = build
         #: What has to live as long as the thread does, though nobody else may refer to it any more.
@@ -125,6 +125,9 @@ class Loop:
         #: Held while the thread works. A fork waits for it, since the thread's locks would stay locked in the child.
         self._still = Guard()
         self._thread = threading.Thread(target=self._run, name=f"coord-{name}", daemon=True)
+        #: The loop is on the thread that clients share, which goes on without it; and it has had its last turn there.
+        self._shares = self._left = False
+        self._bell = Bell()
 
     # ----------------------------------------------------------------------------------------------------------------
     # How other threads tell the time and wait.
@@ -314,14 +317,22 @@ class Loop:
         a thread that hangs in the disk is left behind, and ends once it wakes. Without `end_session`, the session stays
         open until its ttl is over."""
         self.stop_soon(timeout, end_session=end_session)
-        if self._thread.is_alive() and not is_awaited():
-            self._thread.join(timeout + 2.0)
-            if self._thread.is_alive():
-                _log.warning("%s: its thread is still busy after %g s and is left behind", self.name, timeout + 2.0)
+        if not is_awaited() and not self._join(clock() + timeout + 2.0):
+            _log.warning("%s: its thread is still busy after %g s and is left behind", self.name, timeout + 2.0)
         if self._stop_deadline is not None and not is_awaited():
             self.dispatcher.join(max(0.0, self._stop_deadline - self.clock()))
         logs.flush(_FLUSH_SECONDS)
         self._gone.set()
+
+    def _join(self, deadline: float) -> bool:
+        """Wait for the last turn, and for the end of the thread unless other clients need it."""
+        if not self._thread.is_alive() and not self._shares:
+            return True
+        if not self._bell.wait_for(lambda: self._left, deadline - clock()):
+            return False
+        if not self._shares:
+            self._thread.join(max(0.0, deadline - clock()))
+        return True
 
     def stop_soon(self, timeout: float, *, end_session: bool = True) -> None:
         """`stop`, without waiting for it."""
@@ -370,9 +381,26 @@ class Loop:
 
     def _run(self) -> None:
         with awaited():
-            self._live()
+            turns = self._live()
+            with suppress(StopIteration):
+                seconds = next(turns)
+                if isinstance(self.transport, Dialer):
+                    self._shares = True
+                    if share(Guest(turns, self.transport, self._moved, self._has_left, self.at_end)):
+                        return
+                while True:
+                    seconds = turns.send(seconds)
+            self._has_left(True)
 
-    def _live(self) -> None:
+    def _moved(self) -> None:
+        self._thread = threading.current_thread()
+
+    def _has_left(self, thread_ends: bool) -> None:
+        self._shares = not thread_ends
+        self._left = True
+        self._bell.ring()
+
+    def _live(self) -> Turns:
         try:
             self._set_up()
         except BaseException as error:
@@ -381,18 +409,23 @@ class Loop:
             self._ready.set()
             return
         self._ready.set()
+        engine, transport = self.engine, self.transport
         try:
-            engine = self.engine
+            transport.poll((yield 0.0))
             while self._stop_deadline is None and engine.failure is None:
-                self._turn()
-            if self.engine.failure is None:
-                self._leave()
-        except Exception as error:
+                if (seconds := self._turn()) is not None:
+                    transport.poll((yield seconds))
+            if engine.failure is None:
+                for seconds in self._leave():
+                    transport.poll((yield seconds))
+        except GeneratorExit:
+            raise  # in a forked child, or at the interpreter's end: nothing here is its to close
+        except BaseException as error:
             # A bug in coord or below it: better a dead member than a half-alive one that still answers heartbeats.
             _log.exception("%s: stopped by an internal error", self.name)
-            self.engine.end(CoordError(f"member stopped by an internal error, please report it: {error!r}"))
-        finally:
-            self._let_go()
+            failure = CoordError(f"member stopped by an internal error, please report it: {error!r}")
+            logs.clean_up(_log, partial(engine.end, failure))
+        self._let_go()
 
     def _set_up(self) -> None:
         # Not seeded from anything shared: two members must not draw the same timeouts.
@@ -405,43 +438,41 @@ class Loop:
         self._engine.counters.transport_dropped = self.transport.dropped()
         self.started_at = time.time()
         self._next_beat = clock() + self._beat
-        self._turn(0.0)
+        self._turn()
 
-    def _turn(self, longest: float = math.inf, over: Callable[[], bool] | None = None) -> None:
-        """One turn of the engine, then sleep until there is more to do, `longest` seconds at most; not if `over()`."""
+    def _turn(self) -> float | None:
+        """One turn of the engine. Returns the seconds to sleep at most; None: go on without a look at the transport."""
+        engine, began = self._engine, clock()
+        assert engine is not None
+        self.lag = 0.0
+        if began > self._due or began > self._next_beat:
+            # The beat may have fallen due while the thread worked, and counts too.
+            self._note_lag(began - min(self._due, self._next_beat))
+        self._next_beat = beat = began + self._beat
         if not self._many:
             hurry(self)
         with self._still.lock:
             due = self._work()
-        if over is not None and over():
-            return
         now = clock()
+        engine.counters.busy += now - began
         if due is None:
-            if self._flooded:
-                self.transport.poll(0.0)  # not only frames count: connections come and go, and timers fall due
-            self._note_lag(now, 0.0)
-            return
-        engine = self.engine
-        engine.counters.busy += now - self._woke_at
+            self._due = math.inf
+            # In a flood not only frames count: connections come and go. And other clients want their turn.
+            return 0.0 if self._flooded or self._shares else None
         under_way = engine.under_way
         self._many = under_way > FEW
         if self._many or not under_way:
             relax(self)
-        self.transport.poll(min(due - now, self._next_beat - now, longest) if due > now else 0.0)
-        self._woke_at = woke_at = clock()
-        self._note_lag(woke_at, woke_at - (due if due > now else now))
+        if due > beat:
+            due = beat
+        self._due = due if due > now else now
+        return self._due - now
 
-    def _note_lag(self, now: float, late: float) -> None:
-        """A turn begins, `late` seconds after it was due while the thread slept. The beat may have fallen due while it
-        worked, and counts too."""
-        if now > self._next_beat:
-            late = max(late, now - self._next_beat)
-        self._next_beat = now + self._beat
-        self.lag = late if late > 0.0 else 0.0
-        if late > 0.0:
-            self.engine.counters.late(late)
-            if late > _LATE_SECONDS:
-                _log.warning("%s: woke %.2f s late; the host keeps its interpreter or processor busy", self.name, late)
+    def _note_lag(self, lag: float) -> None:
+        self.lag = lag
+        self.engine.counters.late(lag)
+        if lag > _LATE_SECONDS:
+            _log.warning("%s: woke %.2f s late; the host keeps its interpreter or processor busy", self.name, lag)
 
     def _do_chores(self, now: float) -> None:
         self._chores_due = now + _CHORES_SECONDS
@@ -496,21 +527,24 @@ class Loop:
                 waiting.append(entry)
         self._conditions = waiting
 
-    def _leave(self) -> None:
-        """End the session and hand leadership over, as long as there is time."""
+    def _leave(self) -> Iterator[float]:
+        """End the session and hand leadership over, as long as there is time. Yields seconds to sleep."""
         engine = self.engine
         # What callers asked for before the stop goes first.
-        self._turn(0.0)
+        self._turn()
+        yield 0.0
         if self._end_session:
-            self._turn_until(lambda: not engine.close_session())
+            yield from self._turn_until(lambda: not engine.close_session())
         if engine.hand_over():
-            self._turn_until(lambda: engine.handed_over() is not None)
+            yield from self._turn_until(lambda: engine.handed_over() is not None)
 
-    def _turn_until(self, over: Callable[[], bool]) -> None:
+    def _turn_until(self, over: Callable[[], bool]) -> Iterator[float]:
         """Run turns until `over()`, but stop when time is up or the group cannot be expected to answer."""
         assert self._stop_deadline is not None
         while not over() and self.engine.may_decide() and self.clock() < self._stop_deadline:
-            self._turn(_LEAVING_SECONDS, over)
+            seconds = self._turn()
+            if not over():
+                yield min(seconds or 0.0, _LEAVING_SECONDS)
 
     def _let_go(self) -> None:
         self._closed = True
@@ -518,7 +552,7 @@ class Loop:
         if engine is not None:
             if engine.failure is None and self._stop_deadline is not None:
                 patience = self._stop_deadline - self.clock()
-            engine.end(ClosedError(f"member {self.name!r} has been stopped"))
+            logs.clean_up(_log, partial(engine.end, ClosedError(f"member {self.name!r} has been stopped")))
         # From here on, callers' threads themselves run what they post.
         self._ended.set()
         for worker in list(self._workers):
@@ -546,27 +580,12 @@ class Loop:
         relax(self)
 
 
-def founding_epoch(volatile: bool = False) -> int:
-    """Minutes since 2025: the epoch of a group founded now. volatile: the member has forgotten all earlier groups; so
-    this is more than the epoch of those that this process has founded."""
-    global _last_epoch
-    now = time.time()
-    if now < _EPOCH_BEGAN:
-        _log.warning(
-            "the clock says %s, so fencing tokens may begin anew with each start of a member without a data_dir, and "
-            "be refused: set the clock before the start, or give a data_dir",
-            time.strftime("%Y-%m-%d", time.gmtime(now)),
-        )
-    epoch = max(1, int(now - _EPOCH_BEGAN) // 60)
-    if volatile:
-        epoch = _last_epoch = max(epoch, _last_epoch + 1)
-    return epoch
-
-
 def _raise(error: Exception) -> None:
     raise error
 
 
 def _drain(items: deque[Any]) -> list[Any]:
     """Everything queued now; what other threads add meanwhile waits for the next turn."""
+    if len(items) == 1:
+        return [items.popleft()]
     return [items.popleft() for _ in range(len(items))]

@@ -272,7 +272,8 @@ class VirtualLoop(Loop):
         self._end_session = end_session
         self._stop_deadline = self.clock() + timeout
         if self.engine.failure is None:
-            self._leave()
+            for _ in self._leave():
+                pass  # its turns let time pass
         self.end(ClosedError(f"member {self.name!r} has been stopped"))
 
     def end(self, error: CoordError) -> None:
@@ -294,12 +295,11 @@ class VirtualLoop(Loop):
         for executor in [self.dispatcher, *self._executors]:
             executor.close()
 
-    def _turn(self, longest: float = 0.0, over: Callable[[], bool] | None = None) -> None:
-        """Let the process have its next turn. `over` tells a real loop not to sleep afterwards; this one never does."""
+    def _turn(self) -> None:
+        """Let the process have its next turn."""
         process, turns = self.process, self.engine.counters.turns
         self._want_turn()
-        limit = max(longest, 2 * _TURN_SECONDS)
-        self.world.wait(lambda: process.dead or self.engine.counters.turns != turns, limit)
+        self.world.wait(lambda: process.dead or self.engine.counters.turns != turns, 2 * _TURN_SECONDS)
 
     def _want_turn(self) -> None:
         """Ask for a turn a little later, so that time passes even if a caller asks again and again."""

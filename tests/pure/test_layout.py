@@ -99,7 +99,8 @@ PURE_LIBRARY = {
 WALL_CLOCKS = {"time.time", "time.time_ns", "datetime.now", "datetime.datetime.now", "datetime.utcnow"}
 #: Who may look at it all the same, and for what.
 WALL_CLOCK_USERS = {
-    "coord/engine/loop.py": "when the node was started, shown to people; the epoch of a new group",
+    "coord/engine/loop.py": "when the node was started, shown to people",
+    "coord/member/epoch.py": "the epoch of a new group",
     "coord/member/figures.py": "when things happened, as Prometheus wants to know it",
     "metrics/multiprocess.py": "which process wrote last, as prometheus_client compares it",
     "coord/api/job_records.py": "when a job began and ended, shown to people",

@@ -21,11 +21,11 @@ from coord.cli.recover import LEAP, begin_anew, found, next_epoch
 from coord.cli.snapshot import NOTES_SUFFIX, Notes, open_file, write_file
 from coord.control.errors import FAILED, NO_QUORUM, USAGE, CommandError
 from coord.control.state_export import Saved
-from coord.engine.loop import founding_epoch
 from coord.machine import commands
 from coord.machine.lock_table import EPOCH_SHIFT
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import read_state
+from coord.member.epoch import founding_epoch
 from coord.node import Node
 from coord.raft.membership import membership_of
 from coord.storage.offline import open_stopped

@@ -117,8 +117,7 @@ def test_it_has_one_thread_and_leaves_signals_alone(three: ClientGroup) -> None:
     before = set(threading.enumerate())
     client = three.client("only-one")
     client.config["k"] = client.config.get("k", 0)
-    new = {thread.name for thread in set(threading.enumerate()) - before}
-    assert new == {"coord-only-one"}
+    until(lambda: {thread.name for thread in set(threading.enumerate()) - before} <= {"coord-clients"}, "one thread")
     assert [signal.getsignal(number) for number in signal.valid_signals()] == handlers
 
 

@@ -50,17 +50,16 @@ class Stand:
     """As much of a loop as one turn needs."""
 
     def __init__(self, hurrying, under_way):
-        self._many, self._flooded, self._woke_at, self._next_beat = False, False, 0.0, math.inf
+        self._many, self._flooded, self._due, self._next_beat, self._beat = False, False, math.inf, math.inf, 1.0
         self._still = SimpleNamespace(lock=nullcontext())
-        self.engine = SimpleNamespace(under_way=under_way, counters=SimpleNamespace(busy=0.0))
-        self.transport = SimpleNamespace(poll=lambda seconds: self.asleep.append(self in hurrying))
+        self._engine = SimpleNamespace(under_way=under_way, counters=SimpleNamespace(busy=0.0))
         self.at_work, self.asleep, self._hurrying = [], [], hurrying
 
     def _work(self):
         self.at_work.append(self in self._hurrying)
         return math.inf
 
-    def _note_lag(self, now, late):
+    def _note_lag(self, lag):
         pass
 
 
@@ -69,8 +68,9 @@ class Stand:
 )
 def test_it_hurries_at_work_and_while_it_waits_for_a_few_answers(hurrying, under_way, at_work, asleep):
     loop = Stand(hurrying, under_way)
-    Loop._turn(loop)
-    Loop._turn(loop)
+    for _ in range(2):
+        Loop._turn(loop)
+        loop.asleep.append(loop in hurrying)
     assert (loop.at_work[-1], loop.asleep) == (at_work, [asleep] * 2)
 
 

@@ -52,20 +52,12 @@ class Member:
         turn = Loop._turn
         turns, work = self._turns, self._work
 
-        def timed(loop: Loop, *arguments: float) -> None:
-            transport: Any = loop.transport
-            poll, began, worked = transport.poll, time.perf_counter(), time.thread_time()
-
-            def end(timeout: float) -> None:
-                turns.append(time.perf_counter() - began)
-                work.append(time.thread_time() - worked)
-                poll(timeout)
-
-            transport.poll = end
-            try:
-                turn(loop, *arguments)
-            finally:
-                del transport.poll
+        def timed(loop: Loop) -> float | None:
+            began, worked = time.perf_counter(), time.thread_time()
+            seconds = turn(loop)
+            turns.append(time.perf_counter() - began)
+            work.append(time.thread_time() - worked)
+            return seconds
 
         Loop._turn = timed
 

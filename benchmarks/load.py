@@ -87,6 +87,17 @@ def in_a_busy_host(client: Client, threads: int, in_c: bool, seconds: float) -> 
         return open_loop(client, "put", 20, 4, seconds)
 
 
+def between_work(client: Client, threads: int, seconds: float) -> Any:
+    """A write after each pause of 50 ms. Its time counts from the call, and not from the end of the pause."""
+    put, took, end = CALLS["put"](client), load.Histogram(), time.perf_counter() + seconds
+    with _busy(threads, in_c=False):
+        while (began := time.perf_counter()) < end:
+            put(len(took))
+            took.add([time.perf_counter() - began])
+            time.sleep(0.05)
+    return load.Result(seconds, took).to_json()
+
+
 def moments(client: Client, calls: int) -> Any:
     """Of so many writes, one after the other: when each was called, and when it was answered, in seconds since 1970."""
     put, found = CALLS["put"](client), []
@@ -111,6 +122,7 @@ ORDERS: dict[str, Callable[..., Any]] = {
     "fan out": fan_out,
     "beside a hog": beside_a_hog,
     "in a busy host": in_a_busy_host,
+    "between work": between_work,
     "leader": lambda client: client.leader(),
     "hand over": lambda client: client.hand_over(),
     "syncs": lambda client: client.syncs(),

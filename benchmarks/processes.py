@@ -13,6 +13,7 @@ import select
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -87,12 +88,8 @@ class Process:
         self._keeper.wait(_GONE_SECONDS)
 
     def processor(self) -> float | None:
-        """Seconds of processor time it has used; None where the system has no /proc."""
-        try:
-            fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
-        except OSError:
-            return None
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        """Seconds of processor time it has used; None on other systems than Linux."""
+        return processor_of(self.pid)
 
     def memory(self) -> int | None:
         """Bytes of it that are in memory; None where the system has no /proc."""
@@ -100,6 +97,14 @@ class Process:
             return int(Path(f"/proc/{self.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
         except OSError:
             return None
+
+
+def processor_of(pid: int) -> float | None:
+    """By the clock that clock_getcpuclockid(3) names. /proc counts hundredths of a second: too coarse for idle ones."""
+    try:
+        return time.clock_gettime(~pid << 3 | 2) if sys.platform == "linux" else None
+    except OSError:
+        return None
 
 
 class LoadProcess(Process):

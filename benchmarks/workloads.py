@@ -9,7 +9,7 @@ import signal
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from benchmarks.processes import ANSWER_SECONDS, Failed
@@ -138,6 +138,20 @@ def _busy(threads: int, *, in_c: bool = False) -> Measure:
     return measure
 
 
+def _busy_hosts(group: Group, plan: Plan) -> Figure:
+    """Each of three hosts computes, and writes now and then."""
+    order = {"threads": 1, "seconds": 2 * plan.seconds}
+    with ThreadPoolExecutor(len(group.running)) as waits:
+        answers = waits.map(lambda at: group.ask(at, "between work", **order), group.running)
+        result = Result.joined([Result.from_json(answer) for answer in answers])
+    return Figure(1000 * result.took.quantile(0.5), result)
+
+
+def _keep_busy(group: Group, plan: Plan) -> None:
+    """For as long as `coord.open` takes to notice it."""
+    _busy_hosts(group, replace(plan, seconds=15.0))
+
+
 def _gap(after: float, disturb: Callable[[Group, str], None], heal: Callable[[Group, str], None]) -> Measure:
     """The longest time in which no write came through, of the second before something happens to the leader and `after`
     seconds afterwards. The callers are on a follower."""
@@ -161,7 +175,6 @@ def _gap(after: float, disturb: Callable[[Group, str], None], heal: Callable[[Gr
 def _idle(group: Group, plan: Plan) -> Figure:
     """Processor time of a member to which nothing happens."""
     members = list(group.running.values())
-    # Processor time is told in hundredths of a second, and there should be little of it.
     seconds = 5 * plan.seconds
     before = [member.processor() for member in members]
     time.sleep(seconds)
@@ -238,6 +251,9 @@ WORKLOADS: dict[str, Workload] = {
     "busy-1": Workload("the same, 1 thread computes", _busy(1), "ms"),
     "busy-4": Workload("the same, 4 threads compute", _busy(4), "ms"),
     "busy-c": Workload("the same, 1 thread in long C calls", _busy(1, in_c=True), "ms"),
+    "busy-hosts": Workload(
+        "put, 1 thread computes in each of 3 hosts", _busy_hosts, "ms", terms=Terms(workers=True), prepare=_keep_busy
+    ),
     "paced": Workload("paced puts, p99", _paced, "ms"),
     "idle": Workload("idle, processor time of a member", _idle, "%"),
     "leader-killed": Workload(

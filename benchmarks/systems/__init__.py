@@ -80,6 +80,8 @@ class Terms:
     patience: float = 10.0
     #: Whether the log is kept whole, rather than cut off at snapshots.
     whole_log: bool = False
+    #: Each member has a worker process beside it, which uses it as workers do by default.
+    workers: bool = False
 
 
 class Group(ABC):
@@ -175,7 +177,7 @@ class Served(Group):
         super().start()
         settings = {"addresses": self.addresses, "patience": self.terms.patience}
         # The operator asks what is no load, also while the callers are busy.
-        for name in ("callers", "operator"):
+        for name in ("callers", "operator", *(self.members if self.terms.workers else ())):
             self._clients[name] = LoadProcess(self.module, settings, self.directory / f"{name}.log")
 
     def stop(self) -> None:
@@ -187,4 +189,5 @@ class Served(Group):
         return [*super().processes(), self._clients["callers"]]
 
     def ask(self, at: str, do: str, **order: Any) -> Any:
-        return self._clients["callers" if order else "operator"].ask(do, at=at, **order)
+        callers = at if self.terms.workers else "callers"
+        return self._clients[callers if order else "operator"].ask(do, at=at, **order)

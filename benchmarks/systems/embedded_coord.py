@@ -12,7 +12,7 @@ from coord.cli.load import CoordTarget
 
 
 class CoordClient(CoordTarget, MemberClient):
-    def __init__(self, node: coord.Node) -> None:
+    def __init__(self, node: coord.Coordinator) -> None:
         CoordTarget.__init__(self, node)
         MemberClient.__init__(self)
         self._node = node
@@ -26,6 +26,8 @@ class CoordClient(CoordTarget, MemberClient):
 
 def connect(settings: dict[str, Any], at: str) -> Client:
     options = coord.Options(**settings["options"])
+    if settings.get("workers"):
+        return CoordClient(coord.open(at, **settings["node"], options=options))
     node = coord.Node(at, **settings["node"], metrics=settings.get("metrics"), options=options)
     return CoordClient(node.start())
 
@@ -49,7 +51,7 @@ class Coord(Embedded):
         if self.terms.whole_log:
             options["snapshot_entries"] = 1 << 30
         node = {"bind": self._peers[member], "peers": self._peers, "data_dir": str(self.directory / member)}
-        return {"at": member, "node": node, "options": options}
+        return {"at": member, "node": node, "options": options, "workers": self.terms.workers}
 
 
 class CoordWithLeases(Coord):

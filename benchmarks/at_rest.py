@@ -1,0 +1,85 @@
+"""`python -m benchmarks.at_rest`: what idle members and clients cost, and how long a start with a long log takes.
+
+Linux only. What must not live here: comparisons with other systems (`python -m benchmarks`).
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import re
+import statistics
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from shutil import copytree, ignore_patterns
+
+import coord
+from benchmarks.processes import Ports, processor_of, temporary_directory
+from benchmarks.systems import Terms
+from benchmarks.systems.embedded_coord import Coord
+from coord.cli import load
+
+IDLE_SECONDS, SETTLE_SECONDS = 15.0, 3.0
+ENTRIES, STARTS = 100_000, 5
+
+
+def _used(pid: int) -> tuple[float, int]:
+    """Seconds of processor time, and how often a thread has gone to sleep."""
+    told = "".join(path.read_text() for path in Path(f"/proc/{pid}/task").glob("*/status"))
+    return processor_of(pid) or 0.0, sum(map(int, re.findall(r"\nvoluntary_ctxt_switches:\s*(\d+)", told)))
+
+
+def _watch(processes: dict[str, int], each_of: int = 1) -> None:
+    time.sleep(SETTLE_SECONDS)
+    before = {name: _used(pid) for name, pid in processes.items()}
+    time.sleep(IDLE_SECONDS)
+    for name, pid in processes.items():
+        share, wakes = (
+            (now - then) / IDLE_SECONDS / each_of for now, then in zip(_used(pid), before[name], strict=True)
+        )
+        print(f"idle {name}: {share:.3%} of a processor, {wakes:.1f} wake-ups a second", flush=True)
+
+
+def idle(directory: Path) -> None:
+    with ExitStack() as stack:
+        group = Coord(directory, Ports(), Terms())
+        stack.callback(group.stop)
+        group.start()
+        leader = group.leader()
+        _watch({"leader" if name == leader else f"follower {name}": one.pid for name, one in group.running.items()})
+        for count in (1, 50):
+            with ExitStack() as clients:
+                for _ in range(count):
+                    clients.enter_context(coord.connect(group.settings(leader)["node"]["peers"]))
+                _watch({f"client, one of {count} in its process": os.getpid()}, count)
+
+
+def start(directory: Path, under_way: int) -> None:
+    """Of a group of one, to its first write. The log is copied from a running member, as a kill would leave it."""
+    options, took = coord.Options(snapshot_entries=1 << 30), []
+    with coord.Node(data_dir=directory / "filled", options=options, registry=None) as node:
+        load.pipelined(load.async_puts(load.CoordTarget(node)), under_way, calls=ENTRIES)
+        for number in range(STARTS):
+            copytree(directory / "filled", directory / str(number), ignore=ignore_patterns("*.sock"))
+    os.sync()
+    for number in range(STARTS):
+        del node
+        gc.collect()
+        began = time.perf_counter()
+        with coord.Node(data_dir=directory / str(number), options=options, registry=None) as node:
+            node.config["first"] = 1
+            took.append(time.perf_counter() - began)
+    spread = f"{statistics.median(took):.2f} s ({min(took):.2f} to {max(took):.2f})"
+    print(f"start with {ENTRIES:,} entries, written {under_way} at a time: {spread}", flush=True)
+
+
+def main() -> None:
+    with temporary_directory() as directory:
+        idle(directory)
+        for under_way in (load.WINDOW, 1):
+            start(directory / f"log-{under_way}", under_way)
+
+
+if __name__ == "__main__":
+    main()

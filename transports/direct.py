@@ -50,7 +50,7 @@ class Connection:
         direct.poller.watch(connected.fileno(), self._on_ready)
 
     def send(self, frame: bytes) -> bool:
-        """False: it is dropped, because too much waits already. Only while there is a `socket`."""
+        """False: it is dropped, because too much waits or the peer is gone. Only while there is a `socket`."""
         assert self.socket is not None
         data = _LENGTH.pack(len(frame)) + frame
         if self._unsent:
@@ -60,20 +60,27 @@ class Connection:
         elif (sent := nonblocking.send(self.socket, data)) < len(data):
             self._unsent += memoryview(data)[max(sent, 0) :]
             self._direct.poller.watch(self.socket.fileno(), self._on_ready, select.POLLIN | select.POLLOUT)
+            return self._flush(self.socket)
         return True
 
     def _on_ready(self) -> None:
         self._direct.readable[self] = None
         if self._unsent and self.socket is not None:
-            try:
-                del self._unsent[: self.socket.send(self._unsent, nonblocking.NO_SIGNAL)]
-            except BlockingIOError:
-                return
-            except OSError:
-                self._unsent.clear()
-                self.hang_up()
-            if not self._unsent:
-                self._direct.poller.watch(self.socket.fileno(), self._on_ready)
+            self._flush(self.socket)
+
+    def _flush(self, connected: socket.socket) -> bool:
+        """Send as much as fits of what waits. False: the connection is broken."""
+        is_whole = True
+        try:
+            del self._unsent[: connected.send(self._unsent, nonblocking.NO_SIGNAL)]
+        except BlockingIOError:
+            return True
+        except OSError:
+            is_whole, self._unsent = False, bytearray()
+            self.hang_up()
+        if not self._unsent:
+            self._direct.poller.watch(connected.fileno(), self._on_ready)
+        return is_whole
 
     def receive(self, limit: int, arrived: list[Arrival]) -> bool:
         """Add up to `limit` frames to `arrived`. True: more may wait here, of which the socket does not tell."""

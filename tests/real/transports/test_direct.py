@@ -68,6 +68,7 @@ def test_also_after_a_restart(lab, tmp_path):
     a, b = lab.pair()
     assert goes_directly(a, b)
     b.transport.close()
+    assert not a.transport.send("b", b"too late")
     b = lab.start("b")
     until(lambda: a.kinds("b").count("up") == 2, a, b)
     assert goes_directly(a, b)

@@ -35,13 +35,20 @@ class _Membership(Keeper):
     def join(self, loop: Loop, party: Party, value: bytes, deadline: float) -> bool:
         """Join with the handle `party`. False if that takes too long; the attempt is then withdrawn."""
         is_new, joined = party not in self.claims, False
+        refusal: CoordError | None = None
+
+        def is_decided() -> bool:
+            # Read under the condition: once that is free, another handle may join or leave, and unsettle the key.
+            nonlocal joined, refusal
+            joined, refusal = self._settled and party in self.claims, self._refusal
+            return self._settled or refusal is not None
+
         try:
             with self._condition:
                 self.claims.setdefault(party, value)
                 self._settled, self._refusal = False, None
             self._wake(loop)
-            self._wait(loop, lambda: self._settled or self._refusal is not None, deadline)
-            joined, refusal = self._settled and party in self.claims, self._refusal
+            self._wait(loop, is_decided, deadline)
             if refusal is not None and not joined:
                 raise fresh(refusal)
             return joined

@@ -946,3 +946,19 @@ def test_a_caller_without_an_answer_is_told_what_that_means(group: Group) -> Non
         group.run(15.0)
         assert counted <= view.get(timeout=30) <= counted + unknown
     assert kinds == {"counted", "unknown", "not counted"}, "the moments tried were not the interesting ones"
+
+
+def test_a_handle_has_joined_though_another_leaves_just_then(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+    one, other = Party(group["a"], "p", 1), Party(group["a"], "p", 2)
+    other.join()
+    membership = one._membership()
+    wait = membership._wait
+
+    def wait_and_be_overtaken(loop, *arguments):
+        came = wait(loop, *arguments)
+        membership._drop(loop, other)
+        return came
+
+    monkeypatch.setattr(membership, "_wait", wait_and_be_overtaken)
+    one.join()
+    assert one.members(linearizable=True) == {"a": 1}

@@ -123,6 +123,8 @@ class Callers:
             raise
         #: The descriptors of the sockets that listen.
         self.listening: list[int] = []
+        #: The descriptor of the connection that was made last.
+        self.newest = 0
         #: By route, the descriptor of each connection that has brought a message since the last check.
         self.heard: dict[bytes, int] = {}
         self._callers: dict[int, _Caller] = {}
@@ -176,6 +178,7 @@ class Callers:
                 self._callers[value] = _Caller(now, endpoint.startswith(b"ipc"), marked_at=now)
                 self._silent.pop(value, None)
                 self._silent[value] = None
+                self.newest = value
                 self._leave_room(value)
             elif kind == zmq.Event.DISCONNECTED:
                 self._gone(value)

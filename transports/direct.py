@@ -34,6 +34,8 @@ _CREDENTIALS = struct.Struct("=iII")
 _NOBODY = 65534
 #: How many frames of the greatest length may wait for a peer that does not read.
 _BACKLOG_FRAMES = 4
+#: With this share of its descriptors in use, a process ends the direct connections that others made.
+_CROWDED = 0.75
 
 
 class Connection:
@@ -217,6 +219,12 @@ class Direct:
             if connection.receive(share, arrived):
                 readable[connection] = None
         return arrived
+
+    def make_room(self, newest: int) -> None:
+        """Give descriptors back before clients lack them. newest: that of the last connection to libzmq."""
+        if self.accepted and not is_plenty(newest, _CROWDED):
+            for connection in self.accepted.values():
+                connection.hang_up()
 
     def forget(self, connection: Connection) -> None:
         """The connection is closed."""

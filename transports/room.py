@@ -26,10 +26,10 @@ def _open_one() -> int:
     return os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
 
 
-def is_plenty(newest: int) -> bool:
-    """Whether descriptors may be spent on speed alone, to judge by the newest one: three in four are free."""
+def is_plenty(newest: int, share: float = 0.25) -> bool:
+    """Whether descriptors may be spent on speed alone, to judge by the newest one: less than `share` is used."""
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return limit == resource.RLIM_INFINITY or newest < limit // 4
+    return limit == resource.RLIM_INFINITY or newest < limit * share
 
 
 def is_scarce() -> bool:

@@ -408,6 +408,7 @@ class ZeroMQTransport:
             if now >= callers.due:
                 timeout = min(timeout, callers.mind(now, router.messages_wait, len(self._direct.accepted)))
                 self._paths.mind(now)
+                self._direct.make_room(callers.newest)
             if router.readable:
                 return 0.0
         if self._direct.readable:

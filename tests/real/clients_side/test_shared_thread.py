@@ -87,6 +87,16 @@ def test_a_forked_child_leaves_its_parents_watches_alone(connect):
         assert client.config.put("k", 1)
 
 
+@pytest.mark.skipif(os.geteuid() == 65534, reason="nobody gets no direct connection")
+def test_a_client_keeps_its_lock_when_its_direct_connection_ends(connect):
+    client = connect()
+    hold, loop = client.lock("x").acquire(), client._caller.loop
+    assert loop.call(lambda: [one.hang_up() for one in loop.transport._direct._connections], PATIENCE)
+    assert client.config.put("k", 1)
+    await_renewal(hold)
+    hold.release()
+
+
 def test_without_epoll_each_has_its_own(connect, monkeypatch):
     monkeypatch.delattr(select, "epoll")
     one, other = connect(), connect()

@@ -79,7 +79,7 @@ def test_also_after_a_restart(lab, tmp_path):
 
 @pytest.mark.parametrize(("name", "answer"), [("user_of", os.geteuid() + 1), ("is_plenty", False)])
 def test_none_with_another_user_or_with_few_descriptors(lab, dial, monkeypatch, name, answer):
-    monkeypatch.setattr(direct, name, lambda _: answer)
+    monkeypatch.setattr(direct, name, lambda *_: answer)
     a, b = lab.pair()
     assert a.transport._links["b"].direct is None
     raw = dial(lab.address("b"))
@@ -95,6 +95,15 @@ def test_libzmq_takes_over_if_nobody_can_be_accepted(lab, monkeypatch):
 
     monkeypatch.setattr(socket.socket, "accept", accept)
     assert not goes_directly(*lab.pair())
+
+
+def test_libzmq_takes_over_when_descriptors_run_short(lab, monkeypatch):
+    a, b = lab.pair()
+    assert goes_directly(a, b)
+    monkeypatch.setattr(direct, "_CROWDED", 0.0)
+    until(lambda: not b.transport._direct.accepted and not b.transport._direct.readable, a, b)
+    assert not goes_directly(a, b)
+    assert a.kinds("b") == ["up"]
 
 
 def test_a_file_of_that_name_is_left_alone(tmp_path):

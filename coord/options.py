@@ -125,7 +125,7 @@ class Options:
     #: Bytes a log file is preallocated with; 16 MiB.
     wal_segment_bytes: int = 16 * MIB
     #: Where the log is synced: "inline" in the background thread, "thread" in one of its own, "auto" in the first as
-    #: long as the disk is quick, else in the second; "auto".
+    #: long as a sync takes under 1 ms (5 ms for a write after a pause), else in the second; "auto".
     fsync: Literal["auto", "thread", "inline"] = "auto"
 
     def __post_init__(self) -> None:

@@ -248,7 +248,7 @@ def _fill(lab: Lab, which: str) -> None:
         with lab.fault():
             disk.fill()
             log = lab[name].log
-            lab.until(lambda: "too full for the log" in log.read_text(errors="replace"), f"{name} has no room left")
+            lab.until(lambda: "no room for the log" in log.read_text(errors="replace"), f"{name} has no room left")
             if which == "leader":
                 lab.until(lambda: lab.leads() != name, f"{name} leads on with a full disk")
             lab.progress(lab.others(name))

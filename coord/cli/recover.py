@@ -158,6 +158,7 @@ def replay(stopped: Stopped, through: int) -> Replayed:
             continue
         if done.membership is not None:
             protocol.check(done.membership.protocol)
+            machine.protocol = done.membership.protocol
         if batch.kind == COMMANDS:
             for index, payload in enumerate(batch.payloads(), batch.first):
                 machine.apply(index, batch.term, batch.time, payload)
@@ -312,7 +313,7 @@ def begin_anew(machine: Machine, term: int, leap: int, epoch: int) -> Cut:
     # The new group does not know the changes before this index. The store begins here, so that a watch from an older
     # revision fails with Compacted instead of waiting.
     store = ConfigStore(state.index, state.store.view()[1])
-    return Cut(State(state.index, state.time, state.limits, state.limits_index, state.sessions, store, state.locks))
+    return Cut(replace(state, store=store))
 
 
 def _commands_to_begin(machine: Machine, term: int, epoch: int) -> Iterator[bytes]:

@@ -9,6 +9,7 @@ depends on the state, so all members judge the same bytes alike.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -21,13 +22,14 @@ from coord.machine.values import pack
 OPEN_SESSION, EXPIRE_SESSION, TICK, SET_LIMITS, REPORT_HASH, SET_EPOCH = 1, 2, 3, 4, 5, 6
 CLOSE_SESSION = 16
 PUT, DELETE, TRANSACTION = 32, 33, 34
+COMMIT, RESOLVE, ACKNOWLEDGE = 35, 36, 37
 ACQUIRE, RELEASE, CANCEL, SET_VALUE, DOWNGRADE = 48, 49, 50, 51, 52
 
 FIRST_VERSION = 1
 #: For `decode`: whatever this software knows.
 ANY_VERSION = 255
 #: Commands that the first version of the protocol did not have, and the version that added each.
-SINCE: dict[int, int] = {}
+SINCE: dict[int, int] = {COMMIT: 2, RESOLVE: 2, ACKNOWLEDGE: 2}
 
 #: Kinds of compare in a transaction; those above the second are new in version 2.
 COMPARE_REVISION, COMPARE_HOLD, COMPARE_EXISTS, COMPARE_EMPTY = 1, 2, 3, 4
@@ -42,8 +44,12 @@ KEY_BYTES_MAX = 512
 OWNER_BYTES_MAX = 255
 OPERATIONS_MAX = 128
 COMPARES_MAX = 128
-#: The most arrays in a command: itself, its list of compares, its list of operations, and one for each of these.
-_ARRAYS_MAX = 3 + OPERATIONS_MAX + COMPARES_MAX
+BRANCHES_MAX = 32
+#: The most arrays in a command: itself, its lists of compares, operations and branches, each compare and operation.
+_ARRAYS_MAX = 4 + OPERATIONS_MAX + COMPARES_MAX
+#: The id of a transaction; and a branch: the name of a resource, and which one of that name it is.
+TRANSACTION_ID = re.compile(r"[0-9a-f]{16}-[1-9][0-9]{0,17}-[1-9][0-9]{0,17}")
+BRANCH = re.compile(r"[\w.:/-]{1,64}@[\w.:/-]{1,64}", re.ASCII)
 #: A command of at most this many bytes cannot become enough objects to matter, so its arrays are not counted.
 HARMLESS_BYTES = 4096
 LOCK_NAME_BYTES_MAX = 255
@@ -142,6 +148,40 @@ def transaction(
 ) -> bytes:
     """If all `compares` hold, do all `operations`, at one revision; else nothing. No key twice in `operations`."""
     return pack((TRANSACTION, session, sequence, low_water, compares, operations))
+
+
+def commit(
+    session: int,
+    sequence: int,
+    low_water: int,
+    compares: Sequence[Command],
+    operations: Sequence[Command],
+    id: str,
+    branches: Sequence[str],
+    marker: str,
+) -> bytes:
+    """As `transaction`, and decide that the prepared `branches` of the transaction `id` commit. With `marker`, the
+    branch whose row decides, it only holds the keys until `resolve`."""
+    return pack((COMMIT, session, sequence, low_water, compares, operations, id, branches, marker))
+
+
+def resolve(session: int, sequence: int, low_water: int, id: str, witness: str = "", committed: bool = False) -> bytes:
+    """Abort the transaction `id` if it is undecided. An intent ends only if `witness` is its marker, as that says."""
+    return pack((RESOLVE, session, sequence, low_water, id, witness, committed))
+
+
+def acknowledge(
+    session: int,
+    sequence: int,
+    low_water: int,
+    finished: Sequence[tuple[str, str]],
+    opened: int = 0,
+    ceiling: int = 0,
+    exceptions: Sequence[int] = (),
+) -> bytes:
+    """These (transaction, branch) have committed. And if this is the session that was `opened` at that log index, it
+    closes its transactions up to the number `ceiling`, with `exceptions`."""
+    return pack((ACKNOWLEDGE, session, sequence, low_water, finished, opened, ceiling, exceptions))
 
 
 def compare_revision(key: str, revision: int) -> Command:
@@ -394,7 +434,44 @@ def _check_delete(command: Command) -> None:
 
 def _check_transaction(command: Command) -> None:
     _check_sender(command, 6)
-    compares, operations = command[4], command[5]
+    check_changes(command[4], command[5])
+
+
+def fits(field: object, pattern: re.Pattern[str]) -> bool:
+    return type(field) is str and pattern.fullmatch(field) is not None
+
+
+def check_branches(id: object, branches: Any, marker: object) -> None:
+    """BadCommand unless these are fields of `commit`."""
+    _need(fits(id, TRANSACTION_ID) and (marker == "" or fits(marker, BRANCH)), "transaction or marker")
+    _need(type(branches) is tuple and len(branches) <= BRANCHES_MAX, "branches")
+    _need(all(fits(branch, BRANCH) for branch in branches), "branch")
+
+
+def _check_commit(command: Command) -> None:
+    _check_sender(command, 9)
+    check_changes(command[4], command[5])
+    check_branches(*command[6:])
+
+
+def _check_resolve(command: Command) -> None:
+    _check_sender(command, 7)
+    check_branches(command[4], (), command[5])
+    _need(type(command[6]) is bool, "outcome")
+
+
+def _check_acknowledge(command: Command) -> None:
+    _check_sender(command, 8)
+    finished, opened, ceiling, exceptions = command[4:]
+    _need(type(finished) is type(exceptions) is tuple and _is_number(opened, 0) and _is_number(ceiling, 0), "numbers")
+    _need(all(_is_number(number, 1, ceiling) for number in exceptions), "open transactions")
+    for pair in finished:
+        _need(type(pair) is tuple and len(pair) == 2, "finished branch")
+        check_branches(pair[0], pair[1:], "")
+
+
+def check_changes(compares: Any, operations: Any) -> None:
+    """BadCommand unless these are fields of `transaction`."""
     _need(type(compares) is tuple and len(compares) <= COMPARES_MAX, "compares")
     _need(type(operations) is tuple and len(operations) <= OPERATIONS_MAX, "operations")
     for compare in compares:
@@ -482,6 +559,9 @@ _CHECKS: dict[int, Callable[[Command], None]] = {
     PUT: _check_put,
     DELETE: _check_delete,
     TRANSACTION: _check_transaction,
+    COMMIT: _check_commit,
+    RESOLVE: _check_resolve,
+    ACKNOWLEDGE: _check_acknowledge,
     ACQUIRE: _check_acquire,
     RELEASE: _check_release,
     CANCEL: _check_cancel,

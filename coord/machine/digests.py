@@ -21,6 +21,7 @@ _RECORD_HASH = blake2b(digest_size=8, person=b"record")
 _SESSION_HASH = blake2b(digest_size=8, person=b"session")
 _ENDED_HASH = blake2b(digest_size=8, person=b"ended")
 _LOCK_HASH = blake2b(digest_size=8, person=b"lock")
+_TRANSACTION_HASH = blake2b(digest_size=8, person=b"transaction")
 _STATE_HASH = blake2b(digest_size=8, person=b"state")
 #: Looked up once: a record is hashed for every write.
 _pack_record, _record_hasher, _number = _RECORD.pack, _RECORD_HASH.copy, _DIGEST.unpack
@@ -53,6 +54,13 @@ def ended_digest(session: int, index: int) -> int:
 def lock_digest(row: tuple[object, ...]) -> int:
     """Digest of a lock: its permits, delays, holders and waiters, in their order."""
     hasher = _LOCK_HASH.copy()
+    hasher.update(msgpack.packb(row))
+    return int.from_bytes(hasher.digest(), "little")
+
+
+def transaction_digest(row: tuple[object, ...]) -> int:
+    """Digest of the record of a two-phase commit, or of the numbers that sessions have closed."""
+    hasher = _TRANSACTION_HASH.copy()
     hasher.update(msgpack.packb(row))
     return int.from_bytes(hasher.digest(), "little")
 

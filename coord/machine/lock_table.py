@@ -93,13 +93,13 @@ class LockEvent(NamedTuple):
 class LockRecord:
     """One lock.
 
-    Invariant: a lock in the table has a holder, a waiter or a delay. A slot has at most one holder, except for slot 0
+    Invariant: a lock in the table has a holder, waiter, delay or pin. A slot has at most one holder, except for slot 0
     of a lock with one permit: any number of shared holds can have it, all with one token. The first time of a delay,
     for exclusive requests, is never before the second, for shared ones. The two are equal unless the second has passed:
     until then the slot has no holder whose loss could prolong the first alone. So only first times can fall due.
     """
 
-    __slots__ = ("delays", "digest", "holders", "name", "permits", "queue", "taken")
+    __slots__ = ("delays", "digest", "holders", "name", "permits", "pins", "queue", "taken")
 
     def __init__(self, name: str, permits: int) -> None:
         self.name = name
@@ -112,6 +112,9 @@ class LockRecord:
         self.queue: list[Waiting] = []
         #: By slot.
         self.delays: dict[int, Delay] = {}
+        #: (transaction, slot, shared): the slot counts as held until that transaction is finished. Digests and
+        #: snapshots have these with the transactions.
+        self.pins: tuple[tuple[str, int, bool], ...] = ()
         #: Its share of the table's digest when that was last asked for.
         self.digest = 0
 
@@ -123,6 +126,9 @@ class LockRecord:
         for slot, (not_before, not_before_shared, _) in self.delays.items():
             if (not_before_shared if shared else not_before) > now:
                 taken |= 1 << slot
+        for _, slot, pinned_shared in self.pins:
+            if not (shared and pinned_shared):
+                taken |= 1 << slot
         free = ~taken & ((1 << self.permits) - 1)
         return (free & -free).bit_length() - 1
 
@@ -133,7 +139,7 @@ class LockRecord:
             for slot, (not_before, _, lost) in self.delays.items()
             if lost == owner and not_before > now and not self.taken >> slot & 1
         )
-        return min(fitting, default=-1)
+        return min(set(fitting) - {pin[1] for pin in self.pins}, default=-1)
 
     def first_holder(self) -> Hold:
         """The hold that was granted first; there must be one."""
@@ -228,8 +234,13 @@ class LockTable:
         lock = self._locks.get(name)
         return {} if lock is None else dict(sorted(lock.delays.items()))
 
+    def pins(self, name: str) -> list[tuple[str, int, bool]]:
+        """Return (transaction, slot, shared) for each hold of `name` that an unfinished transaction has required."""
+        lock = self._locks.get(name)
+        return [] if lock is None else sorted(lock.pins)
+
     def names(self, prefix: str = "") -> list[str]:
-        """Return the names of all locks, sorted: each has a holder, a waiter or a delay."""
+        """Return the names of all locks, sorted: each has a holder, a waiter, a delay or a pin."""
         return sorted(name for name in self._locks if name.startswith(prefix))
 
     def records(self) -> Collection[LockRecord]:
@@ -321,7 +332,7 @@ class LockTable:
                 del self._waits[head.session, head.request]
                 granted += 1
             del queue[:granted]
-        if not (lock.holders or queue or lock.delays):
+        if not (lock.holders or queue or lock.delays or lock.pins):
             del self._locks[lock.name]
             self._touched.pop(lock.name, None)
             self._sum -= lock.digest
@@ -366,6 +377,18 @@ class LockTable:
                 lock.queue.insert(0, lock.queue.pop(place))
                 self._touched[lock.name] = lock
                 return
+
+    def pin(self, transaction: str, holds: Iterable[tuple[str, int, bool]]) -> None:
+        """Keep these (lock, slot, shared) from passing on, even if their holds end."""
+        for name, slot, shared in holds:
+            self._locks[name].pins += ((transaction, slot, shared),)
+
+    def unpin(self, transaction: str, holds: Iterable[tuple[str, int, bool]], index: int, now: int) -> None:
+        """Undo `pin`, and serve the queues."""
+        for name in sorted({hold[0] for hold in holds}):
+            lock = self._locks[name]
+            lock.pins = tuple(pin for pin in lock.pins if pin[0] != transaction)
+            self.pump(lock, index, now)
 
     def lift_delay(self, lock: LockRecord, slot: int) -> None:
         """End the delay of a slot. `pump` must follow."""

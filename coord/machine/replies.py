@@ -13,7 +13,8 @@ Reply = tuple[Any, ...]
 
 #: (OK, revision, changed): done. `revision` is the log index at which it happened; `changed` how many keys it changed,
 #: 0 for a delete of an absent key; for a lock's commands, how many requests (0: a cancel found none). For
-#: `open_session`, `revision` is the index at which the session was opened.
+#: `open_session`, `revision` is the index at which the session was opened. For `commit` and `resolve` it is (OK,
+#: revision, 0, state of the transaction), and `revision` is 0 unless that has written the map.
 OK = 0
 #: (BAD_COMMAND, reason): these bytes are no command. No effect; never remembered, since a duplicate fails the same way.
 BAD_COMMAND = 1
@@ -39,6 +40,7 @@ GRANTED = 9
 WAITING = 10
 #: (DENIED, owner): the lock is not free, and the request was not to wait. `owner` is the first holder's, "" if the lock
 #: has no holder: then others wait, or it is under delay, or no epoch is set. No effect.
+#: (DENIED, key, transaction): the intent of that transaction holds a key of this write. No effect.
 DENIED = 11
 #: (NOT_HELD,): that request does not hold that lock with that token or, for a downgrade, not exclusively. No effect.
 NOT_HELD = 12
@@ -58,6 +60,11 @@ STALE_REPLY: Reply = (STALE,)
 WAITING_REPLY: Reply = (WAITING,)
 NOT_HELD_REPLY: Reply = (NOT_HELD,)
 CANCELLED_REPLY: Reply = (CANCELLED,)
+
+
+def intent_in(reply: Reply) -> str:
+    """The transaction whose intent has refused a write; "" for any other reply."""
+    return str(reply[2]) if reply[0] == DENIED and len(reply) == 3 else ""
 
 
 def remembered_value_bytes(reply: Reply) -> int:

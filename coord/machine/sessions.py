@@ -104,12 +104,14 @@ class Session:
 class SessionTable:
     """Every live session, and the newest ENDED_MAX ended ones."""
 
-    __slots__ = ("_events", "_sum", "_touched", "ended", "live", "owners")
+    __slots__ = ("_events", "_sum", "_touched", "by_opened", "ended", "live", "owners")
 
     def __init__(self) -> None:
         self.live: dict[int, Session] = {}
         #: The live session of each owner.
         self.owners: dict[str, int] = {}
+        #: The live sessions by the log index that opened them.
+        self.by_opened: dict[int, Session] = {}
         #: Ended session: log index of its end, oldest first. An entry ends at most one session.
         self.ended: dict[int, int] = {}
         #: Sum of the digests of all these sessions. For those in `_touched` it still has the old digests.
@@ -119,7 +121,7 @@ class SessionTable:
 
     def add(self, session: Session) -> None:
         """Make `session` a live one."""
-        self.live[session.id] = session
+        self.live[session.id] = self.by_opened[session.opened] = session
         self.owners[session.owner] = session.id
         self._touched[session.id] = session
         self._events.append((session.id, OPENED))
@@ -128,6 +130,7 @@ class SessionTable:
         """Make `session` an ended one, by the entry at `index`."""
         del self.live[session.id]
         del self.owners[session.owner]
+        self.by_opened.pop(session.opened, None)
         self._touched.pop(session.id, None)
         self._sum -= session.digest
         self._events.append((session.id, event))

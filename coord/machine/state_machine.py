@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 
 import msgpack
 
-from coord.machine import commands, lock_commands, replies
+from coord.machine import commands, lock_commands, replies, transaction_commands
 from coord.machine.cluster_clock import ClusterClock
 from coord.machine.commands import BadCommand, Command
 from coord.machine.config_store import ConfigStore, key_bytes
@@ -22,6 +22,7 @@ from coord.machine.records import CHANGE_OVERHEAD_BYTES, Change, Row, Write, cha
 from coord.machine.replies import Reply
 from coord.machine.sessions import CLOSED, EXPIRED, REPLY_VALUE_BYTES_MAX, SUPERSEDED, Session, SessionTable
 from coord.machine.state_snapshot import Cut, State, read_state
+from coord.machine.transaction_table import TransactionTable
 
 #: The most keys that one tick removes, so that none holds up the driver; `next_due` then asks for another at once.
 TICK_KEYS_MAX = 1000
@@ -36,6 +37,7 @@ _PUT_BEGINS = bytes([0x99, commands.PUT])
 #: How a plain one ends: not ephemeral, no time to live, any revision.
 _PLAIN_PUT_ENDS = b"\xc2\x00\xff"
 _unpackb = msgpack.unpackb
+_NO_SESSION = Session(0, "", 0, 0, 0)
 
 #: (session, sequence, reply): which command is answered, and the reply. Sequence 0: the open of the session.
 Outcome = tuple[int, int, Reply]
@@ -72,6 +74,7 @@ class Machine:
         self.eventful = 0
         self.store = ConfigStore()
         self.locks = LockTable()
+        self.transactions = TransactionTable()
         self._clock = ClusterClock()
         self._sessions = SessionTable()
         self._history = History(history_revisions, history_bytes)
@@ -105,6 +108,10 @@ class Machine:
     def session_of(self, owner: str) -> int:
         """The live session of `owner`; 0: it has none."""
         return self._sessions.owners.get(owner, 0)
+
+    def session_opened_at(self, index: int) -> Session | None:
+        """The live session that the entry at `index` opened."""
+        return self._sessions.by_opened.get(index)
 
     def remembered_reply(self, session: int, sequence: int) -> Reply | None:
         """Return the reply to that command; None if it was not applied, or is acknowledged, or its session is over."""
@@ -244,6 +251,8 @@ class Machine:
             reply = self._transaction(index, session, command)
         elif operation >= commands.ACQUIRE:
             reply = lock_commands.apply(self.locks, session, self.limits, index, self._clock.now, command)
+        elif operation >= commands.COMMIT:
+            reply = transaction_commands.apply(self, session, index, command)
         else:
             assert operation == commands.CLOSE_SESSION, f"operation {operation} is decoded but not applied"
             return id, sequence, (replies.OK, index, self._end_session(index, session, CLOSED))
@@ -272,6 +281,7 @@ class Machine:
                 and sequence not in session.replies
                 and 0 < len(key) <= commands.KEY_BYTES_MAX
                 and key.isascii()
+                and not self.transactions.intent_bytes
             ):
                 return None
         except (ValueError, TypeError, KeyError, msgpack.UnpackException):
@@ -331,6 +341,7 @@ class Machine:
             self.locks.end_session(session.id, session.requests.items(), delayed, index, self._clock.now)
             session.requests.clear()
         self._sessions.end(session, index, event)
+        transaction_commands.session_ended(self, session)
         return len(writes)
 
     def _tick(self, index: int) -> None:
@@ -363,6 +374,8 @@ class Machine:
 
     def _put(self, index: int, session: Session, command: Command) -> Reply:
         _, _, _, _, key, value, ephemeral, ttl, expected = command
+        if self.transactions.intent_bytes and (held := self.transactions.in_the_way((), [key])):
+            return replies.DENIED, *held
         before = self.store.row(key)
         if expected != commands.ANY and _revision(before) != expected:
             return self._conflict(session, key, before)
@@ -371,6 +384,8 @@ class Machine:
 
     def _delete(self, index: int, session: Session, command: Command) -> Reply:
         _, _, _, _, key, expected = command
+        if self.transactions.intent_bytes and (held := self.transactions.in_the_way((), [key])):
+            return replies.DENIED, *held
         before = self.store.row(key)
         if expected != commands.ANY and _revision(before) != expected:
             return self._conflict(session, key, before)
@@ -378,6 +393,16 @@ class Machine:
 
     def _transaction(self, index: int, session: Session, command: Command) -> Reply:
         _, _, _, _, compares, operations = command
+        writes = self.plan(index, session, compares, operations)
+        return self._write(index, session, writes) if isinstance(writes, list) else writes
+
+    def plan(
+        self, index: int, session: Session, compares: Sequence[Command], operations: Sequence[Command]
+    ) -> Reply | list[Write]:
+        """Return the writes of a transaction, or the reply that refuses it."""
+        table = self.transactions
+        if table.intent_bytes and (held := table.in_the_way(compares, [operation[1] for operation in operations])):
+            return replies.DENIED, *held
         for compare in compares:
             if compare[0] == commands.COMPARE_HOLD:
                 if not self.locks.stands(*compare[1:]):
@@ -407,7 +432,19 @@ class Machine:
                 writes.append((key, before, None))
         if size > self.limits.transaction_bytes:
             return replies.QUOTA, "transaction_bytes", self.limits.transaction_bytes
-        return self._write(index, session, writes)
+        return writes
+
+    def carry_out(self, index: int, session: Session | None, operations: Sequence[Command]) -> None:
+        """Do the `operations` of a transaction that has committed, so no limit refuses them now. session: None if it
+        has ended, and its ephemeral keys with it."""
+        writes: list[Write] = []
+        for kind, key, *put in operations:
+            before = self.store.row(key)
+            if kind == commands.PUT and (session is not None or not put[1]):
+                writes.append(self._plan_put(index, session or _NO_SESSION, key, before, *put))
+            elif before is not None:
+                writes.append((key, before, None))
+        self._commit(index, writes, self.store.sizes_after(writes)[0])
 
     def _plan_put(
         self, index: int, session: Session, key: str, before: Row | None, value: bytes, ephemeral: bool, ttl: int
@@ -419,7 +456,14 @@ class Machine:
         return key, before, make_row(key.encode(), value, index, before, owner, expires_at)
 
     def _write(self, index: int, session: Session, writes: list[Write]) -> Reply:
-        """Make `writes`, all or none, unless a limit or another session's ephemeral key forbids it."""
+        """Make `writes`, all or none."""
+        if (refusal := self.refusal(session, writes)) is not None:
+            return refusal
+        self._commit(index, writes, self.store.sizes_after(writes)[0])
+        return replies.OK, index, len(writes)
+
+    def refusal(self, session: Session, writes: list[Write]) -> Reply | None:
+        """Return the reply if a limit or another session's ephemeral key forbids `writes`."""
         limits = self.limits
         puts = False
         for key, before, after in writes:
@@ -435,8 +479,7 @@ class Machine:
             return replies.QUOTA, "state_bytes", limits.state_bytes
         if puts and keys > limits.keys:
             return replies.QUOTA, "keys", limits.keys
-        self._commit(index, writes, size)
-        return replies.OK, index, len(writes)
+        return None
 
     def _commit(self, index: int, writes: Sequence[Write], size: int) -> None:
         """Make `writes`, which have been checked. No writes make no revision and no event."""
@@ -474,6 +517,7 @@ class Machine:
             self._sessions,
             self.store,
             self.locks,
+            self.transactions,
         )
 
     def cut(self) -> Cut:
@@ -509,6 +553,7 @@ class Machine:
         self.applied_index = state.index
         self.store.become(state.store)
         self.locks.become(state.locks)
+        self.transactions = state.transactions
 
 
 def is_plain_put(payload: bytes) -> bool:

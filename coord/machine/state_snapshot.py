@@ -16,6 +16,12 @@ msgpack array of rows. The rows are::
     waiting      lock, session, request, shared, priority, delay, value, asked at, asked
                  by lock, then as they will be granted
 
+Format 3 goes on with rows that begin with their kind. A state that has none of them is written as format 2, so members
+of protocol version 1 never meet format 3::
+
+    closed       opened, ceiling, exceptions                          by opened
+    decision     the fields of `Decision`, but the number of its operations, which follow as rows      by id
+
 The order is fixed and the history of changes is left out, so members that cut a snapshot at one log index make equal
 bytes, whatever each went through. Reading trusts nothing: it checks every field and then the state hash.
 """
@@ -24,7 +30,8 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 import msgpack
@@ -37,9 +44,12 @@ from coord.machine.lock_table import EPOCH_SHIFT, Delay, Hold, LockTable, Waitin
 from coord.machine.records import Row
 from coord.machine.replies import is_reply
 from coord.machine.sessions import ENDED_MAX, Session, SessionTable
+from coord.machine.transaction_table import ABORTED, COMMITTED, INTENT, Decision, TransactionTable
 
 MAGIC = b"coord state"
-FORMAT_VERSION = 2
+FORMAT_VERSION = 3
+#: The format of a state that needs no more.
+PLAIN_FORMAT = 2
 #: Bytes in a chunk, about: small enough that encoding one does not hold up the host's other threads.
 CHUNK_BYTES = 256 << 10
 #: The longest frame that is accepted: a chunk, and one more row with the largest value in it.
@@ -68,6 +78,7 @@ class State:
     sessions: SessionTable
     store: ConfigStore
     locks: LockTable
+    transactions: TransactionTable = field(default_factory=TransactionTable)
 
     def digest(self) -> int:
         """The 64-bit hash of all of it."""
@@ -82,13 +93,13 @@ class State:
             self.locks.epoch,
             self.locks.digest(),
         )
-        return state_digest(row)
+        return state_digest((*row, self.transactions.digest()) if self.transactions else row)
 
 
 class Cut:
     """The state as it was at one index. Later commands do not change it; any one thread may encode it."""
 
-    __slots__ = ("_ended", "_header", "_locks", "_records", "_sessions", "index", "state_hash", "time")
+    __slots__ = ("_ended", "_header", "_locks", "_more", "_records", "_sessions", "index", "state_hash", "time")
 
     def __init__(self, state: State) -> None:
         self.index = state.index
@@ -99,6 +110,7 @@ class Cut:
         self._sessions = [(session.row(), session.replies.copy()) for _, session in sorted(live.items())]
         self._ended = list(state.sessions.ended.items())
         self._locks = state.locks.copy()
+        self._more = list(_transaction_rows(state.transactions))
         counts = (
             len(self._sessions),
             sum(len(replies) for _, replies in self._sessions),
@@ -124,7 +136,7 @@ class Cut:
         """Yield the snapshot's bytes, in pieces of about CHUNK_BYTES. May be called more than once.
 
         `breathe` is called every STRIDE rows: it may let other threads go on."""
-        yield MAGIC + bytes([FORMAT_VERSION])
+        yield MAGIC + bytes([FORMAT_VERSION if self._more else PLAIN_FORMAT])
         packer = msgpack.Packer()
         packed: list[bytes] = []
         size = 0
@@ -152,6 +164,15 @@ class Cut:
             assert packed is not None, f"{key!r} is in the index and not in the table"
             yield key, *unpack(packed)[:6]
         yield from self._locks.rows()
+        yield from self._more
+
+
+def _transaction_rows(table: TransactionTable) -> Iterator[_Row]:
+    for opened, closed in sorted(table.closed.items()):
+        yield "closed", opened, *closed
+    for _, record in sorted(table.records.items()):
+        yield "decision", *record[:-1], len(record.operations)
+        yield from record.operations
 
 
 def read_state(chunks: Iterable[bytes], breathe: Callable[[], None] = nothing) -> State:
@@ -167,7 +188,7 @@ def read_state(chunks: Iterable[bytes], breathe: Callable[[], None] = nothing) -
     return _READERS[head[-1]](source, breathe)
 
 
-def _read_2(source: _Source, breathe: Callable[[], None]) -> State:
+def _read(source: _Source, breathe: Callable[[], None], *, goes_on: bool) -> State:
     rows = _rows_of(source, breathe)
     header = next(rows, None)
     _check(type(header) is tuple and len(header) == 15, "header")
@@ -184,16 +205,24 @@ def _read_2(source: _Source, breathe: Callable[[], None]) -> State:
     sessions = _read_sessions(rows, index, *counts[:3])
     store = ConfigStore(revision, _read_records(rows, revision, sessions.live, counts[3]))
     locks = _read_locks(rows, index, time, epoch, sessions.live, counts[4:])
-    if next(rows, None) is not None:
-        raise DamagedState("it goes on after its end")
     state = State(index, time, in_force, limits_index, sessions, store, locks)
+    for row in rows:
+        if not goes_on:
+            raise DamagedState("it goes on after its end")
+        _check(type(row) is tuple and len(row) > 0 and type(row[0]) is str and row[0] in _KINDS, "kind of row")
+        _KINDS[row[0]](state, row[1:], rows)
+    _check(all(one.delays or one.holders or one.queue or one.pins for one in locks.records()), "lock that nobody needs")
     if state.digest() != state_hash:
         raise DamagedState(f"its contents hash to {state.digest():#x}, its header says {state_hash:#x}")
+    _check(goes_on == bool(state.transactions), "format version for these rows")
     return state
 
 
 #: For each format version that this software reads, the function that reads what follows the version.
-_READERS: dict[int, Callable[[_Source, Callable[[], None]], State]] = {FORMAT_VERSION: _read_2}
+_READERS: dict[int, Callable[[_Source, Callable[[], None]], State]] = {
+    PLAIN_FORMAT: partial(_read, goes_on=False),
+    FORMAT_VERSION: partial(_read, goes_on=True),
+}
 
 
 def _frame(array_header: bytes, packed: list[bytes]) -> bytes:
@@ -345,7 +374,6 @@ def _read_locks(
     _read_waiting(rows, counts[3], locks, sessions, (index, time))
     table = LockTable(epoch)
     for name, lock in locks.items():
-        _check(bool(lock.delays or lock.holders or lock.queue), "lock that nobody needs")
         table.restore(name, lock.permits, lock.delays, lock.holders, lock.queue)
     return table
 
@@ -420,3 +448,33 @@ def _read_waiting(
         _check(_is_number(asked_at, 0, time) and _is_number(asked, 1, index), "age of a request")
         lock.queue.append(Waiting(name, id, request, session.owner, shared, priority, delay, value, asked_at, asked))
         previous = name
+
+
+def _read_closed(state: State, row: _Row, rows: Iterator[Any]) -> None:
+    _check(len(row) == 3 and _is_number(row[0], 1) and row[0] in state.sessions.by_opened, "session of transactions")
+    opened, ceiling, exceptions = row
+    _check(_is_number(ceiling, 0) and type(exceptions) is tuple, "closed transactions")
+    _check(all(_is_number(number, 1, ceiling) for number in exceptions), "open transactions")
+    state.transactions.closed[opened] = ceiling, exceptions
+
+
+def _read_decision(state: State, row: _Row, rows: Iterator[Any]) -> None:
+    _check(len(row) == len(Decision._fields) and _is_number(row[-1], 0, commands.OPERATIONS_MAX), "decision")
+    fields: _Row = (*row[:-1], tuple(next(rows, None) for _ in range(row[-1])))
+    record = Decision(*fields)
+    try:
+        commands.check_branches(record.id, record.pending, record.marker)
+        commands.check_changes(record.compares, record.operations)
+    except commands.BadCommand as error:
+        raise DamagedState(f"{error} in a decision") from error
+    _check(record.id not in state.transactions.records and record.state in (INTENT, COMMITTED, ABORTED), "decision")
+    _check(commands.is_text(record.owner, commands.OWNER_BYTES_MAX) and type(record.pins) is tuple, "decision")
+    _check(_is_number(record.since, 0, state.time) and _is_number(record.revision, 0, state.index), "age of a decision")
+    for pin in record.pins:
+        _check(type(pin) is tuple and tuple(map(type, pin)) == (str, int, bool), "pin")
+        _check(0 <= pin[1] < state.locks.permits(pin[0]), "slot of a pin")
+    state.locks.pin(record.id, record.pins)
+    state.transactions.put(record)
+
+
+_KINDS: dict[str, Callable[[State, _Row, Iterator[Any]], None]] = {"closed": _read_closed, "decision": _read_decision}

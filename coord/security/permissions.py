@@ -18,6 +18,8 @@ from coord.machine.sessions import ENDING
 ELECTION = "election:"
 #: Clients that update the same key take turns with a lock whose name begins like this: see `coord.api.config_map`.
 _TURNS = "update:"
+#: Whoever may use the locks that begin like this may take part in two-phase commits, and resolve those of others.
+TRANSACTIONS = "coord/transactions/"
 _ENDING = ENDING.encode()
 READ, WRITE, LOCK, ADMIN = "read", "write", "lock", "admin"
 _HOW_TO_SAY_IT = "read=PREFIX, write=PREFIX, lock=PREFIX or admin"
@@ -46,9 +48,14 @@ class Rights(NamedTuple):
         kind = command[0]
         if kind in (commands.PUT, commands.DELETE):
             return self._write(command[4])
-        if kind == commands.TRANSACTION:
+        if kind in (commands.TRANSACTION, commands.COMMIT):
             compared = [self._read(one[1]) for one in command[4] if one[0] != commands.COMPARE_HOLD]
+            if kind == commands.COMMIT:  # which keeps the locks that it requires from passing on
+                required = [one[1] for one in command[4] if one[0] == commands.COMPARE_HOLD]
+                compared += map(self._lock, [TRANSACTIONS, *required])
             return _first([*compared, *(self._write(one[1]) for one in command[5])])
+        if kind in (commands.RESOLVE, commands.ACKNOWLEDGE):
+            return self._lock(TRANSACTIONS)
         return self._lock(command[4]) if kind >= commands.ACQUIRE else ""
 
     def denies_question(self, question: str, arguments: tuple[Any, ...]) -> str:
@@ -57,11 +64,15 @@ class Rights(NamedTuple):
             return "" if self.admin else f"{question} the members: {ADMIN}"
         if question == "report":
             return "" if "" in self.read else "report on everything: an empty read prefix"
+        if question == "stem":
+            return self._lock(TRANSACTIONS)
+        if question in ("transaction", "transactions"):
+            return self.denies_observing(TRANSACTIONS)
         if not arguments or type(arguments[0]) is not str:
             return ""
         if question in ("get", "range", "count"):
             return self._read(arguments[0])
-        return self.denies_observing(arguments[0]) if question in ("lock", "locks", "leader") else ""
+        return self.denies_observing(arguments[0]) if question in ("lock", "locks", "leader", "pins") else ""
 
     def denies_watch(self, prefix: str) -> str:
         return self._read(prefix)

@@ -181,6 +181,8 @@ class Ask:
     - "locks" (prefix, after): (names, whether there are more). In order, from the first above `after` on.
     - "leader" (lock): the holder of an election's lock: (owner, token, value, for how long it has held it), or None.
     - "hold" (lock, session, request, token, shared): whether exactly this hold exists.
+    - "pins" (lock), "stem" (session), "transaction" (id), "transactions" (after): as in `coord.engine.view.View`.
+    - "decided" (id): None, once that transaction is no intent.
     - "status" (): (name, role, term, leader, commit index, applied index, last index, first index, state hash, whether
       there is a quorum, age of this copy, clients). Strings, numbers, a bool; an unknown leader is "".
     - "members" (): rows of (name, address, voter, alive, match index, lag, time since the last contact or -1,

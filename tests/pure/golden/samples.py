@@ -123,6 +123,7 @@ COMMANDS_IN_ORDER: list[Sample] = [
     ("close session", make.close_session(*own(FOUR, 1)), (16, FOUR, 1, 0)),
     ("tick", make.tick(), (3,)),
 ]
+TRANSACTION = "00000000000000ab-1-1"
 #: The same, by version of the protocol: what that brought.
 COMMANDS_OF: dict[int, list[Sample]] = {1: COMMANDS_IN_ORDER}
 COMMANDS_OF[2] = [
@@ -141,6 +142,18 @@ COMMANDS_OF[2] = [
         "transaction, refused as something is there",
         make.transaction(*own(ONE, 3), [make.compare_empty("team/é")], [make.delete_operation("team/")]),
         (34, ONE, 3, 0, ((4, "team/é"),), ((33, "team/"),)),
+    ),
+    (
+        "commit, an intent",
+        make.commit(*own(ONE, 4), [], [make.delete_operation("team/")], TRANSACTION, ["p@1"], "m@1"),
+        (35, ONE, 4, 0, (), ((33, "team/"),), TRANSACTION, ("p@1",), "m@1"),
+    ),
+    ("delete, refused by it", make.delete(*own(ONE, 5), "team/"), (33, ONE, 5, 0, "team/", -1)),
+    ("resolve", make.resolve(*own(ONE, 6), TRANSACTION, "m@1", True), (36, ONE, 6, 0, TRANSACTION, "m@1", True)),
+    (
+        "acknowledge",
+        make.acknowledge(*own(ONE, 7), [(TRANSACTION, "p@1")], 1, 3, [1]),
+        (37, ONE, 7, 0, ((TRANSACTION, "p@1"),), 1, 3, (1,)),
     ),
 ]
 

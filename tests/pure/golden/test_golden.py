@@ -103,7 +103,9 @@ def test_frames_of_clients(version: int, rewrite: bool) -> None:
 @pytest.mark.parametrize("version", VERSIONS)
 def test_commands_and_what_they_do(version: int, rewrite: bool) -> None:
     """A command that gets another meaning makes members of two releases go apart: hence the replies and the hashes."""
-    assert {decoded[0] for _, _, decoded in COMMANDS_IN_ORDER} == commands._CHECKS.keys(), "a sample of each"
+    assert {decoded[0] for some in COMMANDS_OF.values() for _, _, decoded in some} == commands._CHECKS.keys(), (
+        "a sample of each"
+    )
     now = ""
     for (name, payload, _), (machine, outcome) in zip(COMMANDS_OF[version], samples.replay(version), strict=True):
         now += f"{name}: {payload.hex()} -> {outcome}, state {machine.state_hash:016x}\n"
@@ -111,6 +113,14 @@ def test_commands_and_what_they_do(version: int, rewrite: bool) -> None:
     for name, _, decoded in COMMANDS_OF[version]:
         written, _, _ = lines(golden)[name].partition(" -> ")
         assert commands.decode(bytes.fromhex(written), version) == decoded
+
+
+def test_a_state_of_format_3(rewrite: bool) -> None:
+    *_, (machine, _) = samples.replay(2)
+    _, data = from_text(agrees("state_v3.txt", to_text("state", b"".join(machine.cut().chunks())), rewrite))
+    restored = Machine()
+    restored.restore([data])
+    assert restored.state_hash == machine.state_hash
 
 
 def test_batches(rewrite: bool) -> None:
@@ -207,4 +217,4 @@ def test_control_frames(rewrite: bool) -> None:
 def test_all_golden_files_are_looked_at() -> None:
     names = {f"{name}_v{version}.txt" for name in ("wire", "client", "commands") for version in VERSIONS}
     names |= {f"{name}_v1.txt" for name in ("batches", "identity", "segment", "snapshot", "backup", "control")}
-    assert {path.name for path in HERE.glob("*.txt")} == names
+    assert {path.name for path in HERE.glob("*.txt")} == {*names, "state_v3.txt"}

@@ -15,7 +15,7 @@ from coord.machine.config_store import STRIDE
 from coord.machine.limits import Limits
 from coord.machine.sessions import ENDED, OPENED
 from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import CHUNK_BYTES, FORMAT_VERSION, MAGIC, Cut, DamagedState, read_state
+from coord.machine.state_snapshot import CHUNK_BYTES, FORMAT_VERSION, MAGIC, PLAIN_FORMAT, Cut, DamagedState, read_state
 from machine.histories import WIDE, Historian
 
 
@@ -215,7 +215,7 @@ def test_every_changed_byte_is_noticed_and_leaves_the_old_state(make: Callable[[
     assert machine.changes_since(0) is not None
 
 
-def framed(*rows: Any, magic: bytes = MAGIC, version: int = FORMAT_VERSION) -> bytes:
+def framed(*rows: Any, magic: bytes = MAGIC, version: int = PLAIN_FORMAT) -> bytes:
     body: bytes = msgpack.packb(rows)
     return magic + bytes([version]) + struct.pack("<I", len(body)) + body
 
@@ -432,7 +432,7 @@ def test_rows_too_many_too_few_or_of_the_wrong_shape(small: list[Any]) -> None:
     [
         (b"", "too early"),
         (b"x" * 100, "does not begin as one"),
-        (framed([1], version=FORMAT_VERSION + 1), "format version 3; this release reads 2"),
+        (framed([1], version=FORMAT_VERSION + 1), "format version 4; this release reads 2, 3"),
         (MAGIC + bytes([FORMAT_VERSION]) + b"\xff\xff\xff\xff", "claims 4294967295 bytes"),
         (MAGIC + bytes([FORMAT_VERSION]) + b"\x01\x00\x00\x00\xc1", "not msgpack"),
         (MAGIC + bytes([FORMAT_VERSION]) + b"\x01\x00\x00\x00\x05", "bad frame"),

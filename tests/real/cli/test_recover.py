@@ -386,6 +386,15 @@ def at_a_terminal(directory: str, typed: str) -> int:
         os.close(theirs)
 
 
+def test_commands_of_the_version_in_force_are_recovered(folder: Path) -> None:
+    directory = str(folder / "data")
+    member(directory)
+    with Node(data_dir=directory, group="g 1", registry=None) as node, node.config.transaction() as changes:
+        changes.require_exists("k")
+        changes.put("since version 2", True)
+    assert parsed("recover", "--dry-run", "-d", directory)["keys"] == 2
+
+
 def test_the_copy_is_the_member_as_it_was(folder: Path) -> None:
     directory = str(folder / "data")
     member(directory)

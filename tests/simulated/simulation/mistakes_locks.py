@@ -249,13 +249,13 @@ TOKENS = [
     mutant(
         "a write under a lock does not look at the token",
         "rule",
-        (Machine, "_transaction", "self.locks.stands(*compare[1:])", "self.locks.hold(*compare[2:4])"),
+        (Machine, "plan", "self.locks.stands(*compare[1:])", "self.locks.hold(*compare[2:4])"),
         world=contended_locks,
     ),
     mutant(
         "a write under a lock does not look at the lock",
         "rule",
-        (Machine, "_transaction", "if not self.locks.stands(*compare[1:]):", "if False:"),
+        (Machine, "plan", "if not self.locks.stands(*compare[1:]):", "if False:"),
         world=contended_locks,
     ),
 ]

@@ -219,7 +219,7 @@ THE_MACHINE = [
         "Redis MULTI",
         (
             Machine,
-            "_transaction",
+            "plan",
             "return self._conflict(session, key, before)",
             "first = operations[0]; row = self.store.row(first[1])\n"
             "            if first[0] == commands.PUT and len(operations) > 1:\n"

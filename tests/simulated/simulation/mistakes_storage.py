@@ -283,7 +283,7 @@ SNAPSHOT_FILES = [
         "trap 40",
         (Snapshots, "_finish_pull", "if sink.finish() == (meta.size, meta.sha256):", "if sink.finish():"),
         (Snapshots, "_finish_pull", "if (state.index, state.digest()) != (meta.index, meta.state_hash):", "if False:"),
-        (machine_snapshot, "_read_2", "if state.digest() != state_hash:", "if False:"),
+        (machine_snapshot, "_read", "if state.digest() != state_hash:", "if False:"),
         (SnapshotFile, "describe", "if (meta.size, meta.sha256) != self._finished:", "if not self._finished:"),
         story=one_snapshot_rots_where_it_is_pulled_from,
     ),

@@ -1,0 +1,161 @@
+"""What the commands of two-phase commit do. A decision is made once: every later command is told it, and obeys.
+
+What must not live here: how records are kept (`coord.machine.transaction_table`), databases (`coord.participants`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol
+
+from coord.machine import commands, replies
+from coord.machine.commands import Command
+from coord.machine.config_store import ConfigStore
+from coord.machine.limits import Limits
+from coord.machine.lock_table import LockTable
+from coord.machine.records import Write
+from coord.machine.replies import Reply
+from coord.machine.sessions import Session
+from coord.machine.transaction_table import (
+    ABORTED,
+    COMMITTED,
+    FORGOTTEN,
+    INTENT,
+    RECORDS_MAX,
+    UNDECIDED,
+    Decision,
+    TransactionTable,
+    bytes_of,
+    numbers_in,
+)
+
+_FULL: Reply = (replies.QUOTA, "transactions", RECORDS_MAX)
+
+
+class State(Protocol):
+    """What these commands use of the machine."""
+
+    transactions: TransactionTable
+    locks: LockTable
+    store: ConfigStore
+    limits: Limits
+
+    @property
+    def time(self) -> int: ...
+
+    def session_opened_at(self, index: int) -> Session | None: ...
+
+    def plan(
+        self, index: int, session: Session, compares: Sequence[Command], operations: Sequence[Command]
+    ) -> Reply | list[Write]: ...
+
+    def refusal(self, session: Session, writes: list[Write]) -> Reply | None: ...
+
+    def carry_out(self, index: int, session: Session | None, operations: Sequence[Command]) -> None: ...
+
+
+def apply(state: State, session: Session, index: int, command: Command) -> Reply:
+    """Apply a command of `session` that is neither a duplicate nor stale."""
+    if command[0] == commands.ACKNOWLEDGE:
+        return _acknowledge(state, session, index, command)
+    return _commit(state, session, index, command) if command[0] == commands.COMMIT else _resolve(state, index, command)
+
+
+def is_open(state: State, id: str) -> bool:
+    """Whether its coordinator may still be at work on it."""
+    opened, number = numbers_in(id)
+    return state.session_opened_at(opened) is not None and not state.transactions.has_closed(opened, number)
+
+
+def decision_of(state: State, id: str) -> Decision:
+    """Its record, or one that says why there is none."""
+    return state.transactions.records.get(id) or Decision(id, UNDECIDED if is_open(state, id) else FORGOTTEN)
+
+
+def session_ended(state: State, session: Session) -> None:
+    """Its undecided transactions can no longer commit. Its intents stay: a database may have committed them."""
+    state.transactions.closed.pop(session.opened, None)
+    _forget(state, state.transactions.of_session(session.opened))
+
+
+def _commit(state: State, session: Session, index: int, command: Command) -> Reply:
+    _, _, _, _, compares, operations, id, branches, marker = command
+    table, found = state.transactions, decision_of(state, id)
+    if found.state != UNDECIDED:
+        return _reply(found)
+    if numbers_in(id)[0] != session.opened:
+        return replies.BAD_COMMAND, "the transaction of another session"
+    if len(table.records) >= RECORDS_MAX:
+        return _FULL
+    writes = state.plan(index, session, compares, operations)
+    if not isinstance(writes, list):
+        return writes
+    if (refusal := state.refusal(session, writes)) is not None:
+        return refusal
+    holds = [state.locks.hold(one[2], one[3]) for one in compares if one[0] == commands.COMPARE_HOLD]
+    pins = tuple(sorted({(hold.name, hold.slot, hold.shared) for hold in holds if hold is not None}))
+    record = Decision(id, COMMITTED, session.owner, state.time, index, marker, branches, pins)
+    if marker:
+        # A plain put leaves an ephemeral key to its session, which may end before the put is carried out.
+        owned = {key for key, _, after in writes if after is not None and after[4]}
+        operations = tuple((*one[:3], True, one[4]) if one[1] in owned else one for one in operations)
+        compares = tuple(one for one in compares if one[0] != commands.COMPARE_HOLD)
+        if table.intent_bytes + bytes_of(compares + operations) > state.limits.state_bytes:
+            return replies.QUOTA, "state_bytes", state.limits.state_bytes
+        record = record._replace(state=INTENT, revision=0, compares=compares, operations=operations)
+    else:
+        state.carry_out(index, session, operations)
+    state.locks.pin(id, pins)
+    return _keep(state, index, record)
+
+
+def _resolve(state: State, index: int, command: Command) -> Reply:
+    _, _, _, _, id, witness, committed = command
+    record = decision_of(state, id)
+    session = state.session_opened_at(numbers_in(id)[0])
+    if record.state == UNDECIDED and session is not None:
+        if len(state.transactions.records) >= RECORDS_MAX:
+            return _FULL
+        return _keep(state, index, Decision(id, ABORTED, session.owner, state.time))
+    if record.state != INTENT or witness != record.marker:
+        return _reply(record)
+    decided = record._replace(compares=(), operations=())
+    if not committed:
+        return _keep(state, index, decided._replace(state=ABORTED, pending=()))
+    state.carry_out(index, session, record.operations)
+    return _keep(state, index, decided._replace(state=COMMITTED, revision=index))
+
+
+def _acknowledge(state: State, session: Session, index: int, command: Command) -> Reply:
+    _, _, _, _, finished, opened, ceiling, exceptions = command
+    table = state.transactions
+    for id, branch in finished:
+        if (record := table.records.get(id)) is not None:
+            _keep(state, index, record._replace(pending=tuple(one for one in record.pending if one != branch)))
+    # A command whose session has ended is sent again in the next one, where its numbers mean nothing.
+    if opened == session.opened:
+        table.close(opened, (ceiling, exceptions))
+        _forget(state, table.of_session(opened))
+    return replies.OK, index, 0
+
+
+def _keep(state: State, index: int, record: Decision) -> Reply:
+    """Store a record. Its locks pass on once the next holder finds everything that the transaction wrote."""
+    if record.pins and not record.unfinished:
+        state.locks.unpin(record.id, record.pins, index, state.time)
+        record = record._replace(pins=())
+    state.transactions.put(record)
+    _forget(state, [record.id])
+    return _reply(record)
+
+
+def _forget(state: State, ids: Sequence[str]) -> None:
+    """Remove those of these records that nobody needs any more."""
+    table = state.transactions
+    for id in ids:
+        if not table.records[id].unfinished and not is_open(state, id):
+            table.remove(id)
+
+
+def _reply(record: Decision) -> Reply:
+    return replies.OK, record.revision, 0, record.state

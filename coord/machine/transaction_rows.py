@@ -1,0 +1,36 @@
+"""What is told of transactions, alike to a member's own callers and to clients. On the thread that applies."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from coord.machine.state_machine import Machine
+from coord.machine.transaction_commands import decision_of, is_open
+
+#: Rows in a page; and keys and locks in a row. A page of the longest rows fits into a message.
+PAGE_ROWS, _NAMES_MAX = 20, 10
+
+#: (id, state, owner, nanoseconds since its record was made, whether it is open, marker, pending branches, keys, locks)
+Row = tuple[Any, ...]
+
+
+def row_of(machine: Machine, id: str, now: int) -> Row:
+    """now: cluster time."""
+    record = decision_of(machine, id)
+    keys = sorted({one[1] for one in record.operations + record.compares})
+    locks = sorted({pin[0] for pin in record.pins})
+    age = max(0, now - record.since) if record.owner else 0
+    named = tuple(keys[:_NAMES_MAX]), tuple(locks[:_NAMES_MAX])
+    return id, record.state, record.owner, age, is_open(machine, id), record.marker, record.pending, *named
+
+
+def unfinished(machine: Machine, after: str, now: int) -> tuple[Row, ...]:
+    """A page of the unfinished transactions with ids above `after`, in order. A shorter one is the last."""
+    ids = sorted(id for id, record in machine.transactions.records.items() if id > after and record.unfinished)
+    return tuple(row_of(machine, id, now) for id in ids[:PAGE_ROWS])
+
+
+def stem_of(machine: Machine, session: int, group_number: int) -> str | None:
+    """What the ids of the transactions of `session` begin with. None: it is not open."""
+    found = machine.sessions.get(session)
+    return f"{group_number:016x}-{found.opened}" if found is not None and group_number else None

@@ -1,0 +1,101 @@
+"""Two-phase commit in the replicated state: what is refused, what a snapshot keeps, and who may take part."""
+
+from __future__ import annotations
+
+from itertools import permutations
+
+import msgpack
+import pytest
+
+from coord.machine import commands, replies
+from coord.machine.state_machine import Machine
+from coord.machine.state_snapshot import MAGIC, DamagedState, read_state
+from coord.machine.transaction_table import TransactionTable
+from coord.security.permissions import USUAL, read_rights
+
+ID = "00000000000000ab-2-1"
+HOLD = commands.compare_hold("job", 7, 1, (1 << 39) + 3)
+COMMANDS = [
+    commands.commit(
+        7, 2, 0, [HOLD, commands.compare_empty("e")], [commands.put_operation("k", b"v")], ID, ["p@1"], "m@1"
+    ),
+    commands.acknowledge(7, 3, 0, [(ID, "other@1")], 2, 5, [1]),
+    commands.resolve(7, 4, 0, ID, "m@1", True),
+]
+STRANGE = [None, -1, True, 1.5, "", "x", b"x", (), ((),), ("x",), (("x", 0, False),), 1 << 63]
+
+
+def apply(machine, payload):
+    return (machine.apply(machine.applied_index + 1, 1, 0, payload) or [None])[-1]
+
+
+def machine_after(*payloads, version=2):
+    machine = Machine()
+    machine.protocol = version
+    for payload in (
+        commands.set_epoch(1),
+        commands.open_session(7, "a", 1, 1),
+        commands.acquire(7, 1, 0, "job"),
+        *payloads,
+    ):
+        apply(machine, payload)
+    return machine
+
+
+def spoiled(row):
+    for place, field in enumerate(row):
+        for other in [*STRANGE, *(spoiled(field) if type(field) is tuple else ())]:
+            yield (*row[:place], other, *row[place + 1 :])
+
+
+@pytest.mark.parametrize("payload", COMMANDS, ids=commands.kind_of)
+def test_not_before_version_2(payload):
+    machine = machine_after(version=1)
+    assert apply(machine, payload)[0] == replies.BAD_COMMAND
+    assert next(machine.cut().chunks()) == MAGIC + b"\x02"
+
+
+@pytest.mark.parametrize("number", range(len(COMMANDS)))
+def test_no_command_leaves_a_state_that_cannot_be_read_back(number):
+    for command in spoiled(commands.decode(COMMANDS[number])):
+        machine = machine_after(*COMMANDS[:number], msgpack.packb(command))
+        assert read_state(machine.cut().chunks()).digest() == machine.state_hash
+
+
+def test_a_snapshot_keeps_held_keys_and_locks():
+    machine, restored = machine_after(*COMMANDS[:2], commands.cancel(7, 5, 0, "job", 1)), machine_after()
+    restored.restore(machine.cut().chunks())
+    for each in (machine, restored):
+        each.replay([(1, 0, [commands.put(7, 6, 0, "k", b"w")])])
+        assert each.remembered_reply(7, 6) == (replies.DENIED, "k", ID)
+        assert apply(each, COMMANDS[2])[3] == "committed"
+        assert apply(each, commands.acquire(7, 7, 0, "job")) == replies.WAITING_REPLY
+        apply(each, commands.acknowledge(7, 8, 0, [(ID, "p@1")]))
+        assert (each.store.value("k"), each.locks.holders("job")[0].request) == (b"v", 7)
+    assert machine.state_hash == restored.state_hash
+
+
+def test_damage_to_any_field_is_found():
+    head, frame = machine_after(*COMMANDS[:2]).cut().chunks()
+    rows = msgpack.unpackb(frame[4:], use_list=False)
+    for ending in spoiled(rows[-3:]):
+        if (body := msgpack.packb(rows[:-3] + ending)) != frame[4:]:
+            with pytest.raises(DamagedState):
+                read_state([head, len(body).to_bytes(4, "little"), body])
+
+
+def test_numbers_are_closed_alike_in_any_order():
+    for order in permutations([(3, (1, 2)), (3, (2,)), (6, (2, 4, 5)), (6, (2, 5))]):
+        table = TransactionTable()
+        for said in order:
+            table.close(1, said)
+        assert [number for number in range(1, 8) if not table.has_closed(1, number)] == [2, 5, 7]
+
+
+def test_rights():
+    needed = ["write=k", "read=e", "lock=job", "lock=coord/transactions/"]
+    assert not any(rights.denies(payload) for rights in (USUAL, read_rights(needed)) for payload in COMMANDS)
+    assert all(read_rights(set(needed) - {one}).denies(COMMANDS[0]) for one in needed)
+    without = read_rights(needed[:-1])
+    assert all(map(without.denies, COMMANDS))
+    assert all(without.denies_question(question, ()) for question in ("stem", "transaction", "transactions"))

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from coord.public import *  # noqa: F403
 else:
     # A host must not have to import anything to handle an error.
-    globals().update({error.__name__: error for error in (*errors.ERRORS, errors.MembershipError)})
+    globals().update({error.__name__: error for error in (*errors.ERRORS, *errors.KINDS)})
 
     #: Where the names are with which a program begins.
     _FIRST = {

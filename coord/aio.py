@@ -25,7 +25,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 import coord.node as members
 from coord.api import config_writes as writes
@@ -42,6 +42,7 @@ from coord.api.lock import LockInfo
 from coord.api.once_async import AsyncJob, async_job
 from coord.api.session import Session
 from coord.api.status import Member, Status
+from coord.api.transactions.asynchronous import AsyncTransaction, AsyncTransactions
 from coord.client import Client
 from coord.engine import watches as watches
 from coord.engine.proposals import Maker
@@ -49,8 +50,10 @@ from coord.engine.reads import Read
 from coord.engine.watches import Event
 from coord.errors import CoordError, LeadershipLost, LockTimeout, QueueFull
 from coord.machine import commands
+from coord.machine.replies import intent_in
 from coord.machine.values import Value
 from coord.shared import Opened
+from coord.system.event_loops import Interruption, Landing, tell, this_task
 from coord.system.threads import fresh
 
 T = TypeVar("T")
@@ -86,6 +89,7 @@ class Coordinator:
         self.sync = sync
         self.caller = caller_of(sync)
         self.config = ConfigMap(self)
+        self.transactions = AsyncTransactions(sync.transactions, self.call)
         self._threads = ThreadPoolExecutor(_THREADS, "coord-aio")
         self._started = False
 
@@ -148,6 +152,10 @@ class Coordinator:
         """As `sync.cluster.members`. Use `call` for the other methods of `sync.cluster`."""
         return await self.call(self.sync.cluster.members)
 
+    def transaction(self, *, timeout: float | None = None) -> AsyncTransaction:
+        """As `coord.Coordinator.transaction`: `async with here.transaction() as tx: await tx.enlist(...)`."""
+        return AsyncTransaction(self.sync.transaction(timeout=timeout))
+
     def lock(self, name: str, **options: Any) -> Lock:
         """As `coord.Coordinator.lock`."""
         return Lock(self, self.sync.lock(name, **options))
@@ -164,34 +172,6 @@ class Coordinator:
     def election(self, name: str, **options: Any) -> Election:
         """As `coord.Coordinator.election`."""
         return Election(self, self.sync.election(name, **options))
-
-
-class _Landing(Generic[T]):
-    """A future of the event loop that another thread completes. Once it is cancelled, it ignores the result."""
-
-    def __init__(self) -> None:
-        self._loop = asyncio.get_running_loop()
-        self.future: asyncio.Future[T] = self._loop.create_future()
-
-    def set_result(self, result: T) -> None:
-        self._land(self.future.set_result, result)
-
-    done = set_result
-
-    def set_exception(self, exception: BaseException) -> None:
-        self._land(self.future.set_exception, exception)
-
-    def _land(self, settle: Callable[[Any], object], value: Any) -> None:
-        _tell(self._loop, lambda: None if self.future.done() else settle(value))
-
-
-def _tell(loop: asyncio.AbstractEventLoop, act: Callable[[], object]) -> None:
-    """Have the event loop call `act`, unless the loop is closed."""
-    try:
-        loop.call_soon_threadsafe(act)
-    except RuntimeError:
-        if not loop.is_closed():
-            raise
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -290,12 +270,20 @@ class ConfigMap:
         )
 
     async def _write(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None) -> tuple[int, int, int]:
-        caller, landing = self._coordinator.caller, _Landing[tuple[int, int, int]]()
+        """As `Caller.write`."""
+        caller, loop = self._coordinator.caller, self._coordinator.caller.running_loop()
+        deadline = caller.deadline(loop, timeout)
+        reply = await self._propose(maker, arguments, timeout)
+        while id := intent_in(reply):
+            decided = await self._coordinator.call(caller.view.await_decision, id, deadline)
+            if not decided or (left := deadline - loop.clock()) <= 0:
+                break
+            reply = await self._propose(maker, arguments, left)
+        return writes.outcome(reply, caller.view.config)
 
-        def convert(reply: Any) -> tuple[int, int, int]:
-            return writes.outcome(reply, caller.view.config)
-
-        begin = partial(caller.propose_for, landing, maker, arguments, timeout, convert)
+    async def _propose(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None) -> Any:
+        caller, landing = self._coordinator.caller, Landing[Any]()
+        begin = partial(caller.propose_for, landing, maker, arguments, timeout, lambda reply: reply)
         if not begin(blocking=False) and not await self._coordinator.call(begin, blocking=True):
             raise QueueFull("too many requests of this process are waiting already, so this one had no effect")
         return await landing.future
@@ -307,7 +295,7 @@ async def _confirm_reads(caller: Caller, timeout: float | None) -> None:
     loop.check()
     if loop.clock() < loop.engine.reads_until:
         return
-    landing = _Landing[CoordError | None]()
+    landing = Landing[CoordError | None]()
     read = Read(landing.set_result)
     try:
         loop.read(read)
@@ -348,8 +336,7 @@ class Watch:
         self._coordinator = of
         self._news = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
-        tell = partial(_tell_of_news, weakref.ref(self))
-        self._feed = _Feed(partial(begin, tell))
+        self._feed = _Feed(partial(begin, partial(_tell_of_news, weakref.ref(self))))
         weakref.finalize(self, self._feed.close).atexit = False
         self._opening: asyncio.Future[watches.Watch] | None = None
         self._closed = False
@@ -388,43 +375,11 @@ def _tell_of_news(reader: Callable[[], Watch | None], watch: object) -> None:
     """Wake the reader, if it still exists. On any thread."""
     found = reader()
     if found is not None and found._loop is not None:
-        _tell(found._loop, found._news.set)
+        tell(found._loop, found._news.set)
 
 
 # ---------------------------------------------------------------------------------------------------------------------
 # Locks and elections.
-
-
-def _this_task() -> asyncio.Task[Any]:
-    task = asyncio.current_task()
-    assert task is not None, "not in a task"
-    return task
-
-
-class _Interruption:
-    """Cancels the task that made it, from any thread. At the block's end, another error replaces the CancelledError."""
-
-    def __init__(self) -> None:
-        self.task = _this_task()
-        self._loop = asyncio.get_running_loop()
-        self._over = self.came = False
-
-    def interrupt(self) -> None:
-        _tell(self._loop, self._cancel)
-
-    def _cancel(self) -> None:
-        if not self._over:
-            self._over = self.came = True
-            self.task.cancel()
-
-    def end(self, error: BaseException | None) -> bool:
-        """The block has ended with `error`; returns whether only this interruption caused that."""
-        self._over = True
-        if not self.came:
-            return False
-        # Before Python 3.11, a task cannot tell whether others have cancelled it, too.
-        others = self.task.uncancel() if hasattr(self.task, "uncancel") else 0
-        return isinstance(error, asyncio.CancelledError) and not others
 
 
 class Lock:
@@ -438,7 +393,7 @@ class Lock:
         self._coordinator = coordinator
         self._lock = lock
         #: The `async with` statements that tasks are in, with what each holds.
-        self._entered: list[tuple[Hold, _Interruption]] = []
+        self._entered: list[tuple[Hold, Interruption]] = []
 
     @property
     def name(self) -> str:
@@ -449,10 +404,10 @@ class Lock:
         return await self._acquire(blocking, timeout, in_block=False)
 
     async def _acquire(self, blocking: bool, timeout: float | None, in_block: bool) -> Hold | None:
-        user = weakref.ref(_this_task())
+        user = weakref.ref(this_task())
         acquisition = locks.Acquisition(self._lock, blocking, timeout, user, in_block=in_block)
         try:
-            steps = acquisition.steps(lambda loop: _Landing[object]())
+            steps = acquisition.steps(lambda loop: Landing[object]())
             with suppress(StopIteration):
                 step = next(steps)
                 while True:
@@ -483,7 +438,7 @@ class Lock:
         hold = await self._acquire(True, self._lock.timeout, in_block=True)
         if hold is None:
             raise LockTimeout(f"lock {self.name!r} was not granted in time")
-        interruption = _Interruption()
+        interruption = Interruption()
         self._entered.append((hold, interruption))
         hold.on_lost(lambda reason: interruption.interrupt())
         return hold
@@ -499,9 +454,9 @@ class Lock:
         # Raises LockLost if the lock was lost, unless the block ended with an error of its own.
         await asyncio.shield(self._coordinator.call(leave, hold, self._lock, None if ours else error))
 
-    def _innermost(self) -> tuple[Hold, _Interruption] | None:
+    def _innermost(self) -> tuple[Hold, Interruption] | None:
         """The innermost `async with` statement of this handle that the present task is in."""
-        task = _this_task()
+        task = this_task()
         return next((entry for entry in reversed(self._entered) if entry[1].task is task), None)
 
     def __repr__(self) -> str:
@@ -548,18 +503,18 @@ class Lead:
         self._coordinator = coordinator
         self._election = election
         self._timeout = timeout
-        self._interruption: _Interruption | None = None
+        self._interruption: Interruption | None = None
         #: Set once the block has begun, or never will begin; and set once it has ended.
         self._entered, self._left = threading.Event(), threading.Event()
 
     async def __aenter__(self) -> Leadership:
-        self._elected, self._ended, self._served = _Landing[Leadership](), _Landing[None](), False
+        self._elected, self._ended, self._served = Landing[Leadership](), Landing[None](), False
         # A cancelled task never asks for this exception, and asyncio would log that.
         self._ended.future.add_done_callback(lambda ended: ended.exception())
         threading.Thread(target=self._serve, name=f"coord-lead-{self._election.name}", daemon=True).start()
         try:
             self._leadership = await self._elected.future
-            self._interruption = _Interruption()
+            self._interruption = Interruption()
         except asyncio.CancelledError:
             self._left.set()
             self._coordinator._threads.submit(self._election.resign)

@@ -176,7 +176,56 @@ class ClosedError(CoordError, RuntimeError):
     """
 
 
-#: The public tree, root first: every class above but `MembershipError`, which is a kind of `Conflict`.
+class TransactionAborted(CoordError):
+    """Nothing of the transaction happened, or ever will. Run it again if it is `retryable`."""
+
+    def __init__(self, reason: str = "", retryable: bool = False) -> None:
+        super().__init__(reason, retryable)
+        #: Why. The error behind it, as a `Conflict` or one of a database, is `__cause__`.
+        self.reason = reason
+        #: Whether the same block may succeed the next time.
+        self.retryable = retryable
+
+    def __str__(self) -> str:
+        advice = "run it again" if self.retryable else "remove the cause before you run it again"
+        return f"{self.reason}; nothing was committed; {advice}"
+
+
+class TransactionInDoubt(OutcomeUnknown):
+    """It is not known here whether the transaction committed. All of it happens or none; recovery sees to that.
+
+    Do not run it again before `transactions.resolve(id)` has told the outcome.
+    """
+
+    def __init__(self, id: str = "", *, why: str = "no answer came in time") -> None:
+        super().__init__(id)
+        self.id = id
+        self.why = why
+
+    def __str__(self) -> str:
+        return (
+            f"transaction {self.id} may have committed, as a whole ({self.why}); "
+            f"call transactions.resolve({self.id!r}) before you run it again"
+        )
+
+
+class HeuristicMixed(CoordError):
+    """Some participants may have ended otherwise than the rest of the transaction. Nothing repairs that: compare their
+    data with the others', and correct it."""
+
+    def __init__(self, id: str = "", participants: tuple[str, ...] = (), why: str = "") -> None:
+        super().__init__(id, participants, why)
+        self.id = id
+        #: Their names.
+        self.participants = participants
+        self.why = why
+
+    def __str__(self) -> str:
+        names = ", ".join(map(repr, self.participants))
+        return f"transaction {self.id} may be half done: {self.why}; check the data of {names}, and correct it"
+
+
+#: The public tree, root first: every class above but those in `KINDS`.
 ERRORS: tuple[type[CoordError], ...] = (
     CoordError,
     Unavailable,
@@ -200,9 +249,14 @@ ERRORS: tuple[type[CoordError], ...] = (
     AuthenticationError,
     ForkedError,
     ClosedError,
+    TransactionAborted,
+    HeuristicMixed,
 )
 
+#: Kinds of these, for whoever wants to tell them from the rest.
+KINDS: tuple[type[CoordError], ...] = (MembershipError, TransactionInDoubt)
+
 # Users write coord.Conflict, so tracebacks and pickles use that name, too.
-for _error in (*ERRORS, MembershipError):
+for _error in (*ERRORS, *KINDS):
     _error.__module__ = "coord"
 del _error

@@ -45,6 +45,9 @@ class Options:
     #: Seconds a handle waits, not held, for a session whose cluster does not answer, before it is given up; 45.
     #: 0 gives up as soon as the lease is over.
     session_grace: float = 45.0
+    #: Seconds for which recovery leaves a two-phase commit to its coordinator, while that has a session; 30. A shorter
+    #: time aborts more slow transactions, and is as safe.
+    transaction_grace: float = 30.0
     #: Seconds a call waits when its own `timeout` is None; 10.
     default_timeout: float = 10.0
     #: Whether a leader may answer linearizable reads from its lease, without a round of messages; False. True trusts
@@ -160,6 +163,7 @@ _RANGES: dict[str, tuple[float, float]] = {
     "election_timeout": (0.025, 120.0),
     "session_ttl": (0.1, 300.0),
     "session_grace": (0.0, 86_400.0),
+    "transaction_grace": (0.1, 86_400.0),
     "default_timeout": (0.001, 86_400.0),
     "clock_drift": (0.0, 0.1),
     "disk_stall_timeout": (0.01, 300.0),

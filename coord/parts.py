@@ -25,6 +25,8 @@ from coord.api.recipes.party import Party
 from coord.api.remote_view import RemoteView
 from coord.api.session import Session
 from coord.api.status import Member, Status
+from coord.api.transactions.registry import Transactions
+from coord.api.transactions.transaction import DistributedTransaction
 from coord.client import Client
 from coord.control.on_demand import Control
 from coord.engine.counters import Counters

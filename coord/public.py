@@ -18,6 +18,9 @@ from coord.api.recipes.counter import Counter
 from coord.api.recipes.party import Party
 from coord.api.session import Session
 from coord.api.status import LeaderChange, Member, Status
+from coord.api.transactions.records import TransactionStatus
+from coord.api.transactions.registry import Transactions
+from coord.api.transactions.transaction import DistributedTransaction
 from coord.client import Client, connect
 from coord.engine.watches import Event, Watch
 from coord.errors import (
@@ -29,6 +32,7 @@ from coord.errors import (
     Conflict,
     CoordError,
     ForkedError,
+    HeuristicMixed,
     IdentityError,
     LeadershipLost,
     LockLost,
@@ -42,12 +46,15 @@ from coord.errors import (
     StaleToken,
     StorageError,
     TooStale,
+    TransactionAborted,
+    TransactionInDoubt,
     Unavailable,
     UnstorableValue,
 )
 from coord.node import Node
 from coord.opening import open
 from coord.options import Options
+from coord.participants.base import MarkableParticipant, Participant, Xid
 from coord.security.keys import Keys
 
 __all__ = [
@@ -64,12 +71,14 @@ __all__ = [
     "CoordError",
     "Coordinator",
     "Counter",
+    "DistributedTransaction",
     "DoubleBarrier",
     "Election",
     "Entry",
     "Event",
     "FenceGuard",
     "ForkedError",
+    "HeuristicMixed",
     "Hold",
     "Holder",
     "IdentityError",
@@ -83,6 +92,7 @@ __all__ = [
     "LockInfo",
     "LockLost",
     "LockTimeout",
+    "MarkableParticipant",
     "Member",
     "MembershipError",
     "Node",
@@ -90,6 +100,7 @@ __all__ = [
     "Observation",
     "Options",
     "OutcomeUnknown",
+    "Participant",
     "Party",
     "QueueFull",
     "QuotaExceeded",
@@ -100,10 +111,15 @@ __all__ = [
     "StorageError",
     "TooStale",
     "Transaction",
+    "TransactionAborted",
+    "TransactionInDoubt",
+    "TransactionStatus",
+    "Transactions",
     "Unavailable",
     "UnstorableValue",
     "WaiterInfo",
     "Watch",
+    "Xid",
     "connect",
     "open",
 ]

@@ -182,6 +182,14 @@ ALERTS = (
         "`coord once ls` names it, with the exception that it raised last.",
     ),
     Alert(
+        "CoordTransactionInDoubt",
+        CRITICAL,
+        "2m",
+        "max by (group) (coord_txn_in_doubt_seconds) > 60",
+        f"{_GROUP} has a transaction that nobody finishes: its rows, keys and locks stay held.",
+        "`coord txn ls` names the database that it waits for; run a worker that registers it.",
+    ),
+    Alert(
         "CoordHookErrors",
         WARNING,
         "0m",

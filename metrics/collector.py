@@ -133,6 +133,12 @@ _LABELLED: tuple[tuple[str, str, str, Callable[[Counters], dict[str, int]]], ...
         "result",
         lambda c: dict(c.jobs),
     ),
+    (
+        "coord_txn",
+        "Transactions with participants that ran here, by outcome.",
+        "result",
+        lambda c: dict(c.transactions),
+    ),
     ("coord_lock_losses", "Locks lost here, rather than released.", "reason", lambda c: dict(c.locks_lost)),
     (
         "coord_raft_proposals",
@@ -181,6 +187,8 @@ _FIGURES: tuple[tuple[str, str, str], ...] = (
     ("coord_config_keys", "Keys in the config map.", "keys"),
     ("coord_config_bytes", "Size of the config map.", "state_bytes"),
     ("coord_sessions", "Sessions of the group.", "sessions"),
+    ("coord_txn_in_doubt", "Two-phase commits of the group that are not finished.", "in_doubt"),
+    ("coord_txn_in_doubt_seconds", "Age of the oldest of them.", "in_doubt_seconds"),
     ("coord_locks_held", "Locks and leaderships that this process holds.", "locks_held"),
     ("coord_clients", "Clients attached to this member.", "clients"),
     ("coord_watchers", "Watches of this process.", "watches"),

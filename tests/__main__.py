@@ -13,10 +13,12 @@ from checkout import FOLDERS, ROOT
 COMMANDS = {
     "simulation": "whole groups in virtual time, under every fault, seed after seed",
     "mutants": "known mistakes put back in, and how soon the simulation catches each",
+    "commits": "two-phase commits in virtual time, with coordinators that die anywhere",
     "exhaustive": "every order of events, in a scope of your choice",
     "fuzz": "hostile bytes, guided by coverage, for everything that reads any",
     "faults": "real processes, sockets and disks under real faults",
     "locks": "eight contend for one lock under real faults",
+    "transactions": "the crash matrix of two-phase commit, on PostgreSQL and SQLite",
     "campaigns": "members that come, go and are replaced under load; misuse; crowds of clients",
     "opening": "processes that share a member, and the one that runs it killed again and again",
     "starved": "what a busy host costs the group that it leads",

@@ -20,6 +20,7 @@ from coord.engine.proposals import EXPIRED, WITHDRAWN, Maker
 from coord.engine.reads import Read
 from coord.engine.view import Reader, View
 from coord.errors import ClosedError, CoordError, ForkedError, QueueFull
+from coord.machine.replies import DENIED, intent_in
 from coord.options import Options
 from coord.system import forks
 from coord.system.threads import fresh
@@ -78,6 +79,8 @@ class Caller:
         self.memberships: dict[str, Any] = {}
         self.seats = itertools.count(1)
         self.jobs = Jobs()
+        #: See `coord.api.transactions.ledger`.
+        self.ledgers: dict[Loop, Any] = {}
         #: The `with` blocks of locks that each thread is in: see `coord.api.hold.blocks_inside`.
         self.inside = threading.local()
 
@@ -195,6 +198,18 @@ class Caller:
         if isinstance(waiter.answer, CoordError):
             raise fresh(waiter.answer)
         return waiter.answer
+
+    def write(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None) -> Any:
+        """`propose` a write of the config map; while intents hold its keys, wait for them and propose it again."""
+        loop = self.loop or self.running_loop()
+        began = loop.clock()
+        reply = self.propose(maker, arguments, timeout)
+        while reply[0] == DENIED:
+            deadline = began + self._seconds(timeout)
+            if not self.view.await_decision(intent_in(reply), deadline) or (left := deadline - loop.clock()) <= 0:
+                break
+            reply = self.propose(maker, arguments, left)
+        return reply
 
     def propose_async(
         self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None, convert: Callable[[Any], Any]

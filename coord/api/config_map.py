@@ -283,7 +283,8 @@ class ConfigMap(MutableMapping[str, Any]):
         self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None, timeout: float | None = None
     ) -> Future[int]:
         """As `put`, but returns at once, with a future of the revision. Calls of one thread take effect in order.
-        Blocks only while too many writes are under way."""
+        Blocks only while too many writes are under way. It does not wait for a key that a two-phase commit holds, as
+        later writes would overtake it: its future raises Unavailable."""
         return self._caller.propose_async(
             commands.put, self._put_arguments(key, value, ephemeral, ttl), timeout, self._revision_in
         )
@@ -380,7 +381,7 @@ class ConfigMap(MutableMapping[str, Any]):
         self, maker: Callable[..., bytes], arguments: tuple[Any, ...], timeout: float | None
     ) -> tuple[int, int, int]:
         """Send a write, and return (OK, revision, keys changed)."""
-        return outcome(self._caller.propose(maker, arguments, timeout), self._caller.view.config)
+        return outcome(self._caller.write(maker, arguments, timeout), self._caller.view.config)
 
     def _revision_in(self, reply: Any) -> int:
         return outcome(reply, self._caller.view.config)[1]

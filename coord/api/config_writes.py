@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from coord.errors import Conflict, CoordError, LeadershipLost, LockLost, OutcomeUnknown, QuotaExceeded
+from coord.errors import Conflict, CoordError, LeadershipLost, LockLost, OutcomeUnknown, QuotaExceeded, Unavailable
 from coord.machine import commands, replies
 from coord.machine.values import Value, decode_value, encode_value
 from coord.security.permissions import not_allowed
@@ -98,6 +98,11 @@ def outcome(reply: Any, config: Reader) -> tuple[int, int, int]:
     if status == replies.HOLD_GONE:
         lost = LeadershipLost if reply[1].startswith("election:") else LockLost
         raise lost(f"the hold of {reply[1]!r} that the transaction requires has ended; nothing was changed")
+    if id := replies.intent_in(reply):
+        raise Unavailable(
+            f"{reply[1]!r} is held by transaction {id}, which is not decided yet; nothing was changed; try again, or "
+            f"see coord txn show {id}"
+        )
     if status == replies.NOT_ALLOWED:
         raise not_allowed(reply[1])
     if status == replies.STALE:

@@ -29,6 +29,8 @@ if TYPE_CHECKING:  # and at run time from `load_parts` on
     from coord.api.recipes.party import Party
     from coord.api.session import Session
     from coord.api.status import Status
+    from coord.api.transactions.registry import Transactions
+    from coord.api.transactions.transaction import DistributedTransaction
     from coord.health import Health
     from coord.options import Options
 
@@ -52,6 +54,7 @@ class Coordinator:
         self.config = ConfigMap(caller)
         self.cluster = Cluster(caller)
         self.session = Session(caller)
+        self.transactions = Transactions(caller)
 
     @property
     def name(self) -> str:
@@ -102,6 +105,13 @@ class Coordinator:
         with suppress(ClosedError):
             loop.check()
         return True
+
+    def transaction(self, *, timeout: float | None = None) -> DistributedTransaction:
+        """Change databases and the config map, all or nothing: `with here.transaction() as tx: tx.enlist(...)`.
+
+        timeout: seconds for which its first `enlist`, and its commit, wait for the group; None: `default_timeout`.
+        """
+        return DistributedTransaction(self._caller, self.config, self.transactions, timeout)
 
     # -- locks and elections
 

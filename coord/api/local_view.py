@@ -8,14 +8,17 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from coord.api.caller import Caller
 from coord.engine.view import Following, HoldName, LockFacts, Reader, Sighting, late, too_stale
 from coord.engine.watches import Event, Watch
 from coord.errors import Compacted, CoordError, IdentityError, MembershipError, OutcomeUnknown, Unavailable
+from coord.machine import transaction_rows
 from coord.machine.history import Present
 from coord.machine.records import PUT, Change
+from coord.machine.transaction_commands import decision_of
+from coord.machine.transaction_table import INTENT
 from coord.member.membership_requests import Wish
 from coord.member.replica import member_of
 from coord.raft.quorum import majority
@@ -29,6 +32,8 @@ if TYPE_CHECKING:
     from coord.member.replica import Replica
 
 _log = Log("coord.config")
+
+T = TypeVar("T")
 
 _NANOSECONDS = 1_000_000_000
 #: For so long the first plain read waits until a member's copy is up to date.
@@ -162,6 +167,32 @@ class LocalView:
             return False
         found = replica.machine.locks.hold(hold.session, hold.request)
         return found is not None and (found.name, found.token, found.shared) == (hold.name, hold.token, hold.shared)
+
+    def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
+        return self._replica.machine.locks.pins(name)
+
+    def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
+        machine = self._replica.machine
+        return transaction_rows.stem_of(machine, session, self._replica.identity.group_number), machine.protocol
+
+    def transaction(self, id: str, timeout: float) -> transaction_rows.Row:
+        return self._confirmed(lambda: transaction_rows.row_of(self._replica.machine, id, self.group_time()), timeout)
+
+    def transactions(self, after: str, timeout: float) -> Sequence[transaction_rows.Row]:
+        machine = self._replica.machine
+        return self._confirmed(lambda: transaction_rows.unfinished(machine, after, self.group_time()), timeout)
+
+    def _confirmed(self, read: Callable[[], T], timeout: float) -> T:
+        deadline = self._loop.clock() + timeout
+        self._caller.confirm_reads(timeout)
+        found: T = self._loop.call(read, deadline - self._loop.clock())
+        return found
+
+    def await_decision(self, id: str, deadline: float) -> bool:
+        return bool(self._loop.when(lambda: decision_of(self._replica.machine, id).state != INTENT or None, deadline))
+
+    def saw(self, key: str, revision: int) -> None:
+        """A member answers a command when it applies it, so its copy includes it."""
 
     def leader(self) -> str | None:
         return self._replica.core.leader

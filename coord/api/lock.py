@@ -12,7 +12,7 @@ import os
 import re
 import sys
 import threading
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial, wraps
@@ -97,6 +97,8 @@ class LockInfo:
     delay: float
     #: Why the handle that made this description could not get the lock now; "" if it could.
     why: str
+    #: The ids of the unfinished transactions that have required it: it passes on only after them.
+    transactions: tuple[str, ...] = ()
 
 
 class Lock:
@@ -184,7 +186,8 @@ class Lock:
     def locked(self) -> bool:
         """Whether the lock is taken, so that this handle would have to wait for a release, as far as this member knows.
         May block for a turn of the background thread, or on a client until a member answers."""
-        info = self.describe()
+        self._caller.running_loop().check()
+        info = _describe(self._caller.view.lock(self.name), self)
         if self.shared:
             return any(not holder.shared for holder in info.holders)
         return len(info.holders) >= self.permits
@@ -194,7 +197,7 @@ class Lock:
         block for a turn of the background thread, or on a client until a member answers; Unavailable after
         `default_timeout`."""
         self._caller.running_loop().check()
-        return _describe(self._caller.view.lock(self.name), self)
+        return _describe(self._caller.view.lock(self.name), self, self._caller.view.pins(self.name))
 
     def __enter__(self) -> Hold:
         hold = None
@@ -499,7 +502,7 @@ def hide(call: Callable[..., Any], fn: Callable[..., Any], names: set[str]) -> N
         call.__signature__ = Signature(shown)  # type: ignore[attr-defined]
 
 
-def _describe(facts: LockFacts, lock: Lock) -> LockInfo:
+def _describe(facts: LockFacts, lock: Lock, pins: Sequence[tuple[str, int, bool]] = ()) -> LockInfo:
     now, permits = facts.time, facts.permits
     holders = tuple(
         Holder(shown(hold.owner), hold.session, hold.shared, hold.slot, hold.token, _seconds(now - hold.granted_at))
@@ -516,13 +519,16 @@ def _describe(facts: LockFacts, lock: Lock) -> LockInfo:
         if slot not in taken
     }
     delay = min((seconds for seconds in left.values() if seconds), default=0.0)
+    pinned = {slot: id for id, slot, shared in pins if slot not in taken and not (shared and lock.shared)}
     if not facts.ready:
         why = "the group is not ready to grant anything yet"
     elif permits not in (0, lock.permits):
         why = f"it is in use with permits={permits}, and this handle has permits={lock.permits}"
+    elif pinned and (lock.permits == 1 or len(taken | pinned.keys()) >= lock.permits):
+        why = f"kept back until transaction {min(pinned.values())} is finished"
     else:
         why = _why(lock, holders, waiting, left)
-    return LockInfo(lock.name, permits, holders, waiting, delay, why)
+    return LockInfo(lock.name, permits, holders, waiting, delay, why, tuple(sorted({pin[0] for pin in pins})))
 
 
 def _why(lock: Lock, holders: tuple[Holder, ...], waiting: tuple[WaiterInfo, ...], left: dict[int, float]) -> str:

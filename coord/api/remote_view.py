@@ -19,9 +19,10 @@ from coord.api.caller import Caller
 from coord.engine.view import Following, HoldName, LockFacts, Reader, Sighting, late, too_stale
 from coord.engine.watches import Watch
 from coord.errors import AuthenticationError, CoordError, IdentityError, MembershipError, QueueFull, Unavailable
-from coord.machine.commands import KEY_BYTES_MAX
+from coord.machine.commands import FIRST_VERSION, KEY_BYTES_MAX
 from coord.machine.lock_table import Hold, Waiting
 from coord.machine.records import Record
+from coord.machine.transaction_rows import Row
 from coord.member.membership_requests import FORCE, LEARNER
 from coord.remote.engine import Remote
 from coord.remote.queries import Query
@@ -90,18 +91,17 @@ class RemoteView:
         linearizable: bool = False,
         min_index: int = 0,
         once: bool = False,
+        optional: bool = False,
     ) -> Answer:
         """Ask the home, and block until it answers. Unavailable if no answer comes in time. `once`: the request must
-        not be repeated; OutcomeUnknown if it was sent and not answered."""
+        not be repeated; OutcomeUnknown if it was sent and not answered. `optional`: a home that does not know the
+        question answers None."""
         caller, loop = self._caller, self._loop
         if os.getpid() != caller.pid:
             caller.running_loop()  # which raises ForkedError
         loop.check()
         remote = self.remote
-        for argument in arguments:
-            # Checked here: on the loop's thread, or at the home, it would be too late to raise this.
-            if isinstance(argument, str) and not is_possible(argument):
-                raise ValueError(f"{argument!r:.100} is longer than {KEY_BYTES_MAX} bytes in UTF-8, or has none")
+        _check_arguments(arguments)
         if deadline is None:
             deadline = caller.deadline(loop, timeout)
         if remote.queries.full:
@@ -134,7 +134,7 @@ class RemoteView:
         assert isinstance(answer, Answer)
         if answer.status == DENIED:
             raise not_allowed(answer.value)
-        if answer.status not in (OK, COMPACTED, NOT_LEADER, REFUSED):
+        if answer.status not in (OK, COMPACTED, NOT_LEADER, REFUSED) and not optional:
             raise CoordError(
                 f"the member {remote.home_name!r} cannot answer {question!r}: {answer.status}; its software is older "
                 "than this client's"
@@ -288,6 +288,28 @@ class RemoteView:
         )
         identity = self.remote.identity
         return hold.cluster == identity.cluster_id and bool(answer.value)
+
+    # -- two-phase commit
+
+    def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
+        return tuple(self.ask("pins", name, optional=True).value or ())
+
+    def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
+        stem, version = self.ask("stem", session, timeout=timeout, optional=True).value or (None, FIRST_VERSION)
+        return stem, version
+
+    def transaction(self, id: str, timeout: float) -> Row:
+        return tuple(self.ask("transaction", id, timeout=timeout, linearizable=True).value)
+
+    def transactions(self, after: str, timeout: float) -> Sequence[Row]:
+        return tuple(self.ask("transactions", after, timeout=timeout, linearizable=True).value)
+
+    def await_decision(self, id: str, deadline: float) -> bool:
+        try:
+            self.ask("decided", id, deadline=deadline)
+        except Unavailable:
+            return False
+        return True
 
     # -- the group
 
@@ -459,6 +481,13 @@ def is_possible(text: str) -> bool:
         return isinstance(text, str) and len(text) <= KEY_BYTES_MAX and len(text.encode()) <= KEY_BYTES_MAX
     except UnicodeEncodeError:
         return False
+
+
+def _check_arguments(arguments: Sequence[Any]) -> None:
+    """In the caller's thread: on the loop's, or at the home, it would be too late to raise this."""
+    for argument in arguments:
+        if isinstance(argument, str) and not is_possible(argument):
+            raise ValueError(f"{argument!r:.100} is longer than {KEY_BYTES_MAX} bytes in UTF-8, or has none")
 
 
 def _record(row: KeyRow) -> Record:

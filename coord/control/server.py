@@ -93,6 +93,9 @@ ARGUMENTS: dict[str, dict[str, tuple[type, ...]]] = {
     "locks": {"prefix": (str,)},
     "sessions": {"timeout": _NUMBER},
     "end_session": {"session": (str,), "timeout": _NUMBER},
+    "transactions": {"timeout": _NUMBER},
+    "transaction": {"id": (str,), "timeout": _NUMBER},
+    "resolve": {"id": (str,), "outcome": (str, _NONE), "finished": (list,), "timeout": _NUMBER},
     "hold": {
         "kind": (str,),
         "name": (str,),
@@ -402,6 +405,16 @@ class ControlServer:
     def _end_session(self, connection: socket.socket, session: str, timeout: float) -> None:
         self._node.cluster.end_session(int(session, 16), timeout=timeout)
 
+    def _transactions(self, connection: socket.socket, timeout: float) -> None:
+        for status in self._node.transactions.in_doubt(timeout=timeout):
+            send_frame(connection, [ITEM, dataclasses.asdict(status)])
+
+    def _transaction(self, connection: socket.socket, id: str, timeout: float) -> dict[str, Any]:
+        return dataclasses.asdict(self._node.transactions.status(id, timeout=timeout))
+
+    def _resolve(self, connection: socket.socket, id: str, **arguments: Any) -> dict[str, Any]:
+        return dataclasses.asdict(self._node.transactions.resolve(id, **arguments))
+
     def _hold(self, connection: socket.socket, **arguments: Any) -> None:
         self._holds.serve(connection, arguments)
 
@@ -423,6 +436,9 @@ _OPERATIONS: dict[str, Callable[..., Any]] = {
     "locks": ControlServer._locks,
     "sessions": ControlServer._sessions,
     "end_session": ControlServer._end_session,
+    "transactions": ControlServer._transactions,
+    "transaction": ControlServer._transaction,
+    "resolve": ControlServer._resolve,
     "hold": ControlServer._hold,
 }
 assert _OPERATIONS.keys() == ARGUMENTS.keys()

@@ -22,8 +22,9 @@ BOUNDS = tuple(0.0005 * 2**k for k in range(15))
 LONG_BOUNDS = tuple(0.001 * 4**k for k in range(11))
 
 
-#: Why a lock was lost: see `coord.Hold.on_lost`.
+TRANSACTION_OUTCOMES = ("committed", "aborted", "in_doubt", "mixed", "recovered")
 JOB_OUTCOMES = ("ran", "done", "busy", "resting", "given_up", "not_now", "failed")
+#: Why a lock was lost: see `coord.Hold.on_lost`.
 LOSSES = ("expired", "superseded", "lapsed", "closed", "stopped", "gone")
 
 
@@ -113,6 +114,8 @@ class Counters:
     locks_lost: dict[str, int] = field(default_factory=lambda: dict.fromkeys(LOSSES, 0))
     #: Calls of jobs (`Coordinator.once`), by outcome; a run that raised is "failed".
     jobs: dict[str, int] = field(default_factory=lambda: dict.fromkeys(JOB_OUTCOMES, 0))
+    #: Transactions with participants that this process ran, by outcome; "recovered": branches that it finished later.
+    transactions: dict[str, int] = field(default_factory=lambda: dict.fromkeys(TRANSACTION_OUTCOMES, 0))
     #: Functions called by elections that raised an exception.
     hook_errors: int = 0
     #: Values as of the last scrape, which reads them anew: see `coord.member.figures`.
@@ -138,6 +141,9 @@ class Counters:
 
     def job_called(self, outcome: str) -> None:
         self.jobs[outcome] = self.jobs.get(outcome, 0) + 1
+
+    def transaction_ended(self, outcome: str) -> None:
+        self.transactions[outcome] += 1
 
     def hook_failed(self) -> None:
         self.hook_errors += 1

@@ -18,6 +18,7 @@ from coord.machine.records import Record
 
 if TYPE_CHECKING:
     from coord.machine.lock_table import Delay, Hold, Waiting
+    from coord.machine.transaction_rows import Row
 
 
 class Reader(Protocol):
@@ -158,6 +159,31 @@ class View(Protocol):
 
     def stands(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
         """Whether exactly this hold exists in the group."""
+        ...
+
+    def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
+        """(transaction, slot, shared) for each hold of the lock `name` that an unfinished transaction has required."""
+        ...
+
+    def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
+        """What the ids of the transactions of `session` begin with, None if it is not open; and the version in
+        force."""
+        ...
+
+    def transaction(self, id: str, timeout: float) -> Row:
+        """What the group knows of a transaction; linearizable."""
+        ...
+
+    def transactions(self, after: str, timeout: float) -> Sequence[Row]:
+        """A page of the unfinished transactions; linearizable."""
+        ...
+
+    def await_decision(self, id: str, deadline: float) -> bool:
+        """Wait until this transaction is no intent any more, and so holds no key. False: not by `deadline`."""
+        ...
+
+    def saw(self, key: str, revision: int) -> None:
+        """This coordinator was told that `key` changed at `revision`: its plain reads must include that."""
         ...
 
     def leader(self) -> str | None:

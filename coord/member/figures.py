@@ -23,6 +23,7 @@ def figures_of(loop: Loop) -> dict[str, float]:
     replica, now = member_of(loop), loop.clock()
     core, machine, options, storage = replica.core, replica.machine, replica.options, replica.storage
     voters = core.voters
+    in_doubt = machine.transactions.unfinished()
     found = {
         "voter": core.name in voters,
         "quorum": majority(len(voters)),
@@ -35,6 +36,8 @@ def figures_of(loop: Loop) -> dict[str, float]:
         "keys": len(machine.store),
         "state_bytes": machine.store.state_bytes,
         "sessions": len(machine.sessions),
+        "in_doubt": len(in_doubt),
+        "in_doubt_seconds": max(0, replica.group_time() - in_doubt[0].since) / 1e9 if in_doubt else 0,
         "locks_held": replica.requests.held,
         "clients": len(replica.service.clients),
         "watches": len(replica.watches),

@@ -9,6 +9,7 @@ from itertools import islice
 from typing import Any, Protocol
 
 from coord.machine.lock_table import LockRecord
+from coord.machine.transaction_table import INTENT, Decision
 from coord.member.context import MemberContext
 from coord.member.leader_history import LeaderHistory
 from coord.raft.quorum import majority
@@ -40,6 +41,7 @@ def report_of(replica: Reported) -> dict[str, Any]:
     elections = [lock for lock in locks if lock.name.startswith(ELECTION)]
     plain = [lock for lock in locks if not lock.name.startswith(ELECTION)]
     now = replica.group_time()
+    in_doubt = machine.transactions.unfinished()
     sessions = islice(machine.sessions.values(), _ROWS_MAX)
     return {
         "node": core.name,
@@ -71,6 +73,8 @@ def report_of(replica: Reported) -> dict[str, Any]:
             for session in sessions
         ],
         "session_count": len(machine.sessions),
+        "transactions": [_transaction(record, now) for record in in_doubt[:_ROWS_MAX]],
+        "transaction_count": len(in_doubt),
         "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first(_ROWS_MAX)],
         "key_count": len(machine.store),
         "revision": machine.store.revision,
@@ -102,6 +106,16 @@ def _member(
 ) -> dict[str, Any]:
     heard = None if silence < 0 else silence / _NANOSECONDS
     return {"name": name, "address": address, "voter": voter, "alive": alive, "lag": lag, "silence": heard}
+
+
+def _transaction(record: Decision, now: int) -> dict[str, Any]:
+    return {
+        "id": record.id,
+        "state": record.state,
+        "owner": shown(record.owner),
+        "age": max(0, now - record.since) / _NANOSECONDS,
+        "awaited": [record.marker] if record.state == INTENT else list(record.pending[:_REQUESTS_MAX]),
+    }
 
 
 def _lock(lock: LockRecord, now: int) -> dict[str, Any]:

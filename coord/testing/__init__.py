@@ -10,14 +10,15 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from coord.testing.group import QUICK, Group
+    from coord.testing.participants import check_participant
 
-__all__ = ["QUICK", "Group"]
+__all__ = ["QUICK", "Group", "check_participant"]
 
 
 def __getattr__(name: str) -> Any:
     """Import `coord.testing.group` on first use: every run of pytest loads this package, even if no test needs it."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from coord.testing import group
+    from coord.testing import group, participants
 
-    return getattr(group, name)
+    return getattr(participants if name == "check_participant" else group, name)

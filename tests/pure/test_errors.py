@@ -33,14 +33,16 @@ TREE: dict[str, tuple[type[BaseException], ...]] = {
     "AuthenticationError": (),
     "ForkedError": (RuntimeError,),
     "ClosedError": (RuntimeError,),
+    "TransactionAborted": (),
+    "HeuristicMixed": (),
 }
 
 
 def test_the_tree_is_whole() -> None:
     assert {error.__name__ for error in errors.ERRORS} == {"CoordError", *TREE}
     defined = {name for name, value in vars(errors).items() if isinstance(value, type) and value.__module__ == "coord"}
-    # One kind of conflict, for whoever wants to tell it from the others.
-    assert defined == {"CoordError", "MembershipError", *TREE}
+    assert defined == {"CoordError", "MembershipError", "TransactionInDoubt", *TREE}
+    assert issubclass(coord.TransactionInDoubt, coord.OutcomeUnknown)
 
 
 @pytest.mark.parametrize("name", TREE)
@@ -55,7 +57,11 @@ def test_each_error_is_public_named_and_explained(error: type[coord.CoordError])
     assert error.__name__ in coord.__all__
     assert error.__doc__
     shown = traceback.format_exception_only(error, error("no quorum of 3 members"))
-    assert shown == [f"coord.{error.__name__}: no quorum of 3 members\n"]
+    if "__str__" in vars(error):  # it makes its message of its fields
+        assert shown[0].startswith(f"coord.{error.__name__}: ")
+        assert "no quorum of 3 members" in shown[0]
+    else:
+        assert shown == [f"coord.{error.__name__}: no quorum of 3 members\n"]
 
 
 def test_no_error_is_caught_as_another_of_the_tree() -> None:

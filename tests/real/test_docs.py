@@ -69,6 +69,7 @@ True True
     "members": "hello\nhello learner\n[('c', False)]\n['a']\n",
     "monitoring": "",
     "options": "",
+    "transactions": "7 ('paid',)\n",
 }
 #: Pages whose code takes more than to run it: for each of them there is a test here, or a module that is named.
 ELSEWHERE = {

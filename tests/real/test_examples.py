@@ -19,6 +19,9 @@ SAYS = {
     "test_with_coord": ["4 passed"],
     "config_map": ["db/url is postgres://10.0.0.5/orders", "'max': 10}", "jobs/done is 3", "refused:", "new-checkout"],
     "three_members": ["leads; a wrote through it", "is killed", "with two of three members", "'still here'"],
+    "transaction": ["last paid: 1", "another worker died", "(2, 'paid')", "last paid: 2"],
+    "transaction_django": ["orders: 1 last: 1"],
+    "transaction_sqlalchemy": ["order 2 is not the first", "orders: [1] first: 1"],
     "watch": [
         "callback: put limits/requests = 100",
         "= 250",

@@ -17,8 +17,11 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from coord.engine.reads import Read, Reads
 from coord.errors import CoordError
+from coord.machine import commands, transaction_rows
 from coord.machine.lock_table import Hold, Waiting
 from coord.machine.records import Row, Write
+from coord.machine.transaction_commands import decision_of
+from coord.machine.transaction_table import INTENT
 from coord.member.clients.context import ClientService
 from coord.member.context import MemberContext
 from coord.member.leader_tasks import LeaderTasks
@@ -280,6 +283,31 @@ class QueryService:
         return OK, found
 
     # ----------------------------------------------------------------------------------------------------------------
+    # Two-phase commit.
+
+    def _pins(self, pending: _Pending, name: object) -> Reply:
+        return OK, tuple(self._replica.machine.locks.pins(_text(name))[:ROWS_MAX])
+
+    def _stem(self, pending: _Pending, session: object) -> Reply:
+        machine, group_number = self._replica.machine, self._replica.identity.group_number
+        return OK, (transaction_rows.stem_of(machine, _number(session), group_number), machine.protocol)
+
+    def _transaction(self, pending: _Pending, id: object) -> Reply:
+        return OK, transaction_rows.row_of(self._replica.machine, _id(id), self._replica.group_time())
+
+    def _transactions(self, pending: _Pending, after: object) -> Reply:
+        return OK, transaction_rows.unfinished(self._replica.machine, _text(after), self._replica.group_time())
+
+    def _decided(self, pending: _Pending, id: object) -> Reply | None:
+        """Answer when this transaction is no intent any more."""
+        machine = self._replica.machine
+        if decision_of(machine, _id(id)).state != INTENT:
+            return OK, None
+        pending.waits = lambda: None
+        heapq.heappush(self._waiting, (machine.applied_index + 1, next(self._tickets), pending))
+        return None
+
+    # ----------------------------------------------------------------------------------------------------------------
     # The group.
 
     def _status(self, pending: _Pending) -> Reply:
@@ -348,6 +376,11 @@ _ANSWERS: dict[str, Callable[..., Reply | None]] = {
     "locks": QueryService._locks,
     "leader": QueryService._leader,
     "hold": QueryService._hold,
+    "pins": QueryService._pins,
+    "stem": QueryService._stem,
+    "transaction": QueryService._transaction,
+    "transactions": QueryService._transactions,
+    "decided": QueryService._decided,
     "status": QueryService._status,
     "members": QueryService._members,
     "history": QueryService._history,
@@ -368,6 +401,12 @@ def _text(argument: object) -> str:
     if type(argument) is not str:
         raise _Malformed
     return argument
+
+
+def _id(argument: object) -> str:
+    if not commands.fits(argument, commands.TRANSACTION_ID):
+        raise _Malformed
+    return str(argument)
 
 
 def _number(argument: object) -> int:

@@ -43,7 +43,7 @@ from coord.wire.client_messages import (
 from coord.wire.frame import Identity
 from fuzz.chooser import Chooser
 from golden.client_samples import FROM_CLIENT
-from golden.samples import COMMANDS_IN_ORDER, ONE, SECOND
+from golden.samples import COMMANDS_IN_ORDER, ONE, SECOND, TRANSACTION
 from test_wire import SAMPLES
 
 _STEPS_MAX = 40
@@ -72,6 +72,8 @@ _QUESTIONS: dict[str, list[Any]] = {
     **{name: ["db/"] for name in ("get", "count", "lock", "leader", "transfer")},
     "range": ["", "", 0, True],
     "locks": ["", ""],
+    **{name: [TRANSACTION] for name in ("pins", "transaction", "transactions", "decided")},
+    "stem": [ONE],
     "hold": ["jobs/1", ONE, 5, 9, False],
     "change": [ADD, "c", "tcp://127.0.0.1:3", 0],
 }

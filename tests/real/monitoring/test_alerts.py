@@ -62,6 +62,7 @@ CASES: dict[str, tuple[dict[str, str | None], dict[str, int]]] = {
     "CoordApplyBehind": ({of("coord_raft_applied_index", "b"): rising(500)}, {}),
     "CoordLocksLost": ({of("coord_lock_losses_total", "b", ',reason="expired"'): rising(1)}, {}),
     "CoordJobsFail": ({of("coord_jobs_total", "b", ',result="failed"'): rising(1)}, {}),
+    "CoordTransactionInDoubt": ({of("coord_txn_in_doubt_seconds", "b"): steady(61)}, {}),
     "CoordHookErrors": ({of("coord_hook_errors_total", "b"): rising(1)}, {}),
     "CoordDiskFull": ({of("coord_wal_no_room", "b"): steady(1)}, {}),
     "CoordSnapshotStale": ({of("coord_raft_log_entries", "b"): steady(100_001)}, {}),

@@ -1,0 +1,1 @@
+"""Two-phase commit: a transaction of databases and the config map, and its recovery."""

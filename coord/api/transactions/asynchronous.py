@@ -1,0 +1,84 @@
+"""`coord.aio`'s transaction. A thread of its own takes its steps in order, so a cancelled task cuts none of them
+off."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Any, TypeVar
+
+from coord.api.transactions.records import TransactionStatus
+from coord.api.transactions.registry import Transactions
+from coord.api.transactions.transaction import DistributedTransaction
+from coord.errors import ConfigurationError
+from coord.participants.adapt import Mode, adapt
+
+T = TypeVar("T")
+
+
+class AsyncTransaction:
+    """As `coord.DistributedTransaction`, for `async with`. `enlist` is awaited; changes and requirements of the map are
+    not. A task that is cancelled during the commit waits for its end, and may have committed."""
+
+    def __init__(self, sync: DistributedTransaction) -> None:
+        self.sync = sync
+        self.put, self.delete, self.require = sync.put, sync.delete, sync.require
+        self.require_revision, self.require_exists = sync.require_revision, sync.require_exists
+        self.require_empty = sync.require_empty
+        # Not the coordinator's threads: all of them may wait for a row that only this commit releases.
+        self._thread = ThreadPoolExecutor(1, "coord-transaction")
+
+    @property
+    def id(self) -> str:
+        return self.sync.id
+
+    @property
+    def revision(self) -> int | None:
+        return self.sync.revision
+
+    async def enlist(self, resource: T, *, name: str, mode: Mode = None) -> T:
+        """Also takes psycopg's `AsyncConnection`. One of sqlite3 must be made with `check_same_thread=False`."""
+        loop = asyncio.get_running_loop()
+
+        def wait(coroutine: Any) -> Any:
+            return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
+
+        try:
+            await self._step(lambda: self.sync.enlist(adapt(resource, mode, wait), name=name, mode=mode))
+        except Exception as error:
+            if "same thread" in str(error):
+                raise ConfigurationError(
+                    "coord.aio commits on a thread; connect with check_same_thread=False"
+                ) from error
+            raise
+        return resource
+
+    async def __aenter__(self) -> AsyncTransaction:
+        return self
+
+    async def __aexit__(self, *exception: Any) -> None:
+        try:
+            await self._step(partial(self.sync.__exit__, *exception))
+        finally:
+            self._thread.shutdown(wait=False)
+
+    async def _step(self, function: Callable[[], object]) -> None:
+        future = asyncio.get_running_loop().run_in_executor(self._thread, function)
+        try:
+            await asyncio.shield(future)
+        except asyncio.CancelledError:
+            await asyncio.wait([future])  # the connections must not go back to a pool while they are in use
+            future.exception()
+            raise
+
+
+class AsyncTransactions:
+    """As `coord.Transactions`. The `connect` of `register` returns a synchronous connection."""
+
+    def __init__(self, sync: Transactions, call: Callable[..., Awaitable[Any]]) -> None:
+        self.register = sync.register
+        self.in_doubt: Callable[..., Awaitable[list[TransactionStatus]]] = partial(call, sync.in_doubt)
+        self.status: Callable[..., Awaitable[TransactionStatus]] = partial(call, sync.status)
+        self.resolve: Callable[..., Awaitable[TransactionStatus]] = partial(call, sync.resolve)

@@ -1,0 +1,218 @@
+"""The coordinator's side of a two-phase commit: the order of the steps, and what each failure leaves to recovery.
+
+Only the coordinator can make a transaction commit. So it may roll back by itself until it has asked for the commit, and
+after a refusal. In between it touches nothing that is prepared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+
+from coord.api.caller import Caller
+from coord.api.config_writes import outcome
+from coord.api.transactions.ledger import ledger_of
+from coord.api.transactions.records import Records
+from coord.api.transactions.recovery import Branch, is_due
+from coord.errors import (
+    Conflict,
+    CoordError,
+    HeuristicMixed,
+    OutcomeUnknown,
+    QueueFull,
+    TransactionAborted,
+    TransactionInDoubt,
+)
+from coord.machine import commands, replies
+from coord.machine.commands import Command
+from coord.machine.transaction_table import ABORTED, COMMITTED, INTENT
+from coord.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE
+from coord.system.logs import Log
+
+_log = Log("coord.transactions")
+
+#: The commit was asked for, and no answer has come.
+_UNKNOWN = "unknown"
+#: Seconds for resolving the intent that was in the way.
+_CLEAR_SECONDS = 0.5
+
+
+class Commit:
+    """One transaction with participants, from its first `tpc_begin` to its last `release`."""
+
+    def __init__(self, caller: Caller, timeout: float | None) -> None:
+        self._caller, self._timeout, self.ledger = caller, timeout, ledger_of(caller)
+        self.id = self.ledger.draw(caller, timeout)
+        self.branches: list[Branch] = []
+        #: At which the map was written; 0: not known.
+        self.revision = 0
+        #: Whether the group may hear of this transaction.
+        self.is_known = False
+        #: What the transaction comes to if this process does no more than end it.
+        self._state = ABORTED
+        #: The marker of an intent that may exist.
+        self._intent = ""
+        #: The intent that has refused this transaction.
+        self._in_the_way = ""
+        self._pins = False
+        self._mixed: HeuristicMixed | None = None
+
+    def of(self, guarantee: str) -> list[Branch]:
+        return [branch for branch in self.branches if branch.guarantee == guarantee]
+
+    def run(self, compares: Sequence[Command], operations: Sequence[Command]) -> None:
+        """Commit, and `end`."""
+        try:
+            if len(self.branches) == 1 and not (compares or operations):
+                self._commit_locally(self.branches[0])
+            else:
+                self._decide(compares, operations)
+        except HeuristicMixed as error:
+            self._mixed = error
+        except TransactionAborted:
+            raise
+        except Exception as error:
+            if self._state == ABORTED:
+                retryable = isinstance(error, Conflict | TimeoutError | QueueFull) or not isinstance(error, CoordError)
+                raise TransactionAborted(str(error).partition("; ")[0].strip() or repr(error), retryable) from error
+            if not self.is_known:
+                raise OutcomeUnknown(f"the database may have committed: {error!r}; read before repeating it") from error
+            raise TransactionInDoubt(self.id, why=str(error).partition("; ")[0].strip()) from error
+        finally:
+            self.end()
+
+    def _decide(self, compares: Sequence[Command], operations: Sequence[Command]) -> None:
+        self.is_known = True
+        self._pins = any(compare[0] == commands.COMPARE_HOLD for compare in compares)
+        for branch in self.branches:
+            branch.participant.tpc_prepare()
+        records = Records(self._caller, self._timeout)
+        marker = next(iter(self.of(MARKABLE)), None)
+        if marker is None:
+            self._state = _UNKNOWN
+        else:
+            self._intent = marker.key
+        state = self._propose(records, compares, operations)
+        if state == INTENT and marker is not None:
+            began = self.ledger.loop.clock()
+            marker.table.mark(self.id)
+            self._commit_locally(marker)
+            records.deadline += self.ledger.loop.clock() - began
+            self._mirror(records, marker)
+        elif state == COMMITTED:
+            self._state = COMMITTED
+        else:
+            self._state = ABORTED
+            why = "recovery has aborted it" if state == ABORTED else "the session in which it began has ended"
+            raise TransactionAborted(f"the transaction came too late: {why}", True)
+        for operation in operations:
+            self._caller.view.saw(operation[1], self.revision)
+
+    def _propose(self, records: Records, compares: Sequence[Command], operations: Sequence[Command]) -> str:
+        """Ask the group for the decision, or for the intent. Returns the state that it answers."""
+        prepared = [branch.key for branch in self.of(RECOVERABLE)]
+        arguments = compares, operations, self.id, prepared, self._intent
+        try:
+            reply = self._caller.write(commands.commit, arguments, self._timeout)
+        except CoordError as error:
+            if not isinstance(error, OutcomeUnknown):
+                self._state = ABORTED
+            raise
+        if reply[0] in (replies.NOT_ALLOWED, replies.STALE) and not self._intent:
+            # This refuses one copy of the command. Another member may have passed an earlier one on.
+            state, self.revision = records.resolve(self.id)
+            if state == COMMITTED:
+                return state
+            if state != ABORTED:
+                raise OutcomeUnknown("its session has ended")
+        if reply[0] != replies.OK:
+            self._state, self._in_the_way = ABORTED, replies.intent_in(reply)
+            outcome(reply, self._caller.view.config)
+        self.revision = reply[1]
+        return str(reply[3])
+
+    def _commit_locally(self, branch: Branch) -> None:
+        """The commit of this database is that of the transaction."""
+        self._state = _UNKNOWN
+        try:
+            branch.participant.tpc_commit()
+        except (TransactionAborted, HeuristicMixed):
+            self._state = ABORTED
+            raise
+        self._state = COMMITTED
+
+    def _mirror(self, records: Records, marker: Branch) -> None:
+        try:
+            state, self.revision = records.resolve(self.id, marker.key, True)
+        except CoordError as error:
+            _log.warning("transaction %s has committed, and the config map follows later: %s", self.id, error)
+            return
+        self._intent = ""
+        if state == ABORTED:
+            self._state = ABORTED
+            raise HeuristicMixed(self.id, (marker.name,), "it was aborted by hand while this database committed")
+
+    def end(self) -> None:
+        """Finish the branches as far as the outcome is known, and give the connections back. HeuristicMixed."""
+        committed = self._state == COMMITTED
+        finished: list[str] = []
+        try:
+            for branch in self.branches:
+                if self._finish(branch) and committed and branch.guarantee == RECOVERABLE:
+                    finished.append(branch.key)
+        finally:
+            self._tell_group(finished)
+            for branch in self.branches:
+                self._attempt(branch, partial(branch.participant.release, committed))
+        if self._mixed is not None:
+            raise self._mixed
+
+    def _finish(self, branch: Branch) -> bool:
+        participant, guarantee = branch.participant, branch.guarantee
+        if self._state != COMMITTED:
+            if self._state == _UNKNOWN and guarantee == RECOVERABLE:
+                return False
+            rolled_back = self._attempt(branch, participant.tpc_rollback)
+            if rolled_back and self._in_the_way and guarantee == MARKABLE:
+                self._attempt(branch, partial(self._clear_the_way, branch))
+            return rolled_back
+        if not self.is_known or guarantee == MARKABLE:
+            return False
+        done = self._attempt(branch, participant.tpc_commit)
+        if not done and guarantee == BEST_EFFORT:
+            names = (*(self._mixed.participants if self._mixed else ()), branch.name)
+            self._mixed = HeuristicMixed(self.id, names, "it has committed, but a commit of best effort failed")
+        return done
+
+    def _clear_the_way(self, marker: Branch) -> None:
+        """Transactions that wait for an intent keep SQLite's write lock, one after the other, and recovery needs it."""
+        with suppress(CoordError):
+            records = Records(self._caller, _CLEAR_SECONDS)
+            status = records.status(self._in_the_way)
+            if is_due(status, self._caller.options.transaction_grace):
+                marker.finish(records, status)
+
+    def _tell_group(self, finished: list[str]) -> None:
+        if self._state == _UNKNOWN and self.is_known:
+            self.ledger.send(commands.resolve, self.id)
+            self.ledger.doubt(self.id)
+            return
+        if self._intent:
+            self.ledger.send(commands.resolve, self.id, self._intent, self._state == COMMITTED)
+        counted = "mixed" if self._mixed else "in_doubt" if self._state == _UNKNOWN else self._state
+        at_once = self._pins and bool(finished)
+        self.ledger.close(self.id, finished, known=self.is_known, outcome=counted, at_once=at_once)
+
+    def _attempt(self, branch: Branch, step: Callable[[], None]) -> bool:
+        try:
+            step()
+        except HeuristicMixed as error:
+            self._mixed = error
+        except Exception as error:
+            _log.warning(
+                "transaction %s is %s, and %r failed at its end: %s", self.id, self._state, branch.name, repr(error)
+            )
+        else:
+            return True
+        return False

@@ -1,0 +1,149 @@
+"""The ids of one process's transactions, and what it still has to tell the group about them.
+
+Acknowledgements wait a moment, so that many transactions share one entry of the log.
+What must not live here: participants, and what a transaction does.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import deque
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+from coord.api.caller import Caller
+from coord.engine.engine import Submission
+from coord.engine.loop import Loop
+from coord.engine.proposals import Maker
+from coord.errors import CoordError, Unavailable
+from coord.machine import commands
+from coord.machine.transaction_table import numbers_in
+from coord.wire.version import active
+
+_GATHER_SECONDS = 0.1
+#: The group keeps the outcomes of so many of this process's transactions in doubt, until `resolve` has told them.
+_DOUBTS_MAX = 64
+_PER_COMMAND = commands.OPERATIONS_MAX
+
+
+class Ledger:
+    """Callers' threads only draw numbers and append to queues, so a signal handler may interrupt them anywhere."""
+
+    def __init__(self, loop: Loop) -> None:
+        self.loop = loop
+        #: Ids of the transactions whose outcome this process was not told.
+        self.doubts: dict[str, None] = {}
+        self._numbers = itertools.count(1)
+        #: A session, and what its ids begin with.
+        self._stem = 0, ""
+        #: (id, branches that have committed, whether the group may know of it, outcome to count)
+        self._over: deque[tuple[str, Sequence[str], bool, str]] = deque()
+        self._planned = False
+        # The loop's thread alone writes these.
+        self._ceiling = 0
+        self._open: set[int] = set()
+        self._unanswered = 0
+        # A stop changes the session's state before it closes the session.
+        loop.post(lambda: loop.engine.own.watchers.append(lambda lease, state: self._flush()))
+
+    def stem(self, caller: Caller, timeout: float | None) -> str:
+        """What the ids of the present session begin with. Asks once in each session; Unavailable."""
+        loop = self.loop
+        loop.check()
+        deadline, version = caller.deadline(loop, timeout), 0
+        while (known := self._stem)[0] != (session := loop.engine.numbering.session):
+            if loop.engine.own.is_open:
+                stem, version = caller.view.stem(session, max(_GATHER_SECONDS, deadline - loop.clock()))
+                if stem is not None and active("transactions", version):
+                    self._stem = session, stem
+                    continue
+            if loop.clock() >= deadline:
+                if version and not active("transactions", version):
+                    raise Unavailable(
+                        "two-phase commit needs protocol version 2, which is in force once every member has run a "
+                        "release that speaks it; nothing was begun; start or upgrade the others"
+                    )
+                raise caller.no_answer(True, timeout)
+            loop.back_off(min(_GATHER_SECONDS / 2, deadline - loop.clock()))  # nothing tells a client of the version
+            loop.check()
+        return known[1]
+
+    def draw(self, caller: Caller, timeout: float | None) -> str:
+        """A new id, which `close` or `doubt` must follow."""
+        return f"{self.stem(caller, timeout)}-{next(self._numbers)}"
+
+    def close(
+        self, id: str, finished: Sequence[str] = (), *, known: bool = True, outcome: str = "", at_once: bool = False
+    ) -> None:
+        """This process needs the record no more. finished: its branches that have committed. known: the group may know
+        of it. outcome: for the metrics."""
+        self._over.append((id, finished, known, outcome))
+        if at_once:
+            self.loop.post(Submission(self._flush))
+        elif not self._planned:
+            self._planned = True
+            self.loop.later(_GATHER_SECONDS, self._flush)
+
+    def doubt(self, id: str) -> None:
+        self.doubts[id] = None
+        self.count("in_doubt")
+        for oldest in list(self.doubts)[:-_DOUBTS_MAX]:
+            self.told(oldest)
+
+    def told(self, id: str) -> None:
+        """The outcome of this transaction is known now, whoever ran it."""
+        if self.doubts.pop(id, False) is None:
+            self.close(id)
+
+    def count(self, outcome: str) -> None:
+        self.loop.post(partial(self.loop.engine.counters.transaction_ended, outcome))
+
+    def send(self, maker: Maker, *arguments: Any) -> None:
+        """Get a command, which is harmless to repeat, to the group however long that takes. Does not block."""
+        self.loop.post(partial(self._submit, maker, arguments))
+
+    def settle(self, deadline: float) -> None:
+        """Wait until the group has what this process had to tell it, or until `deadline`."""
+        if self._over or self._unanswered:
+            self.loop.call(self._flush, deadline - self.loop.clock())
+            self.loop.when(lambda: not self._unanswered or None, deadline)
+
+    # On the loop's thread.
+
+    def _flush(self) -> None:
+        self._planned = False
+        finished: list[tuple[str, str]] = []
+        opened = 0
+        while self._over:
+            id, branches, known, outcome = self._over.popleft()
+            session, number = numbers_in(id)
+            opened = max(opened, session * known)
+            finished += [(id, branch) for branch in branches]
+            self._open.update(range(self._ceiling + 1, number))
+            self._open.discard(number)
+            self._ceiling = max(self._ceiling, number)
+            if outcome:
+                self.loop.engine.counters.transaction_ended(outcome)
+        if opened:
+            exceptions = sorted(self._open)
+            ceiling = self._ceiling if len(exceptions) <= _PER_COMMAND else exceptions[_PER_COMMAND] - 1
+            for start in range(0, len(finished) or 1, _PER_COMMAND):
+                some = finished[start : start + _PER_COMMAND]
+                self._submit(commands.acknowledge, (some, opened, ceiling, exceptions[:_PER_COMMAND]))
+
+    def _submit(self, maker: Maker, arguments: tuple[Any, ...]) -> None:
+        def answered(reply: Any) -> None:
+            self._unanswered -= 1
+            if reply is None or isinstance(reply, CoordError):
+                self.loop.later(_GATHER_SECONDS, partial(self._submit, maker, arguments))
+
+        self._unanswered += 1
+        if not self.loop.engine.submit(maker, arguments, answered):
+            answered(None)
+
+
+def ledger_of(caller: Caller) -> Ledger:
+    loop = caller.running_loop()
+    ledger: Ledger = caller.ledgers.get(loop) or caller.ledgers.setdefault(loop, Ledger(loop))
+    return ledger

@@ -1,0 +1,86 @@
+"""Asks the group about transactions, and has it decide them. What must not live here: participants."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from coord.api.caller import Caller
+from coord.api.config_writes import outcome
+from coord.api.transactions.ledger import ledger_of
+from coord.engine.proposals import Maker
+from coord.machine import commands
+from coord.machine.transaction_rows import PAGE_ROWS, Row
+from coord.machine.transaction_table import FORGOTTEN, UNDECIDED
+from coord.wire.owner_names import shown
+
+
+@dataclass(slots=True, frozen=True)
+class TransactionStatus:
+    """What the group knows of a transaction. A branch is `NAME@IDENTITY`: a resource, and which one of that name."""
+
+    id: str
+    #: "undecided"; "intent": the row of `marker` decides, and the group does not know it yet; "committed"; "aborted";
+    #: "no longer known": it is over, and may have committed.
+    state: str
+    #: The name of its coordinator; "" without a record.
+    owner: str = ""
+    #: Seconds of cluster time since its intent or decision.
+    age: float = 0.0
+    #: Whether its coordinator may still be at work on it.
+    attended: bool = False
+    marker: str = ""
+    #: The prepared branches that are not known to have committed.
+    pending: tuple[str, ...] = ()
+    #: The first ten keys that it holds, and locks that wait for it.
+    keys: tuple[str, ...] = ()
+    locks: tuple[str, ...] = ()
+
+
+class Records:
+    """The group's records, for one call: all its waits share `timeout`."""
+
+    def __init__(self, caller: Caller, timeout: float | None) -> None:
+        self.caller, self.ledger = caller, ledger_of(caller)
+        self.deadline = caller.deadline(self.ledger.loop, timeout)
+
+    @property
+    def left(self) -> float:
+        return max(0.0, self.deadline - self.ledger.loop.clock())
+
+    def is_ours(self, id: str) -> bool:
+        """Whether it began in this group, and not in one that shares the database or that this one was restored
+        from."""
+        return commands.fits(id, commands.TRANSACTION_ID) and id[:16] == self.ledger.stem(self.caller, self.left)[:16]
+
+    def status(self, id: str) -> TransactionStatus:
+        if not commands.fits(id, commands.TRANSACTION_ID):
+            raise ValueError(f"{id!r:.100} is not the id of a transaction, which looks like 5f3a9c0e12b7d481-17-3")
+        found = _status(self.caller.view.transaction(id, self.left))
+        return TransactionStatus(id, FORGOTTEN) if found.state == UNDECIDED and not self.is_ours(id) else found
+
+    def unfinished(self) -> list[TransactionStatus]:
+        found: list[TransactionStatus] = []
+        while True:
+            page = self.caller.view.transactions(found[-1].id if found else "", self.left)
+            found += map(_status, page)
+            if len(page) < PAGE_ROWS:
+                return found
+
+    def resolve(self, id: str, witness: str = "", committed: bool = False) -> tuple[str, int]:
+        """As `commands.resolve`. Returns the state, and the revision at which the map was written."""
+        reply = self._propose(commands.resolve, id, witness, committed)
+        return reply[3], reply[1]
+
+    def acknowledge(self, id: str, branch: str) -> None:
+        self._propose(commands.acknowledge, [(id, branch)])
+
+    def _propose(self, maker: Maker, *arguments: Any) -> Any:
+        reply = self.caller.propose(maker, arguments, self.left)
+        outcome(reply, self.caller.view.config)
+        return reply
+
+
+def _status(row: Row) -> TransactionStatus:
+    id, state, owner, age, *rest = row
+    return TransactionStatus(id, state, shown(owner), age / 1e9, *rest)

@@ -1,0 +1,175 @@
+"""Finishes the branches that coordinators have left: it asks the group to abort, and obeys whatever the answer is.
+
+Any number of resolvers may work at once, beside a coordinator that was only slow. The grace and the lock spare work;
+nothing else depends on them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, cast
+
+from coord.api.caller import Caller
+from coord.api.hold import Hold, give_up
+from coord.api.lock import Lock
+from coord.api.transactions.records import Records, TransactionStatus
+from coord.engine.loop import Loop
+from coord.errors import ConfigurationError, CoordError
+from coord.machine import commands
+from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, INTENT
+from coord.participants.adapt import Mode, adapt
+from coord.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
+from coord.security.permissions import TRANSACTIONS
+from coord.system.logs import Log
+
+_log = Log("coord.transactions")
+
+#: Seconds between two rounds, at most.
+_ROUND_SECONDS = 5.0
+#: A worker without the lock does one round in so many: the holder may hang in its database.
+_UNLOCKED_EVERY = 12
+
+
+def check_name(name: object) -> None:
+    if not isinstance(name, str) or not commands.fits(f"{name}@any", commands.BRANCH):
+        raise ConfigurationError(f"name={name!r:.100}: expected 1 to 64 ASCII letters, digits and _.:/-")
+
+
+class Branch:
+    """A participant with the name of its resource."""
+
+    def __init__(self, name: str, participant: Participant) -> None:
+        self.name, self.participant, self.guarantee = name, participant, participant.guarantee
+        #: As the group's records have it.
+        self.key = f"{name}@{participant.identity()}"
+        if not commands.fits(self.key, commands.BRANCH):
+            raise ConfigurationError(
+                f"the identity in {self.key!r:.200} is not 1 to 64 ASCII letters, digits and _.:/-"
+            )
+
+    @property
+    def table(self) -> MarkableParticipant:
+        return cast(MarkableParticipant, self.participant)
+
+    def xid(self, id: str) -> Xid:
+        return Xid(FORMAT_ID, id, self.name)
+
+    def finish(self, records: Records, status: TransactionStatus) -> str:
+        """Do this resource's part of a transaction. Returns the transaction's state."""
+        id = status.id
+        if self.guarantee == MARKABLE:
+            if status.state != INTENT or status.marker != self.key:
+                return status.state
+            return records.resolve(id, self.key, self.table.decide(id))[0]
+        state = records.resolve(id)[0]
+        if state == COMMITTED:
+            self.participant.tpc_commit(self.xid(id))
+            records.acknowledge(id, self.key)
+        elif state in (ABORTED, FORGOTTEN):
+            self.participant.tpc_rollback(self.xid(id))
+        return state
+
+
+@dataclass(slots=True)
+class Resource:
+    """What `Transactions.register` was told."""
+
+    name: str
+    connect: Callable[[], Any]
+    mode: Mode
+
+    @contextmanager
+    def connected(self) -> Iterator[Branch]:
+        connection = self.connect()
+        try:
+            yield Branch(self.name, adapt(connection, self.mode))
+        finally:
+            if hasattr(connection, "close"):
+                connection.close()
+
+
+def recovery_lock(caller: Caller, branch: str) -> Lock:
+    return Lock(caller, TRANSACTIONS + branch, fenced=True)
+
+
+def is_due(status: TransactionStatus, grace: float) -> bool:
+    return not status.attended or status.state == ABORTED or status.age >= grace
+
+
+class Resolver:
+    """Looks after one resource, round by round, on a thread of its own."""
+
+    def __init__(self, caller: Caller, resource: Resource, loop: Loop) -> None:
+        self._caller, self._resource, self._loop = caller, resource, loop
+        self._grace = caller.options.transaction_grace
+        self._executor = loop.executor(f"recovery-{resource.name}")
+        self._hold: Hold | None = None
+        #: The branch that the last connection led to.
+        self._key = ""
+        self._rounds = 0
+        #: When each prepared transaction was first seen.
+        self._seen: dict[str, float] = {}
+        self._executor.run(self._round)
+
+    def _round(self) -> None:
+        try:
+            if self._loop.running and (self._has_lock() or not self._key or self._rounds % _UNLOCKED_EVERY == 0):
+                with self._resource.connected() as branch:
+                    if branch.key != self._key:
+                        self._let_go()
+                        self._key = branch.key
+                        self._has_lock()
+                    self._sweep(branch)
+        except Exception as error:
+            self._let_go()  # another worker may have better luck
+            if self._loop.running:
+                said = self._loop.name, self._resource.name, repr(error)
+                _log.warning("%s: transactions of %r cannot be recovered now: %s; trying again", *said)
+        self._rounds += 1
+        self._loop.later(min(_ROUND_SECONDS, self._grace / 4), partial(self._executor.run, self._round))
+
+    def _has_lock(self) -> bool:
+        if self._key and not (self._hold is not None and self._hold.held()):
+            self._let_go()
+            lock = recovery_lock(self._caller, self._key)
+            with suppress(CoordError):
+                self._hold = None if lock.locked() else lock.acquire(blocking=False)
+        return self._hold is not None
+
+    def _let_go(self) -> None:
+        if self._hold is not None:
+            give_up(self._hold)
+        self._hold = None
+
+    def _sweep(self, branch: Branch) -> None:
+        # Before the records are read: a row whose intent is gone by then has been mirrored.
+        marked = branch.table.marked() if branch.guarantee == MARKABLE else ()
+        prepared = [xid[1] for xid in branch.participant.tpc_recover() if tuple(xid) == branch.xid(xid[1])]
+        records, now = Records(self._caller, None), self._loop.clock()
+        found = {one.id: one for one in records.unfinished() if branch.key in (one.marker, *one.pending)}
+        mirrored = [id for id in marked if id not in found and records.is_ours(id)]
+        self._seen = {id: self._seen.get(id, now) for id in prepared if records.is_ours(id)}
+        found.update({id: records.status(id) for id in self._seen if id not in found})
+        errors: list[Exception] = []
+        for id, status in found.items():
+            if status.state == INTENT and status.marker != branch.key:
+                continue
+            if status.state != INTENT and status.marker == branch.key:
+                continue
+            if is_due(status, self._grace) or now - self._seen.get(id, now) >= self._grace:
+                try:
+                    state = branch.finish(Records(self._caller, None), status)
+                except CoordError:
+                    raise
+                except Exception as error:  # one that hangs must not keep the others waiting
+                    errors.append(error)
+                else:
+                    records.ledger.count("recovered")
+                    _log.info("%s: recovered %r of transaction %s: %s", self._loop.name, branch.name, id, state)
+        if mirrored:
+            branch.table.unmark(mirrored)
+        if errors:
+            raise errors[0]

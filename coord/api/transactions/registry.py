@@ -1,0 +1,138 @@
+"""`coordinator.transactions`: the resources that this process recovers, and the transactions that are in doubt."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any, Literal
+
+from coord.api.caller import Caller
+from coord.api.transactions.records import Records, TransactionStatus
+from coord.api.transactions.recovery import Branch, Resolver, Resource, check_name, recovery_lock
+from coord.engine.loop import Loop
+from coord.errors import ConfigurationError, Conflict, CoordError
+from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, INTENT
+from coord.participants.adapt import Mode, check_mode
+from coord.participants.base import BEST_EFFORT
+from coord.system.logs import Log
+
+_log = Log("coord.transactions")
+
+
+class Transactions:
+    """Recovery of two-phase commits. Calls with a `timeout` ask a quorum, and raise Unavailable or OutcomeUnknown if
+    none answers; all may be repeated."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller = caller
+        self._resources: dict[tuple[str, Mode], Resource] = {}
+        self._looked_for: set[str] = set()
+
+    def register(self, name: str, *, connect: Callable[[], Any], mode: Mode = None) -> None:
+        """Offer to finish the transactions that any process has left at the resource `name`. Starts one thread, which
+        ends with the coordinator. Does not block, and may be called before the start; a second call replaces `connect`.
+
+        connect: returns a new connection, of a kind that `enlist` takes. It is called every few seconds in one of the
+            workers that have registered the resource, and the connection is closed each time.
+        mode: as it is enlisted.
+        """
+        check_name(name)
+        check_mode(mode)
+        if not callable(connect) or hasattr(connect, "cursor"):
+            raise TypeError(f"connect={connect!r}: expected a function that returns a new connection")
+        if mode == "best effort":
+            raise ConfigurationError('nothing can be recovered with mode="best effort"; leave this call out')
+        new = Resource(name, connect, mode)
+        resource = self._resources.setdefault((name, mode), new)
+        resource.connect = connect
+
+        def begin(loop: Loop) -> None:
+            Resolver(self._caller, resource, loop)
+
+        if resource is new:
+            self._caller.at_each_start(begin)
+
+    def in_doubt(self, *, timeout: float | None = None) -> list[TransactionStatus]:
+        """The intents, and the commits with a branch that is not acknowledged, oldest first. Those under way are among
+        them, for a fraction of a second. Branches that are prepared and undecided are known to their database alone."""
+        records = self._records(timeout)
+        return sorted(records.unfinished(), key=lambda status: -status.age)
+
+    def status(self, id: str, *, timeout: float | None = None) -> TransactionStatus:
+        """What the group knows of a transaction now. ValueError if `id` is none."""
+        return self._records(timeout).status(id)
+
+    def resolve(
+        self,
+        id: str,
+        *,
+        outcome: Literal["committed", "aborted"] | None = None,
+        finished: Sequence[str] = (),
+        timeout: float | None = None,
+    ) -> TransactionStatus:
+        """Abort the transaction unless it is decided, finish its branches at the resources that are registered here,
+        and return its status. An intent stays one if its database is out of reach. `timeout` does not bound the
+        databases.
+
+        These two are for repairs by hand, and break atomicity if they are not true. Conflict if they do not fit.
+
+        outcome: what the row of an intent's database says, which no worker can reach.
+        finished: names of the resources whose prepared branches you have committed, or given up.
+        """
+        if outcome not in (None, COMMITTED, ABORTED):
+            raise ValueError(f'outcome={outcome!r}: expected "committed", "aborted" or None')
+        records = self._records(timeout)
+        status = records.status(id)
+        if outcome is not None and status.state == INTENT:
+            status = replace(status, state=records.resolve(id, status.marker, outcome == COMMITTED)[0])
+        if outcome not in (None, status.state):
+            raise Conflict(f"transaction {id} is {status.state}; only an intent can be given an outcome")
+        pending = {branch.partition("@")[0]: branch for branch in status.pending if status.state == COMMITTED}
+        for name in finished:
+            if name not in pending:
+                raise Conflict(f"transaction {id} is {status.state}, and does not wait for a commit of {name!r}")
+            records.acknowledge(id, pending[name])
+        if status.state == FORGOTTEN and not records.is_ours(id):
+            return status
+        state = self._finish(records, status)
+        status = replace(records.status(id), state=state)
+        if state != INTENT:
+            records.ledger.told(id)
+        return status
+
+    def _records(self, timeout: float | None) -> Records:
+        records = Records(self._caller, timeout)
+        records.ledger.settle(records.deadline - records.left / 2)
+        return records
+
+    def _finish(self, records: Records, status: TransactionStatus) -> str:
+        """Returns the state. The record may be forgotten on the way, so the first outcome that is seen counts."""
+        if status.state not in (COMMITTED, ABORTED):
+            status = replace(status, state=records.resolve(status.id)[0])
+        marker = status.marker.partition("@")[0]
+        for resource in sorted(self._resources.values(), key=lambda resource: resource.name != marker):
+            began = records.ledger.loop.clock()
+            try:
+                with resource.connected() as branch:
+                    state = branch.finish(records, status)
+            except Exception as error:
+                _log.warning("%r cannot finish transaction %s now: %s", resource.name, status.id, repr(error))
+                if not isinstance(error, CoordError):
+                    records.deadline += records.ledger.loop.clock() - began
+            else:
+                status = replace(status, state=state) if status.state == INTENT else status
+        return status.state
+
+
+def warn_if_unattended(transactions: Transactions, branch: Branch, mode: Mode) -> None:
+    """Once for each resource: say so if no worker would recover it."""
+    known = (branch.name, mode) in transactions._resources or branch.key in transactions._looked_for
+    if not known and branch.guarantee != BEST_EFFORT:
+        if not recovery_lock(transactions._caller, branch.key).locked():
+            _log.warning(
+                "nobody recovers %r: if this process dies in a commit, rows, keys and locks stay held; call "
+                "transactions.register(%r, connect=...) in the workers",
+                branch.name,
+                branch.name,
+            )
+        transactions._looked_for.add(branch.key)

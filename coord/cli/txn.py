@@ -1,0 +1,78 @@
+"""`coord txn ls`, `show` and `resolve`: two-phase commits that are in doubt."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Any
+
+from coord.cli.control import add_node_arguments, add_timeout, client_of
+from coord.cli.output import print_json, printable, table
+from coord.control.errors import FAILED, OK, CommandError
+
+BY_HAND = """\
+Without options this is always safe. The options are for a database that no worker can reach any more, and break
+atomicity if what they say is not true."""
+
+
+def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+    parser = subparsers.add_parser("txn", help="list the transactions in doubt, or resolve one")
+    commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
+    for func, about in (
+        (ls, "list the transactions that are not finished, oldest first"),
+        (show, "show what the group knows of one"),
+        (resolve, "abort one unless it is decided; exit code 1 if it is not finished then"),
+    ):
+        parser = commands.add_parser(func.__name__, help=about, description=f"{about.capitalize()}.")
+        if func is not ls:
+            parser.add_argument("id", metavar="ID", help="as coord txn ls, or an error, shows it")
+        add_node_arguments(parser)
+        add_timeout(parser)
+        parser.set_defaults(func=func)
+    parser.epilog = BY_HAND
+    parser.add_argument("--outcome", choices=("committed", "aborted"), help="what the database of an intent did")
+    parser.add_argument(
+        "--finished", metavar="NAME", action="append", default=[], help="you have committed this resource's branch"
+    )
+
+
+def ls(args: argparse.Namespace) -> int:
+    with client_of(args) as client:
+        found = list(client.stream("transactions", patience=args.timeout + 5.0, timeout=args.timeout))
+    if args.output == "json":
+        print_json(found)
+        return OK
+    rows = [[one["id"], one["state"], f"{one['age']:.0f}s", printable(one["owner"]), _awaited(one)] for one in found]
+    for line in table(("ID", "STATE", "AGE", "OWNER", "WAITS FOR"), rows, frozenset(("AGE",))):
+        print(line)
+    return OK
+
+
+def show(args: argparse.Namespace) -> int:
+    with client_of(args) as client:
+        _print(args, client.call("transaction", args.timeout, id=args.id))
+    return OK
+
+
+def resolve(args: argparse.Namespace) -> int:
+    with client_of(args) as client:
+        status = client.call("resolve", args.timeout, id=args.id, outcome=args.outcome, finished=args.finished)
+    _print(args, status)
+    if awaited := _awaited(status):
+        raise CommandError(f"it waits for {awaited}: run a worker that registers that, or see --help", FAILED)
+    return OK
+
+
+def _awaited(status: dict[str, Any]) -> str:
+    return str(status["marker"]) if status["state"] == "intent" else ", ".join(status["pending"])
+
+
+def _print(args: argparse.Namespace, status: dict[str, Any]) -> None:
+    if args.output == "json":
+        print_json(status)
+        return
+    print(f"{status['id']}: {status['state']}")
+    owner = status["owner"] and f"{status['owner']}, {status['age']:.0f} s ago"
+    held = {"keys": ", ".join(status["keys"]), "locks": ", ".join(status["locks"])}
+    for name, text in {"owner": owner, "waits for": _awaited(status), **held}.items():
+        if text:
+            print(f"{name}: {printable(text)}")

@@ -1,0 +1,112 @@
+"""A session of SQLAlchemy, and a connection of Django, as participants.
+
+The participant of the driver's connection does the work. These keep the ORM from committing by itself, and tell it the
+outcome. Neither uses its ORM's two-phase commit: SQLAlchemy rolls a prepared transaction back when it closes.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from coord.errors import ConfigurationError, TransactionAborted
+from coord.participants.base import Participant, Xid, in_transaction
+
+Adapt = Callable[[Any], Participant]
+
+
+class _Wrapper:
+    _inner: Participant
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._inner, name)
+
+    def _flush(self) -> None:
+        raise AssertionError("a wrapper says how")
+
+    def tpc_prepare(self) -> None:
+        self._flush()
+        self._inner.tpc_prepare()
+
+    def tpc_commit(self, xid: Xid | None = None) -> None:
+        if xid is None:
+            self._flush()
+        self._inner.tpc_commit(xid)
+
+
+class SQLAlchemySession(_Wrapper):
+    def __init__(self, session: Any, adapt: Adapt) -> None:
+        if session.twophase or getattr(session, "binds", None):
+            raise ConfigurationError("enlist one Session for each database, without binds= and twophase=True")
+        self._session, self._connection = session, session.connection()
+        self._inner = adapt(self._connection.connection.driver_connection)
+        self._listeners = {"commit": self._refuse_commit, "rollback": self._give_back}
+        self._given_back = False
+
+    def tpc_begin(self, xid: Xid) -> None:
+        for name, listener in self._listeners.items():
+            sys.modules["sqlalchemy.event"].listen(self._connection, name, listener)
+        self._inner.tpc_begin(xid)
+
+    def tpc_rollback(self, xid: Xid | None = None) -> None:
+        if not self._given_back:
+            self._inner.tpc_rollback(xid)
+
+    def release(self, committed: bool) -> None:
+        for name, listener in self._listeners.items():
+            sys.modules["sqlalchemy.event"].remove(self._connection, name, listener)
+        try:
+            if not self._given_back:
+                self._inner.release(committed)
+        finally:
+            (self._session.commit if committed else self._session.rollback)()
+
+    def _flush(self) -> None:
+        if self._given_back:
+            raise TransactionAborted("the Session was rolled back within the block")
+        try:
+            self._session.flush()
+        except Exception as error:
+            raise TransactionAborted(f"the Session could not be flushed: {error}") from error
+
+    def _refuse_commit(self, connection: Any) -> None:
+        self._give_back(connection)
+        raise TransactionAborted("Session.commit() was called within the block, whose end commits")
+
+    def _give_back(self, connection: Any) -> None:
+        """The session rolls back, as after a failed flush. Then the pool may give its connection to another thread."""
+        if not self._given_back:
+            self._given_back = True
+            try:
+                self._inner.tpc_rollback()
+            finally:
+                self._inner.release(False)
+
+
+class DjangoConnection(_Wrapper):
+    """The block is an `atomic()` to Django: blocks within it are savepoints, and `on_commit` waits for its end."""
+
+    def __init__(self, alias: str, adapt: Adapt) -> None:
+        django = sys.modules["django.db"]
+        self._wrapper = django.connections[alias]
+        if not self._wrapper.get_autocommit() or self._wrapper.in_atomic_block:
+            raise ConfigurationError(f"{in_transaction()}, or enlist outside atomic() and ATOMIC_REQUESTS")
+        self._atomic = django.transaction.atomic(using=alias)
+        self._inner = adapt(self._wrapper.connection)
+
+    def tpc_begin(self, xid: Xid) -> None:
+        self._atomic.__enter__()
+        self._wrapper.connection.rollback()  # on SQLite, Django has begun a transaction, which is still empty
+        self._inner.tpc_begin(xid)
+
+    def release(self, committed: bool) -> None:
+        try:
+            self._inner.release(committed)
+        finally:
+            self._wrapper.set_rollback(not committed)
+            self._atomic.__exit__(None, None, None)
+
+    def _flush(self) -> None:
+        if self._wrapper.needs_rollback:
+            raise TransactionAborted("Django has marked the transaction for a rollback")

@@ -1,0 +1,56 @@
+"""A row of SQLite and a key of the config map change together or not at all, even if the worker dies in between."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import subprocess
+import sys
+import tempfile
+from contextlib import closing
+from functools import partial
+
+import coord
+
+
+class Doomed(sqlite3.Connection):
+    """Ends its process at the worst moment: the database has committed, and the group has not heard of it."""
+
+    def execute(self, sql, *parameters):
+        cursor = super().execute(sql, *parameters)
+        if sql == "COMMIT":
+            os._exit(1)
+        return cursor
+
+
+def pay(here, connection, order):
+    with here.lock(f"orders/{order}", fenced=True) as hold, here.transaction() as tx:
+        tx.enlist(connection, name="orders")
+        connection.execute("UPDATE orders SET state = 'paid' WHERE id = ?", (order,))
+        tx.put("orders/last-paid", order)
+        tx.require(hold)
+
+
+def main(folder, *, doomed=False):
+    connect = partial(sqlite3.connect, f"{folder}/orders.db")
+    options = coord.Options(transaction_grace=2.0)
+    with coord.open(data_dir=f"{folder}/coord", options=options) as here, closing(connect()) as connection:
+        if doomed:
+            pay(here, connect(factory=Doomed), 2)
+        connection.executescript("CREATE TABLE orders (id, state); INSERT INTO orders VALUES (1, 'open'), (2, 'open')")
+        here.transactions.register("orders", connect=connect)
+        pay(here, connection, 1)
+        print("last paid:", here.config["orders/last-paid"])
+
+        subprocess.run([sys.executable, __file__, folder], check=False)
+        print("another worker died while it paid order 2")
+        with here.lock("orders/2", timeout=60):  # granted once its transaction is recovered
+            print("orders:", connection.execute("SELECT * FROM orders").fetchall())
+            print("last paid:", here.config["orders/last-paid"])
+
+
+if __name__ == "__main__":
+    if len(sys.argv) > 1:
+        main(sys.argv[1], doomed=True)
+    with tempfile.TemporaryDirectory() as folder:
+        main(folder)

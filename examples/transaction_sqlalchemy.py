@@ -1,0 +1,38 @@
+"""A Session of SQLAlchemy in a transaction with the config map. Needs `pip install sqlalchemy`."""
+
+from __future__ import annotations
+
+import tempfile
+
+from sqlalchemy import create_engine, select
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
+
+import coord
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Order(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+
+
+with tempfile.TemporaryDirectory() as folder, coord.open(data_dir=f"{folder}/coord") as here:
+    engine = create_engine(f"sqlite:///{folder}/orders.db")
+    Base.metadata.create_all(engine)
+    Session = sessionmaker(engine)
+    here.transactions.register("orders", connect=Session)
+    for order in (1, 2):
+        try:
+            with Session() as session, here.transaction() as tx:
+                tx.enlist(session, name="orders")
+                session.add(Order(id=order))
+                tx.require_revision("orders/first", coord.ABSENT)
+                tx.put("orders/first", order)
+        except coord.TransactionAborted:
+            print(f"order {order} is not the first")
+    with Session() as session:
+        print("orders:", session.scalars(select(Order.id)).all(), "first:", here.config["orders/first"])
+    engine.dispose()

@@ -1,0 +1,52 @@
+"""A group of the first release, taken from git, is upgraded member by member under load."""
+
+from __future__ import annotations
+
+import sqlite3
+import subprocess
+from contextlib import closing
+
+import pytest
+
+import coord
+from checkout import ROOT
+from processes.harness import PATIENCE, Group
+from processes.history import History
+from processes.workload import Workload
+from upgrade.test_rolling import WRITES, check_end, use
+
+FIRST_RELEASE = "c4cdd0d"
+
+
+def commit(client, connection, timeout):
+    with client.transaction(timeout=timeout) as tx:
+        tx.enlist(connection, name="orders")
+        tx.put("new/transaction", True)
+
+
+def test_what_is_new_waits_for_the_last_member(tmp_path):
+    archive = subprocess.run(
+        ["git", "archive", FIRST_RELEASE, "coord", "transports", "metrics"], cwd=ROOT, capture_output=True
+    )
+    if archive.returncode:
+        pytest.skip(f"this checkout lacks the commit {FIRST_RELEASE}")
+    subprocess.run(["tar", "x"], input=archive.stdout, cwd=tmp_path, check=True)
+    group, history = Group(tmp_path), History()
+    for member in group.members.values():
+        use(member, tmp_path)
+    with group, coord.connect(group.peers) as client, closing(sqlite3.connect(tmp_path / "orders.db")) as connection:
+        with Workload(group, history, 1) as load:
+            for member in group.alive:
+                load.wait(history.acknowledged + WRITES)
+                client.config.put("new/attached", True, timeout=PATIENCE)
+                assert client.lock("job").describe().transactions == ()
+                with pytest.raises(coord.Unavailable):
+                    commit(client, connection, 1.0)
+                member.kill()
+                use(member, None)
+                member.start()
+            commit(client, connection, PATIENCE)
+            load.wait(history.acknowledged + WRITES)
+        load.check()
+        check_end(group, history)
+        assert client.config["new/transaction"]

@@ -1,0 +1,52 @@
+"""A PostgreSQL and a group of one for each file of tests."""
+
+from __future__ import annotations
+
+import secrets
+from contextlib import ExitStack, closing
+from functools import partial
+
+import pytest
+
+import coord
+from transactions import databases
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    if databases.INITDB is None:
+        pytest.skip(databases.MISSING)
+    with databases.Postgres() as server:
+        yield server
+
+
+@pytest.fixture
+def here():
+    with coord.Node(options=coord.Options(default_timeout=60.0), registry=None) as node:
+        yield node
+
+
+@pytest.fixture
+def key():
+    return secrets.token_hex(8)
+
+
+class Database(ExitStack):
+    def __init__(self, driver, place):
+        super().__init__()
+        self.driver, self.place, self.mode = driver, place, databases.DRIVERS[driver]
+        self.connect = partial(databases.connect, driver, place)
+
+    def open(self):
+        return self.enter_context(closing(self.connect()))
+
+    def has(self, key):
+        with closing(self.connect()) as connection:
+            return databases.read(connection, key)
+
+
+@pytest.fixture(params=databases.DRIVERS)
+def database(request, tmp_path):
+    place = databases.make_sqlite(tmp_path) if request.param == "sqlite" else request.getfixturevalue("postgres").port
+    with Database(request.param, place) as found:
+        yield found

@@ -1,0 +1,181 @@
+"""Each driver passes the kit, and none of its own habits makes a transaction half done in silence."""
+
+from __future__ import annotations
+
+import sqlite3
+import sys
+from contextlib import closing, suppress
+
+import psycopg
+import pytest
+
+import coord
+from coord.participants.adapt import adapt
+from coord.participants.postgresql import Prepared
+from coord.participants.sqlite import SQLite
+from coord.testing import check_participant
+from transactions.databases import DRIVERS, Postgres, connect, dsn, make_sqlite, read, run, write
+
+
+def on(*drivers):
+    return pytest.mark.parametrize("database", drivers, indirect=True)
+
+
+on_postgres = on(*(driver for driver in DRIVERS if driver != "sqlite"))
+SQLITE_MODES = [{}, {"isolation_level": None}, {"isolation_level": "EXCLUSIVE"}]
+SQLITE_MODES += [{"autocommit": True}, {"autocommit": False}] * (sys.version_info >= (3, 12))
+
+
+def transact(here, connection, key, *, mode=None, then=lambda: None, alone=False):
+    with here.transaction() as tx:
+        write(tx.enlist(connection, name="one", mode=mode), key)
+        if not alone:
+            tx.put(key, 1)
+        then()
+    return tx
+
+
+def test_the_kit(database):
+    check_participant(database.connect, write=write, read=read, mode=database.mode)
+
+
+@pytest.mark.parametrize(
+    ("database", "kind", "method"),
+    [("psycopg", Prepared, "tpc_prepare"), ("sqlite", SQLite, "mark")],
+    indirect=["database"],
+)
+def test_the_kit_finds_a_step_that_does_nothing(database, kind, method, monkeypatch):
+    monkeypatch.setattr(kind, method, lambda *arguments: None)
+    with pytest.raises(AssertionError, match=r"only the .* has the write"):
+        check_participant(database.connect, write=write, read=read)
+
+
+def test_the_next_statement_sees_the_write(here, database, key):
+    tx = transact(here, connection := database.open(), key, mode=database.mode)
+    assert read(connection, key)
+    assert here.config.entry(key).revision == tx.revision
+    assert here.transactions.in_doubt() == []
+
+
+def test_one_resource_alone_writes_nothing_to_the_log(here, database, key):
+    transact(here, database.open(), f"{key}-first", mode=database.mode)
+    here.transactions.in_doubt()
+    before = here.status().applied_index
+    assert transact(here, database.open(), key, mode=database.mode, alone=True).id == ""
+    here.transactions.in_doubt()
+    assert database.has(key)
+    assert here.status().applied_index == before
+
+
+def test_an_open_transaction_is_refused_and_left_alone(here, database, key):
+    write(connection := database.open(), key)
+    with pytest.raises(coord.ConfigurationError, match=r"commit\(\) or rollback\(\) first"):
+        transact(here, connection, "other", mode=database.mode)
+    assert read(connection, key)
+    assert not database.has(key)
+
+
+@on_postgres
+@pytest.mark.parametrize("alone", [False, True])
+@pytest.mark.parametrize(
+    "sql",
+    ["SELECT 1/0", "CREATE TABLE late (n int UNIQUE DEFERRABLE INITIALLY DEFERRED); INSERT INTO late VALUES (1), (1)"],
+    ids=["swallowed", "deferred"],
+)
+def test_an_error_aborts_and_the_connection_stays_usable(here, database, key, alone, sql):
+    connection = database.open()
+    connection.autocommit = True
+
+    def fail():
+        with suppress(connection.DataError):
+            run(connection, sql)
+
+    with pytest.raises(coord.TransactionAborted) as caught:
+        transact(here, connection, key, mode=database.mode, then=fail, alone=alone)
+    assert not caught.value.retryable
+    assert (database.has(key), key in here.config, connection.autocommit) == (False, False, True)
+    transact(here, connection, key, mode=database.mode)
+    assert (database.has(key), connection.autocommit) == (True, True)
+
+
+@on("psycopg", "psycopg2")
+@pytest.mark.parametrize("sql", ["CREATE TEMP TABLE t (n int)", "NOTIFY news"])
+def test_what_cannot_be_prepared(here, database, key, sql):
+    connection = database.open()
+    with pytest.raises(coord.TransactionAborted, match="cannot PREPARE"):
+        transact(here, connection, key, then=lambda: run(connection, sql))
+    assert not read(connection, key)
+
+
+@on_postgres
+def test_a_commit_in_the_block(here, database, key):
+    connection = database.open()
+    with pytest.raises(connection.ProgrammingError):
+        transact(here, connection, key, mode=database.mode, then=connection.commit)
+    with pytest.raises(coord.HeuristicMixed):
+        transact(here, connection, key, mode=database.mode, then=lambda: run(connection, "COMMIT"))
+    assert key not in here.config
+
+
+def test_a_server_that_prepares_nothing(here, postgres, key):
+    with Postgres(prepared=0) as server, psycopg.connect(dsn(server.port), row_factory=psycopg.rows.dict_row) as one:
+        with pytest.raises(coord.ConfigurationError, match=r'"max_prepared_transactions = 100" into postgresql.conf'):
+            transact(here, one, key)
+        transact(here, one, key, mode="marker")
+    assert key in here.config
+
+
+def test_recovery_leaves_other_databases_and_groups_alone(here, postgres, key):
+    foreign = coord.Xid(0x434F4F52, "0123456789abcdef-1-1", "one")
+    with closing(connect("psycopg", postgres.port)) as one, closing(connect("psycopg", postgres.port, "two")) as two:
+        participant = adapt(one)
+        assert participant.identity() != adapt(two).identity()
+        participant.tpc_begin(foreign)
+        participant.tpc_prepare()
+        with coord.testing.Group(members=1, virtual=True) as group:
+            group["a"].transactions.register("one", connect=lambda: connect("psycopg", postgres.port))
+            group.run(60)
+            assert group["a"].transactions.resolve(foreign.gtrid).state == "no longer known"
+        assert (participant.tpc_recover(), adapt(two).tpc_recover()) == ([foreign], [])
+        participant.tpc_rollback()
+
+
+@pytest.mark.parametrize("journal", ["wal", "delete"])
+@pytest.mark.parametrize("settings", SQLITE_MODES, ids=str)
+def test_sqlite_in_every_mode(here, tmp_path, settings, journal):
+    with closing(sqlite3.connect(f"{make_sqlite(tmp_path, journal)}/one.db", **settings)) as connection:
+        connection.text_factory, connection.row_factory = bytes, sqlite3.Row
+        was_open = connection.in_transaction
+        with pytest.raises(ZeroDivisionError):
+            transact(here, connection, "undone", then=lambda: 1 / 0)
+        within = []
+        transact(here, connection, "done", then=lambda: within.extend(run(connection, "PRAGMA synchronous")))
+        with pytest.raises(coord.HeuristicMixed, match="config map was not written") as caught:
+            transact(here, connection, "early", then=lambda: (run(connection, "COMMIT"), run(connection, "BEGIN")))
+        assert caught.value.participants == ("one",)
+        assert (within, run(connection, "PRAGMA synchronous")) == ([2 if journal == "wal" else 3], [2])
+        assert connection.in_transaction == was_open
+        assert (run(connection, "SELECT key FROM rows"), here.config.keys()) == ([b"done", b"early"], ["done"])
+        run(connection, "SAVEPOINT mine")
+        write(connection, "open")
+        with pytest.raises(coord.ConfigurationError, match="rollback"):
+            transact(here, connection, "refused")
+
+
+@on("sqlite")
+@pytest.mark.parametrize(
+    "early", [lambda c: c.commit(), lambda c: c.executescript("SELECT 1"), lambda c: c.commit() + 1]
+)
+def test_sqlite_commits_early(here, database, key, early):
+    connection = database.open()
+    with pytest.raises(coord.HeuristicMixed):
+        transact(here, connection, key, then=lambda: early(connection))
+    assert key not in here.config
+
+
+@on("sqlite")
+@pytest.mark.parametrize("pragma", ["synchronous=NORMAL", "journal_mode=MEMORY"])
+def test_sqlite_that_may_forget_is_refused(here, database, key, pragma):
+    run(connection := database.open(), f"PRAGMA {pragma}")
+    with pytest.raises(coord.ConfigurationError, match=pragma.partition("=")[0]):
+        transact(here, connection, key)

@@ -1,0 +1,94 @@
+"""Many callers that block, in one virtual group: each is a greenlet, which gives way wherever it would wait.
+
+So the product's own blocking code runs in the simulation, and the seed decides every interleaving.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+
+from greenlet import getcurrent, greenlet
+
+from coord.api.caller import caller_of
+
+
+@dataclass(eq=False)
+class Actor:
+    node: object
+    life: greenlet
+    condition: object = bool
+    until: float = 0.0
+
+
+class Stage:
+    def __init__(self, group):
+        self.group, self.actors = group, []
+        #: Nodes whose callers stand still.
+        self.paused = set()
+        self._dead = []
+        self._main, self._world = getcurrent(), group._world
+        self._run_until, self._world.wait = self._world.wait, self.wait
+
+    def spawn(self, node, function):
+        self.actors.append(Actor(node, greenlet(function, self._main)))
+
+    def host(self, node):
+        """What `node` would run on threads of its own is run by actors."""
+        stage = self
+
+        class Executor:
+            def run(self, task):
+                stage.spawn(node, task)
+
+        caller_of(node).loop.executor = lambda name: Executor()
+        return node
+
+    def kill(self, node):
+        """No line of its callers runs any more, not even a `finally`."""
+        self.group.kill(node)
+        self._dead += [actor for actor in self.actors if actor.node is node]
+        self.actors = [actor for actor in self.actors if actor.node is not node]
+
+    def wait(self, attempt, seconds, what=""):
+        met = False
+
+        def condition():  # some have an effect, which must happen once
+            nonlocal met
+            return (met := met or attempt())
+
+        until = self.group.now + (math.inf if seconds is None else max(0.0, seconds))
+        if getcurrent() is self._main:
+            while not condition() and self.group.now < until:
+                self._step(condition, until)
+        elif not condition():
+            self._main.switch(condition, until)
+        return bool(condition())
+
+    def sleep(self, seconds):
+        self.wait(bool, seconds)
+
+    def close(self):
+        """Unwind all actors, before the garbage collector does at any time."""
+        self.group.close()
+        for actor in self.actors + self._dead:
+            while actor.life:
+                try:
+                    actor.life.throw()
+                except Exception:
+                    continue
+
+    def _ready(self):
+        now = self.group.now
+        return next((a for a in self.actors if a.node not in self.paused and (a.until <= now or a.condition())), None)
+
+    def _step(self, condition, until):
+        if (actor := self._ready()) is None:
+            soonest = min([until, *(actor.until for actor in self.actors if actor.node not in self.paused)])
+            self._run_until(lambda: self._ready() or condition(), soonest - self.group.now + 1e-9)
+            return
+        waits = actor.life.switch()
+        if not actor.life.dead:
+            actor.condition, actor.until = waits
+        elif actor in self.actors:
+            self.actors.remove(actor)

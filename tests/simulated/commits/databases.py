@@ -1,0 +1,117 @@
+"""Databases in memory. `step` is called before and after everything that they do, and may wait, raise or never
+return."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+
+import coord
+from coord.participants.decision_table import CREATE, DecisionTable
+
+
+class Database:
+    def __init__(self, name, identity, markable):
+        self.name, self.identity, self.markable = name, identity, markable
+        self.rows, self.prepared = set(), {}
+        self.decisions = {"identity": identity}
+        #: Rows of the decision table that an open transaction has written, and its connection.
+        self.locked = {}
+
+    def connect(self, step=lambda connection: None):
+        return (Marking if self.markable else Preparing)(self, step)
+
+
+class Preparing:
+    guarantee = "recoverable"
+
+    def __init__(self, database, step):
+        self.database, self._step = database, step
+        self.rows, self.xid, self.closed = set(), None, False
+        #: A constraint fails at the end.
+        self.refuses = False
+
+    def step(self):
+        if not self.closed:
+            self._step(self)
+        if self.closed:
+            raise ConnectionError("the connection is lost")
+
+    def close(self):
+        self.closed = True
+        self.release(False)
+
+    def identity(self):
+        return self.database.identity
+
+    def tpc_begin(self, xid):
+        self.xid = xid
+
+    def tpc_prepare(self):
+        self.step()
+        rows, self.rows = self.rows, set()
+        if self.refuses:
+            raise coord.TransactionAborted("a constraint fails")
+        self.database.prepared[self.xid] = rows
+        self.step()
+
+    def tpc_commit(self, xid=None):
+        self.step()
+        self.database.rows |= self.database.prepared.pop(xid or self.xid, self.rows)
+        self.step()
+
+    def tpc_rollback(self, xid=None):
+        self.step()
+        self.database.prepared.pop(xid or self.xid, None)
+        self.release(False)
+        self.step()
+
+    def tpc_recover(self):
+        found = list(self.database.prepared)
+        self.step()
+        return found
+
+    def release(self, committed):
+        self.rows = set()
+        self.database.locked = {id: by for id, by in self.database.locked.items() if by is not self}
+
+
+class Marking(DecisionTable, Preparing):
+    """Runs the product's SQL, and locks single rows, as PostgreSQL does."""
+
+    def identity(self):
+        return self._identify()
+
+    def tpc_prepare(self):
+        self.step()
+
+    def tpc_commit(self, xid=None):
+        self.step()
+        if self.refuses:
+            raise coord.TransactionAborted("a constraint fails")
+        self.database.rows |= self.rows
+        self.database.decisions |= {id: "commit" for id, by in self.database.locked.items() if by is self}
+        self.release(True)
+        self.step()
+
+    def _run(self, sql, parameters):
+        self.step()
+        with closing(sqlite3.connect(":memory:")) as copy:
+            copy.execute(CREATE)
+            copy.executemany("INSERT INTO coord_decisions VALUES (?, ?)", self.database.decisions.items())
+            return copy.execute(sql, parameters).fetchall(), dict(copy.execute("SELECT * FROM coord_decisions"))
+
+    def _read(self, sql, *parameters):
+        return [row[0] for row in self._run(sql, parameters)[0]]
+
+    def _write(self, sql, *parameters):
+        after = self._run(sql, parameters)[1]
+        if after.keys() & self.database.locked.keys():
+            raise TimeoutError("the row is locked")
+        self.database.decisions = after
+        self.step()
+
+    def _change(self, sql, *parameters):
+        new = self._run(sql, parameters)[1].keys() - self.database.decisions.keys()
+        self.database.locked |= dict.fromkeys(new, self)
+        return len(new)

@@ -1,0 +1,1 @@
+"""Registers by CASPaxos, and three-phase commit on the same acceptors. Pure: no socket, thread, clock or file."""

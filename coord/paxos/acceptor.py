@@ -1,0 +1,123 @@
+"""The acceptor of all registers at one member.
+
+An absent key counts as promised up to the *floor*. Dropping a tombstone raises the floor above its ballots and its
+version, so no late message brings the key back, and no proposer has to be told.
+"""
+
+from __future__ import annotations
+
+from coord.machine.key_index import KeyIndex
+from coord.machine.limits import RECORD_OVERHEAD_BYTES
+from coord.paxos import synod
+from coord.paxos.messages import ACCEPTED, KEYS, PROMISE, REFUSED, VALUE, Message
+from coord.paxos.post import CELL, DROPPED, PROMISED, Post, Row
+from coord.paxos.synod import EMPTY, ZERO, Cell, ballot_of, parts_of
+
+#: Bits of "what is full".
+NO_KEYS, NO_BYTES = 1, 2
+#: A page of a scan has so many keys, and so many bytes of their values, which a rescan then writes at once.
+_PAGE_KEYS, _PAGE_BYTES = 100, 256 << 10
+
+
+class Acceptor:
+    def __init__(self, post: Post, max_keys: int, max_bytes: int) -> None:
+        self._post, self._max_keys, self._max_bytes = post, max_keys, max_bytes
+        self.floor = 0
+        self.clear()
+
+    def clear(self) -> None:
+        self.cells: dict[str, Cell] = {}
+        #: The keys without a value, the one that was touched last at the end.
+        self.tombstones: dict[str, None] = {}
+        #: Of the keys with a value.
+        self.bytes = 0
+        self._index = KeyIndex()
+
+    @property
+    def count(self) -> int:
+        """Of the keys with a value."""
+        return len(self.cells) - len(self.tombstones)
+
+    def cell(self, key: str) -> Cell:
+        return self.cells.get(key) or (ballot_of(self.floor, 0, 0), ZERO, b"", 0, b"")
+
+    def on_prepare(self, sender: int, message: Message) -> None:
+        _, id, key, ballot = message
+        cell = self.cell(key)
+        after = synod.promise(cell, ballot)
+        if after is None:
+            self._post.send(sender, (REFUSED, id, key, cell[0]))
+            return
+        if after[0] != cell[0]:
+            self._change((PROMISED, key, ballot))
+        self._post.reply(sender, (PROMISE, id, key, *cell[1:], self.floor, self._full()))
+
+    def on_accept(self, sender: int, message: Message) -> None:
+        key, post = message[2], self._post
+        cell = self.cell(key)
+        after = synod.accept(cell, message[3:])
+        if after is None:
+            post.send(sender, (REFUSED, message[1], key, cell[0]))
+            return
+        if after is not cell:
+            self._keep(key, after)
+            post.rows.append((CELL, key, *after))
+        post.reply(sender, (ACCEPTED, message[1], key, self._full()))
+
+    def on_read(self, sender: int, message: Message) -> None:
+        _, id, key = message
+        self._post.reply(sender, (VALUE, id, key, *self.cell(key)[1:4]))
+
+    def on_scan(self, sender: int, message: Message) -> None:
+        _, id, prefix, after, floor = message
+        if floor > self.floor:
+            self._change((DROPPED, "", floor))
+        keys, rest = self._index.after(after, prefix, _PAGE_KEYS)
+        rows, size = [], 0
+        for key in keys[:_PAGE_KEYS]:
+            cell = self.cells[key]
+            rows.append((key, cell[1], bool(cell[2])))
+            size += len(cell[2])
+            if size >= _PAGE_BYTES:
+                break
+        self._post.reply(sender, (KEYS, id, tuple(rows), len(rows) < len(keys) + rest, self.floor))
+
+    def on_drop(self, sender: int, message: Message) -> None:
+        _, key, ballot = message
+        cell = self.cells.get(key)
+        if cell is not None and cell[1] == ballot and not cell[2]:
+            self._change((DROPPED, key, max(parts_of(cell[0])[0], cell[3]) + 1))
+
+    def apply(self, row: Row) -> None:
+        """Take a row, as it is written or when it is read back."""
+        key = row[1]
+        if row[0] == CELL:
+            self._keep(key, row[2:])
+        elif row[0] == PROMISED:
+            self._keep(key, (row[2], *self.cells.get(key, EMPTY)[1:]))
+        else:
+            self.floor = max(self.floor, row[2])
+            if key in self.tombstones:
+                del self.cells[key], self.tombstones[key]
+                self._index.discard(key)
+
+    def _change(self, row: Row) -> None:
+        self.apply(row)
+        self._post.rows.append(row)
+
+    def _keep(self, key: str, cell: Cell) -> None:
+        before = self.cells.get(key)
+        self.cells[key] = cell
+        if before is None:
+            self._index.add(key)
+        elif before[2]:
+            self.bytes -= RECORD_OVERHEAD_BYTES + len(key) + len(before[2])
+        else:
+            del self.tombstones[key]
+        if cell[2]:
+            self.bytes += RECORD_OVERHEAD_BYTES + len(key) + len(cell[2])
+        else:
+            self.tombstones[key] = None
+
+    def _full(self) -> int:
+        return NO_KEYS * (self.count >= self._max_keys) | NO_BYTES * (self.bytes >= self._max_bytes)

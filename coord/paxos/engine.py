@@ -1,0 +1,243 @@
+"""One member's proposer, acceptor and sites, put together. A driver gives it frames, calls and the time, then `flush`.
+
+What must not live here: Raft, which decides the roster (`coord.member.registers`), and the format of log and snapshot.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Protocol
+
+import msgpack
+
+from coord.machine.roster import Roster, Who, read_roster
+from coord.paxos import messages
+from coord.paxos.acceptor import Acceptor
+from coord.paxos.messages import ARRAY_MAX, ROSTER, Message
+from coord.paxos.operations import LIST, Call
+from coord.paxos.post import ADOPTED, CELL, DROPPED, SITE_ROW, STARTED, Post, Row
+from coord.paxos.proposer import Proposer
+from coord.paxos.scans import Collector, Pages, Rescan
+from coord.paxos.sites import Host, Sites
+
+if TYPE_CHECKING:
+    import random
+
+#: Several messages share a frame up to this size; one alone may take more, but less than FRAME_BYTES_MAX.
+_FRAME_BYTES, FRAME_BYTES_MAX = 64 << 10, 256 << 10
+#: With so many replies or writes waiting for the disk, the acceptor hears nothing more.
+_HELD_MAX = 2000
+_ROWS_PER_PIECE = 64
+
+
+class Driver(Protocol):
+    def transmit(self, name: str, body: bytes) -> None: ...
+
+    def write(self, number: int, rows: bytes) -> None:
+        """Begin to make these durable. Numbers follow each other over all starts."""
+
+    def durable(self) -> int:
+        """The number of the last write that is durable."""
+        ...
+
+
+class Paxos:
+    def __init__(
+        self,
+        who: Who,
+        driver: Driver,
+        host: Host,
+        rng: random.Random,
+        *,
+        max_keys: int,
+        max_bytes: int,
+        tombstones: int = 1000,
+    ) -> None:
+        """`start` must follow."""
+        self._who, self._driver = who, driver
+        self.post = post = Post(rng)
+        self.acceptor = acceptor = Acceptor(post, max_keys, max_bytes)
+        self.proposer = proposer = Proposer(post, acceptor)
+        self.sites, self.pages = Sites(post, host), Pages(post)
+        self._collector = Collector(post, acceptor, proposer, tombstones)
+        self._rescan: Rescan | None = None
+        self._numbers: dict[Who, int] = {}
+        self._started = False
+        self._pack: Callable[[object], bytes] = msgpack.Packer().pack
+        self._handlers: dict[int, Callable[[int, Message], None]] = {
+            ROSTER: lambda sender, message: None,
+            messages.PREPARE: acceptor.on_prepare,
+            messages.ACCEPT: acceptor.on_accept,
+            messages.READ: acceptor.on_read,
+            messages.SCAN: acceptor.on_scan,
+            messages.DROP: acceptor.on_drop,
+            messages.PROMISE: proposer.on_promise,
+            messages.ACCEPTED: proposer.on_accepted,
+            messages.REFUSED: proposer.on_refused,
+            messages.VALUE: proposer.on_value,
+            messages.FORWARD: proposer.on_forward,
+            messages.RESULT: proposer.on_result,
+            messages.KEYS: self.pages.on_keys,
+            messages.SITE: self.sites.on_message,
+        }
+
+    # -- on disk
+
+    def start(self, now: float, pieces: Iterable[bytes], written: int) -> None:
+        """Take what `cut` and the writes up to the number `written` have left, and count this start."""
+        post = self.post
+        post.now, post.written = now, written
+        for piece in pieces:
+            for row in msgpack.unpackb(piece, use_list=False):
+                self._apply(row)
+        post.start += 1
+        post.rows.append((STARTED, post.start))
+        post.when_durable(self._on_started)
+
+    def _on_started(self) -> None:
+        self._started = True
+        self._restart()
+
+    def _apply(self, row: Row) -> None:
+        if row[0] == STARTED:
+            self.post.start = row[1]
+        elif row[0] == ADOPTED:
+            self._take(read_roster(row[1]))
+        else:
+            (self.sites if row[0] >= SITE_ROW else self.acceptor).apply(row)
+
+    def cut(self) -> Iterator[bytes]:
+        """After `flush`: all that the writes so far amount to. Any thread may take the pieces."""
+        post, cells = self.post, self.acceptor.cells.copy()
+        first: list[Row] = [(ADOPTED, post.roster)] if post.roster.epoch else []
+        first += [(STARTED, post.start), (DROPPED, "", self.acceptor.floor), *self.sites.rows()]
+        rows = chain(first, ((CELL, key, *cell) for key, cell in cells.items()))
+        return map(msgpack.packb, iter(lambda: list(islice(rows, _ROWS_PER_PIECE)), []))
+
+    # -- the roster
+
+    def adopt(self, roster: Roster) -> None:
+        """Take a committed roster, if it is newer."""
+        post, me = self.post, self.post.me
+        if roster.epoch > post.roster.epoch:
+            self._take(roster)
+            post.rows.append((ADOPTED, roster))
+            post.out.clear()  # or they would leave under the new epoch
+            if me not in (0, post.me):
+                self.proposer.end()
+            self._restart()
+
+    def _take(self, roster: Roster) -> None:
+        post = self.post
+        self._numbers = {(seat.name, seat.incarnation): seat.number for seat in roster.seats}
+        post.me = self._numbers.get(self._who, 0)
+        if any(seat.number == post.me and seat.since > post.roster.epoch for seat in roster.seats):
+            self.acceptor.clear()
+        post.roster, post.names = roster, {seat.number: seat.name for seat in roster.seats}
+        post.acceptors = tuple(sorted({*roster.acceptors, *roster.incoming}))
+
+    def _restart(self) -> None:
+        self.post.ready = self._started and bool(self.post.me)
+        self.proposer.restart()
+        self.pages.restart()
+
+    def rescanned(self, epoch: int) -> bool:
+        """Whether this member has written every key under the joint roster of `epoch`. Begins that if it has not."""
+        if self._rescan is None or self._rescan.epoch != self.post.roster.epoch:
+            self._rescan = Rescan(self.post, self.pages, self.proposer)
+        return self._rescan.is_done and self._rescan.epoch == epoch
+
+    def tell_roster(self, name: str) -> None:
+        """A member with another one answers with that."""
+        roster = self.post.roster
+        self._driver.transmit(name, self._pack((roster.epoch, [(ROSTER, roster if roster.epoch else ())])))
+
+    # -- a turn
+
+    def add(self, call: Call) -> None:
+        (self.pages if call.kind == LIST else self.proposer).add(call)
+
+    def receive(self, sender: Who, body: bytes) -> None:
+        """ValueError, and nothing has changed, if `body` is not what `Driver.transmit` is given."""
+        epoch, received = messages.decode(body)
+        post = self.post
+        if epoch != post.roster.epoch:
+            if received and received[0][0] == ROSTER and epoch > post.roster.epoch:
+                self.adopt(read_roster(received[0][1]))
+            else:
+                self.tell_roster(sender[0])
+        elif number := self._numbers.get(sender):
+            post.suspects.discard(number)
+            self._handle(number, received)
+
+    def _handle(self, sender: int, received: Sequence[Message]) -> None:
+        if len(self.post.held) > _HELD_MAX:
+            received = [one for one in received if one[0] not in _NEED_THE_DISK]
+        for message in received:
+            self._handlers[message[0]](sender, message)
+
+    def flush(self) -> float:
+        """Do all that follows. Others are sent their messages before this member's own disk is waited for, and callers
+        are woken last. Returns when this is due again."""
+        post, proposer, driver, held = self.post, self.proposer, self._driver, self.post.held
+        while True:
+            if proposer.ready:
+                proposer.begin_all()
+            elif post.out:
+                self._send()
+            elif post.rows:
+                rows, post.rows = post.rows, []
+                post.written += 1
+                driver.write(post.written, self._pack(rows))
+            elif held and held[0][0] <= (durable := driver.durable()):
+                while held and held[0][0] <= durable:
+                    _, function, arguments = held.popleft()
+                    function(*arguments)
+            elif post.answers:
+                self._answer()
+            elif post.now >= post.due:
+                post.due = math.inf
+                for part in (proposer, self.pages, self.sites):
+                    part.tick()
+            else:
+                if not (proposer.active or self.pages.open or self.sites.records):
+                    post.due = math.inf
+                if len(self.acceptor.tombstones) > self._collector.keep:
+                    self._collector.look()
+                if not proposer.ready:
+                    return post.due
+
+    def _send(self) -> None:
+        post = self.post
+        out, post.out = post.out, {}
+        own = out.pop(post.me, None)
+        for number, some in out.items():
+            if number in post.names:
+                self._transmit(post.names[number], some)
+        if own is not None:
+            self._handle(post.me, own)
+
+    def _transmit(self, name: str, some: list[Message]) -> None:
+        body = self._pack((self.post.roster.epoch, some))
+        if len(some) == 1 or (len(body) <= _FRAME_BYTES and len(some) <= ARRAY_MAX):
+            self._driver.transmit(name, body)
+        else:
+            self._transmit(name, some[: len(some) // 2])
+            self._transmit(name, some[len(some) // 2 :])
+
+    def _answer(self) -> None:
+        answers, self.post.answers = self.post.answers, []
+        for done, answer in answers:
+            done(answer)
+
+    def end(self) -> None:
+        """Answer all who wait."""
+        self.proposer.end()
+        self.pages.end()
+        self.sites.end()
+        self._answer()
+
+
+_NEED_THE_DISK = (messages.PREPARE, messages.ACCEPT, messages.READ, messages.SCAN, messages.DROP, messages.SITE)

@@ -1,0 +1,96 @@
+"""What the parts of one member's Paxos share: the roster, ballots and ids, and what waits for the network or the disk.
+
+A reply leaves only when all that was written before it is durable.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any
+
+from coord.machine.roster import Roster
+from coord.paxos.messages import Message
+from coord.paxos.synod import Ballot, ballot_of
+
+if TYPE_CHECKING:
+    import random
+
+#: Rows on disk: (STARTED, number of the start), (ADOPTED, roster), (CELL, key, its fields), (PROMISED, key, ballot),
+#: (DROPPED, key, floor), (SITE_ROW, transaction, its fields), (SITE_GONE, transaction, coordinator, order).
+STARTED, ADOPTED, CELL, PROMISED, DROPPED, SITE_ROW, SITE_GONE = range(7)
+Row = tuple[Any, ...]
+
+_ID_BITS = 40
+#: Seconds for which an answer is waited for, before the message is sent again or its recipient passed over.
+_PATIENCE_MIN, _PATIENCE_MAX = 0.02, 1.0
+
+
+class Post:
+    def __init__(self, rng: random.Random) -> None:
+        self.rng = rng
+        self.now = 0.0
+        #: No timer of any part is due before.
+        self.due = math.inf
+        self.roster = Roster()
+        #: This member's number; 0: it has no seat.
+        self.me = 0
+        #: The names of all seats by number; and all acceptors, old and incoming.
+        self.names: dict[int, str] = {}
+        self.acceptors: tuple[int, ...] = ()
+        #: The number of this start; and whether ballots may be drawn: that number is durable, and there is a seat.
+        self.start, self.ready = 0, False
+        #: The highest counter seen in any ballot.
+        self.counter = 0
+        self._ids = 0
+        #: Seconds that a round takes, the last ones counting most.
+        self.round_time = 0.002
+        #: Members that have left something unanswered, and said nothing since.
+        self.suspects: set[int] = set()
+        self.out: dict[int, list[Message]] = {}
+        self.rows: list[Row] = []
+        #: Number of the last write that was handed to the disk.
+        self.written = 0
+        #: (write that it waits for, function, arguments)
+        self.held: deque[tuple[int, Callable[..., None], tuple[Any, ...]]] = deque()
+        #: (done, answer) for callers, who are woken last.
+        self.answers: list[tuple[Callable[[Any], None], Any]] = []
+
+    def new_id(self) -> int:
+        self._ids += 1
+        return (self.start << _ID_BITS) + self._ids
+
+    def new_ballot(self) -> Ballot:
+        self.counter += 1
+        return ballot_of(self.counter, self.me, self.start)
+
+    def see(self, counter: int) -> None:
+        if counter > self.counter:
+            self.counter = counter
+
+    def send(self, to: int, message: Message) -> None:
+        self.out.setdefault(to, []).append(message)
+
+    def send_all(self, numbers: Iterable[int], message: Message) -> None:
+        for number in numbers:
+            self.out.setdefault(number, []).append(message)
+
+    def reply(self, to: int, message: Message) -> None:
+        self.when_durable(self.send, to, message)
+
+    def when_durable(self, function: Callable[..., None], *arguments: Any) -> None:
+        self.held.append((self.written + 1 if self.rows else self.written, function, arguments))
+
+    def after(self, seconds: float) -> float:
+        """The time `seconds` from now, at which the timers will be looked at."""
+        due = self.now + seconds
+        if due < self.due:
+            self.due = due
+        return due
+
+    def patience(self, failures: int) -> float:
+        usual = 4 * self.round_time
+        if usual < _PATIENCE_MIN:
+            usual = _PATIENCE_MIN
+        return max(usual, min(usual * 2.0 ** min(failures, 8), _PATIENCE_MAX)) if failures else usual

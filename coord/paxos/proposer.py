@@ -1,0 +1,339 @@
+"""The proposer of all registers at one member: one round at a time for each key, for all calls that wait.
+
+An accept carries the promise for the next one, so a key's *owner*, who wrote it last, needs one round trip. Whoever is
+refused forwards its batch to the owner instead of fighting it, and takes over if that does not answer. Safety never
+depends on who is taken for the owner.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from operator import itemgetter
+
+from coord.paxos.acceptor import Acceptor
+from coord.paxos.messages import ACCEPT, DROP, FORWARD, PREPARE, READ, REFUSED, RESULT, Message
+from coord.paxos.operations import COLLECT, GET, LOST, OK, SET, UNSENT, VALUE_BYTES_MAX, Batch, Call, Result, State
+from coord.paxos.post import Post
+from coord.paxos.synod import ZERO, Ballot, parts_of
+
+COUNTED = ("reads", "prepares", "accepts", "forwards", "conflicts", "lost")
+_BATCH_CALLS = 64
+#: For so many keys at rest the promise for the next round is kept.
+_RESTING_MAX = 1000
+#: Seconds for which a key counts as contended, and for which its owner is believed to be that.
+_CONTENDED_SECONDS = 0.1
+#: Phases besides the kinds of the requests. WAIT: for a seat, or after a conflict. GATHER: for callers to come back.
+_IDLE, _WAIT, _GATHER = -1, -2, -3
+
+
+class _Key:
+    #: Of the round under way.
+    request: Message
+    state: State
+    ballot = ZERO
+    began = 0.0
+    phase, due, failures = _IDLE, math.inf, 0
+    #: The ballot that is promised for the next round, on top of `state`. It is used once.
+    warm: Ballot | None = None
+    #: Own writes that were sent. They are proposed until their outcome is known, whether or not anybody still waits.
+    batch: Batch | None = None
+    #: A ballot of the member to forward to, and until when.
+    owner, owner_until = ZERO, -math.inf
+    #: The member whose batch was applied last, and until when others count as writing too.
+    last_origin, contended_until = 0, -math.inf
+    #: How many callers are gathered for.
+    expected = 0
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.waiting: deque[Call] = deque()
+        #: The calls of `batch`, or of the read under way.
+        self.calls: list[Call] = []
+        #: Forwarded batches that wait, by their member; and (member, id, results) of all batches in this round.
+        self.guests: dict[int, Batch] = {}
+        self.served: list[tuple[int, int, tuple[Result, ...]]] = []
+        self.answers: dict[int, Message] = {}
+
+
+class Proposer:
+    def __init__(self, post: Post, acceptor: Acceptor) -> None:
+        self._post, self._acceptor = post, acceptor
+        self.counts = dict.fromkeys(COUNTED, 0)
+        self.active: dict[str, _Key] = {}
+        self._resting: dict[str, _Key] = {}
+        #: Keys to begin a round for, once all that has arrived is known.
+        self.ready: list[_Key] = []
+        #: Tombstones that a quorum has accepted, by round: the DROP, and the acceptors that it still waits for.
+        self.collecting: dict[int, tuple[Message, set[int]]] = {}
+        self._full = 0
+
+    def add(self, call: Call) -> None:
+        key = self._key(call.key)
+        key.waiting.append(call)
+        if key.phase == _GATHER and len(key.waiting) >= key.expected:
+            self._again(key)
+
+    def _key(self, name: str) -> _Key:
+        key = self.active.get(name)
+        if key is None:
+            key = self.active[name] = self._resting.pop(name) if name in self._resting else _Key(name)
+            self.ready.append(key)
+        return key
+
+    def _again(self, key: _Key) -> None:
+        if key.phase != _IDLE:
+            key.phase = _IDLE
+            self.ready.append(key)
+
+    def restart(self) -> None:
+        """The roster has changed: no promise or answer of the old one counts."""
+        self._resting.clear()
+        self.collecting.clear()
+        for key in self.active.values():
+            key.warm, key.guests, key.owner_until, key.failures = None, {}, -math.inf, 0
+            self._unread(key)
+            self._again(key)
+
+    def end(self) -> None:
+        """Answer all calls: this member stops, or its number has changed."""
+        for key in self.active.values():
+            self._post.answers += [(call.done, (LOST if call.kind >= SET else UNSENT, 0, b"", 0)) for call in key.calls]
+            self._post.answers += [(call.done, (UNSENT, 0, b"", 0)) for call in key.waiting]
+        self.active, self.ready = {}, []
+
+    # -- beginning a round
+
+    def begin_all(self) -> None:
+        ready, self.ready = self.ready, []
+        for key in ready:
+            self._begin(key)
+
+    def _begin(self, key: _Key) -> None:
+        post = self._post
+        if not (key.waiting or key.batch or key.guests):
+            self._resting[key.name] = self.active.pop(key.name)
+            if len(self._resting) > _RESTING_MAX:
+                del self._resting[next(iter(self._resting))]
+        elif not post.ready:
+            key.phase, key.due = _WAIT, post.after(_CONTENDED_SECONDS)
+        elif post.now < key.owner_until and (owner := self._owner(key)):
+            self._forward(key, owner)
+        elif not (key.batch or key.guests or key.failures or key.waiting[0].kind != GET):
+            while key.waiting and key.waiting[0].kind == GET:
+                key.calls.append(key.waiting.popleft())
+            self._ask(key, "reads", (READ, post.new_id(), key.name))
+        else:
+            promised = self._acceptor.cell(key.name)[0]
+            warm, key.warm = key.warm, None
+            if warm is not None and warm >= promised and not self._full:
+                self._propose(key, warm)
+            else:
+                post.see(parts_of(promised)[0])
+                key.ballot = post.new_ballot()
+                self._ask(key, "prepares", (PREPARE, post.new_id(), key.name, key.ballot))
+
+    def _owner(self, key: _Key) -> int:
+        post, owner = self._post, parts_of(key.owner)[1]
+        return owner if owner != post.me and owner in post.names and owner not in post.suspects else 0
+
+    def _ask(self, key: _Key, counted: str, request: Message, to: tuple[int, ...] = ()) -> None:
+        post = self._post
+        self.counts[counted] += 1
+        key.phase, key.request, key.answers, key.began = request[0], request, {}, post.now
+        key.due = post.after(post.patience(key.failures))
+        post.send_all(to or post.acceptors, request)
+
+    def _make_batch(self, key: _Key, bound: int) -> None:
+        """Of the calls that wait. From here on their writes may have happened."""
+        operations, size = [], 0
+        while key.waiting and len(key.calls) < _BATCH_CALLS and size < VALUE_BYTES_MAX:
+            call = key.waiting.popleft()
+            if call.kind >= SET:
+                if not call.claim():
+                    continue
+                operations.append((call.kind, call.value, call.number))
+                size += len(call.value)
+            key.calls.append(call)
+        key.batch = Batch(self._post.new_id(), bound, tuple(operations))
+
+    def _forward(self, key: _Key, owner: int) -> None:
+        self._turn_away(key)
+        if key.batch is None:
+            self._make_batch(key, parts_of(key.owner)[0])
+        assert key.batch is not None
+        key.warm = None
+        self._ask(key, "forwards", (FORWARD, key.batch.id, key.name, *key.batch[1:]), (owner,))
+
+    def _propose(self, key: _Key, ballot: Ballot) -> None:
+        post, state, counter = self._post, key.state, parts_of(ballot)[0]
+        fresh, key.served, key.ballot = key.batch is None, [], ballot
+        if fresh and key.waiting:
+            self._make_batch(key, counter)
+        if key.batch is not None:
+            key.served.append((post.me, key.batch.id, state.apply(post.me, key.batch, self._full, fresh)))
+        if key.guests:
+            for origin in [origin for origin, batch in key.guests.items() if batch.bound <= counter]:
+                batch = key.guests.pop(origin)
+                key.served.append((origin, batch.id, state.apply(origin, batch, self._full, False)))
+        cell = post.new_ballot(), ballot, state.value, state.version, state.notes()
+        self._ask(key, "accepts", (ACCEPT, post.new_id(), key.name, *cell))
+
+    # -- answers
+
+    def _awaits(self, message: Message, phase: int) -> _Key | None:
+        key = self.active.get(message[2])
+        return key if key is not None and key.phase == phase and key.request[1] == message[1] else None
+
+    def on_promise(self, sender: int, message: Message) -> None:
+        if (key := self._awaits(message, PREPARE)) is None:
+            return
+        key.answers[sender] = message
+        if self._post.roster.is_quorum(key.answers):
+            promises = key.answers.values()
+            _, _, _, _, value, version, notes, _, _ = max(promises, key=itemgetter(3))
+            self._full = max(promise[8] for promise in promises)
+            key.state = State(value, version, notes, max(promise[7] for promise in promises))
+            key.state.prune(self._post.names)
+            self._propose(key, key.ballot)
+
+    def on_accepted(self, sender: int, message: Message) -> None:
+        if self.collecting:
+            self._collect(message[1], {sender})
+        if (key := self._awaits(message, ACCEPT)) is None:
+            return
+        post, state, self._full = self._post, key.state, message[3]
+        key.answers[sender] = message
+        if not post.roster.is_quorum(key.answers):
+            return
+        # One stall must not make this member slow to pass a silent owner over.
+        post.round_time += (min(post.now - key.began, 3 * post.round_time + 0.001) - post.round_time) / 8
+        if not state.value and not post.roster.incoming and any(call.kind == COLLECT for call in key.calls):
+            self.collecting[message[1]] = (DROP, key.name, key.ballot), set(post.acceptors)
+            self._collect(message[1], set(key.answers))
+        for origin, id, results in key.served:
+            if origin != key.last_origin:
+                key.last_origin, key.contended_until = origin, post.now + _CONTENDED_SECONDS
+            if origin == post.me:
+                self._answer(key, state.value, state.version, results)
+            else:
+                contended = post.now < key.contended_until
+                post.send(origin, (RESULT, id, key.name, key.ballot, state.value, state.version, results, contended))
+        key.warm, key.failures = key.request[3], 0
+        self._again(key)
+
+    def _collect(self, id: int, accepted: set[int]) -> None:
+        if id in self.collecting:
+            drop, missing = self.collecting[id]
+            missing -= accepted
+            if not missing:
+                del self.collecting[id]
+                self._post.send_all(self._post.acceptors, drop)
+
+    def on_value(self, sender: int, message: Message) -> None:
+        if (key := self._awaits(message, READ)) is None:
+            return
+        key.answers[sender] = message
+        is_quorum = self._post.roster.is_quorum
+        if is_quorum([number for number, answer in key.answers.items() if answer[3] == message[3]]):
+            self._answer(key, message[4], message[5], ())
+            self._again(key)
+        elif is_quorum(key.answers):
+            self._unread(key)
+            self._yield_to(key, max(answer[3] for answer in key.answers.values()))
+
+    def _unread(self, key: _Key) -> None:
+        if key.phase == READ:
+            key.waiting.extendleft(reversed(key.calls))
+            key.calls = []
+
+    def on_forward(self, sender: int, message: Message) -> None:
+        _, id, name, bound, operations = message
+        key = self._key(name)
+        self._post.see(bound)
+        if sender not in key.guests or key.guests[sender].id < id:
+            key.guests[sender] = Batch(id, bound, operations)
+        if key.phase in (FORWARD, _GATHER):
+            self._turn_away(key)
+
+    def _turn_away(self, key: _Key) -> None:
+        for origin, batch in key.guests.items():
+            self._post.send(origin, (REFUSED, batch.id, key.name, key.owner))
+        key.guests = {}
+
+    def on_result(self, sender: int, message: Message) -> None:
+        _, _, _, ballot, value, version, results, contended = message
+        key, post = self._awaits(message, FORWARD), self._post
+        if key is None or len(results) != len(key.request[4]):
+            return
+        post.see(parts_of(ballot)[0])
+        key.owner, key.owner_until = ballot, post.now + contended * _CONTENDED_SECONDS
+        key.expected = min(len(key.calls) + len(key.waiting), _BATCH_CALLS)
+        self._answer(key, value, version, results)
+        if 0 < len(key.waiting) < key.expected:
+            # Or this member's callers take turns in two batches, and each gets half the share of the owner's callers.
+            key.phase, key.due = _GATHER, post.after(min(post.now - key.began, post.round_time) / 2)
+        else:
+            self._again(key)
+
+    def on_refused(self, sender: int, message: Message) -> None:
+        key = self.active.get(message[2])
+        if key is None or key.phase not in (PREPARE, ACCEPT, FORWARD) or key.request[1] != message[1]:
+            return
+        self.counts["conflicts"] += 1
+        if key.phase == ACCEPT:
+            for origin, id, _ in key.served:
+                if origin != self._post.me:
+                    self._post.send(origin, (REFUSED, id, key.name, message[3]))
+        # Only towards higher ballots, so that no batch is sent round in a circle.
+        self._yield_to(key, ZERO if key.phase == FORWARD and message[3] <= key.owner else message[3])
+
+    def _yield_to(self, key: _Key, ballot: Ballot) -> None:
+        """Go on through the member with this ballot; or, if that cannot be, with a round of this member."""
+        post = self._post
+        post.see(parts_of(ballot)[0])
+        key.owner, key.owner_until = ballot, post.now + _CONTENDED_SECONDS
+        key.failures += 1
+        if key.failures > 2 and not self._owner(key):
+            key.phase, key.due = _WAIT, post.after(post.rng.uniform(0, post.round_time * 2 ** min(key.failures - 2, 6)))
+        else:
+            self._again(key)
+
+    def _answer(self, key: _Key, value: bytes, version: int, results: tuple[Result, ...]) -> None:
+        """Reads count as the last operations of their round."""
+        written = iter(results)
+        for call in key.calls:
+            status, number = next(written, (LOST, 0)) if call.kind >= SET else (OK, 0)
+            if status == LOST:
+                self.counts["lost"] += 1
+            self._post.answers.append((call.done, (status, number, value, version)))
+        key.calls, key.batch, key.failures = [], None, 0
+
+    # -- time
+
+    def tick(self) -> None:
+        post = self._post
+        for key in self.active.values():
+            if key.phase != _IDLE and post.now >= key.due:
+                self._time_out(key)
+            if key.phase != _IDLE:
+                post.after(key.due - post.now)
+
+    def _time_out(self, key: _Key) -> None:
+        post = self._post
+        over = [call for call in key.waiting if call.expires_at <= post.now]
+        key.waiting = deque(call for call in key.waiting if call.expires_at > post.now)
+        if all(call.kind < SET and call.expires_at <= post.now for call in key.calls) and key.phase != ACCEPT:
+            over += key.calls
+            key.calls, key.batch = [], None
+        post.answers += [(call.done, (UNSENT, 0, b"", 0)) for call in over]
+        if key.phase == FORWARD:
+            post.suspects.add(parts_of(key.owner)[1])
+            self._yield_to(key, ZERO)
+        elif key.phase in (_WAIT, _GATHER) or not (key.calls or key.waiting or key.guests or key.phase == ACCEPT):
+            self._again(key)
+        else:
+            # The same request: a new ballot would undo what a slow disk is about to confirm.
+            key.failures += 1
+            key.due = post.now + post.patience(key.failures)
+            post.send_all([number for number in post.acceptors if number not in key.answers], key.request)

@@ -32,6 +32,7 @@ from coord.api import config_writes as writes
 from coord.api import coordinator as coordinators
 from coord.api import election as elections
 from coord.api import lock as locks
+from coord.api import register as registers
 from coord.api.caller import Caller, caller_of
 from coord.api.config_map import Transaction, changes_of, open_watch
 from coord.api.config_writes import Entry
@@ -156,6 +157,18 @@ class Coordinator:
         """As `coord.Coordinator.transaction`: `async with here.transaction() as tx: await tx.enlist(...)`."""
         return AsyncTransaction(self.sync.transaction(timeout=timeout))
 
+    def register(self, name: str) -> Register:
+        return Register(self, self.sync.register(name))
+
+    async def decide(self, name: str, value: Value, *, timeout: float | None = None) -> Any:
+        return await self.call(self.sync.decide, name, value, timeout=timeout)
+
+    async def decided(self, name: str, default: Any = None, *, timeout: float | None = None) -> Any:
+        return await self.call(self.sync.decided, name, default, timeout=timeout)
+
+    async def forget(self, name: str, *, timeout: float | None = None) -> bool:
+        return await self.call(self.sync.forget, name, timeout=timeout)
+
     def lock(self, name: str, **options: Any) -> Lock:
         """As `coord.Coordinator.lock`."""
         return Lock(self, self.sync.lock(name, **options))
@@ -172,6 +185,17 @@ class Coordinator:
     def election(self, name: str, **options: Any) -> Election:
         """As `coord.Coordinator.election`."""
         return Election(self, self.sync.election(name, **options))
+
+
+class Register:
+    """As `coord.Register`; all its methods are awaited, and run on the coordinator's threads."""
+
+    def __init__(self, coordinator: Coordinator, sync: registers.Register) -> None:
+        self.sync = sync
+        call: Callable[..., Awaitable[Any]] = coordinator.call
+        self.get, self.entry, self.set = partial(call, sync.get), partial(call, sync.entry), partial(call, sync.set)
+        self.compare_and_set, self.update = partial(call, sync.compare_and_set), partial(call, sync.update)
+        self.increment, self.delete = partial(call, sync.increment), partial(call, sync.delete)
 
 
 # ---------------------------------------------------------------------------------------------------------------------

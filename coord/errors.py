@@ -9,6 +9,7 @@ errors inside `coord` are assertions. Neither is in this tree.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 
@@ -209,6 +210,24 @@ class TransactionInDoubt(OutcomeUnknown):
         )
 
 
+class RegisterUnknown(OutcomeUnknown):
+    """A write of a register got no answer. It may have happened or may yet, once at most."""
+
+    def __init__(self, *args: object, resolve: Callable[[float | None], Any] | None = None) -> None:
+        super().__init__(*args)
+        self._resolve = resolve
+
+    def resolve(self, timeout: float | None = None) -> Any:
+        """Wait for the outcome, and return or raise what the call would have. RegisterUnknown: still no answer. A plain
+        OutcomeUnknown: nobody knows any more, as after the death of a client's member; read the register."""
+        if self._resolve is None:
+            raise OutcomeUnknown("only the process that made the call can resolve it; read the register")
+        return self._resolve(timeout)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), self.args
+
+
 class HeuristicMixed(CoordError):
     """Some participants may have ended otherwise than the rest of the transaction. Nothing repairs that: compare their
     data with the others', and correct it."""
@@ -254,7 +273,7 @@ ERRORS: tuple[type[CoordError], ...] = (
 )
 
 #: Kinds of these, for whoever wants to tell them from the rest.
-KINDS: tuple[type[CoordError], ...] = (MembershipError, TransactionInDoubt)
+KINDS: tuple[type[CoordError], ...] = (MembershipError, TransactionInDoubt, RegisterUnknown)
 
 # Users write coord.Conflict, so tracebacks and pickles use that name, too.
 for _error in (*ERRORS, *KINDS):

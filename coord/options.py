@@ -75,6 +75,8 @@ class Options:
     max_state_bytes: int = 64 * MIB
     #: Keys in the config map; 100 000.
     max_keys: int = 100_000
+    #: Registers and decisions together; 100 000. They may take `max_state_bytes` beside the config map.
+    max_registers: int = 100_000
     #: Sessions open at a time; 10 000.
     max_sessions: int = 10_000
     #: Requests for locks and elections that hold or wait, in all; 100 000. Beyond it only what ends some is accepted.
@@ -172,6 +174,7 @@ _RANGES: dict[str, tuple[float, float]] = {
     "max_transaction_bytes": (1, 2 * MIB),
     "max_state_bytes": (64 * KIB, 16 * GIB),
     "max_keys": (1, 10_000_000),
+    "max_registers": (1, 10_000_000),
     "max_sessions": (16, 100_000),
     "max_lock_requests": (1, 1_000_000),
     "max_waiters": (0, 100_000),

@@ -10,6 +10,7 @@ import coord.peer_list as peer_list
 from coord.api import election as elections
 from coord.api import lock as locks
 from coord.api import once as jobs
+from coord.api import register as registers
 from coord.api.caller import Caller, caller_of
 from coord.api.checks import patience
 from coord.api.cluster import Cluster
@@ -22,10 +23,12 @@ from coord.api.once import Job, end_work
 from coord.api.recipes.barrier import Barrier, DoubleBarrier
 from coord.api.recipes.counter import Counter
 from coord.api.recipes.party import Party
+from coord.api.register import Decisions, Register
 from coord.api.remote_view import RemoteView
 from coord.api.session import Session
 from coord.api.status import Member, Status
 from coord.api.transactions.registry import Transactions
+from coord.api.transactions.three_phase import ThreePhaseTransaction
 from coord.api.transactions.transaction import DistributedTransaction
 from coord.client import Client
 from coord.control.on_demand import Control

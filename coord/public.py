@@ -16,10 +16,12 @@ from coord.api.once import JobRun
 from coord.api.recipes.barrier import Barrier, DoubleBarrier
 from coord.api.recipes.counter import Counter
 from coord.api.recipes.party import Party
+from coord.api.register import Register, RegisterEntry
 from coord.api.session import Session
 from coord.api.status import LeaderChange, Member, Status
 from coord.api.transactions.records import TransactionStatus
 from coord.api.transactions.registry import Transactions
+from coord.api.transactions.three_phase import ThreePhaseTransaction
 from coord.api.transactions.transaction import DistributedTransaction
 from coord.client import Client, connect
 from coord.engine.watches import Event, Watch
@@ -42,6 +44,7 @@ from coord.errors import (
     OutcomeUnknown,
     QueueFull,
     QuotaExceeded,
+    RegisterUnknown,
     SessionExpired,
     StaleToken,
     StorageError,
@@ -104,11 +107,15 @@ __all__ = [
     "Party",
     "QueueFull",
     "QuotaExceeded",
+    "Register",
+    "RegisterEntry",
+    "RegisterUnknown",
     "Session",
     "SessionExpired",
     "StaleToken",
     "Status",
     "StorageError",
+    "ThreePhaseTransaction",
     "TooStale",
     "Transaction",
     "TransactionAborted",

@@ -6,17 +6,18 @@ what one kind of handle offers (`coord.api.config_map`, `coord.api.cluster`).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from coord.errors import ClosedError
+from coord.errors import ClosedError, ConfigurationError
 from coord.loading import await_parts, load_parts
 
 if TYPE_CHECKING:  # and at run time from `load_parts` on
     from coord.api import election as elections
     from coord.api import lock as locks
     from coord.api import once as jobs
+    from coord.api import register as registers
     from coord.api.caller import Caller
     from coord.api.checks import patience
     from coord.api.cluster import Cluster
@@ -27,9 +28,11 @@ if TYPE_CHECKING:  # and at run time from `load_parts` on
     from coord.api.recipes.barrier import Barrier, DoubleBarrier
     from coord.api.recipes.counter import Counter
     from coord.api.recipes.party import Party
+    from coord.api.register import Decisions, Register
     from coord.api.session import Session
     from coord.api.status import Status
     from coord.api.transactions.registry import Transactions
+    from coord.api.transactions.three_phase import ThreePhaseTransaction
     from coord.api.transactions.transaction import DistributedTransaction
     from coord.health import Health
     from coord.options import Options
@@ -55,6 +58,7 @@ class Coordinator:
         self.cluster = Cluster(caller)
         self.session = Session(caller)
         self.transactions = Transactions(caller)
+        self._decisions = Decisions(caller)
 
     @property
     def name(self) -> str:
@@ -106,12 +110,57 @@ class Coordinator:
             loop.check()
         return True
 
-    def transaction(self, *, timeout: float | None = None) -> DistributedTransaction:
+    @overload
+    def transaction(
+        self, *, protocol: Literal["2pc"] = "2pc", timeout: float | None = None
+    ) -> DistributedTransaction: ...
+
+    @overload
+    def transaction(
+        self, *, protocol: Literal["3pc"], participants: Sequence[str], timeout: float | None = None
+    ) -> ThreePhaseTransaction: ...
+
+    def transaction(
+        self, *, protocol: str = "2pc", participants: Sequence[str] = (), timeout: float | None = None
+    ) -> DistributedTransaction | ThreePhaseTransaction:
         """Change databases and the config map, all or nothing: `with here.transaction() as tx: tx.enlist(...)`.
 
+        protocol: "2pc": the group's log decides. "3pc": the members named in `participants` and this one decide, and
+        the
+            config map takes no part. ConfigurationError if they cannot.
         timeout: seconds for which its first `enlist`, and its commit, wait for the group; None: `default_timeout`.
         """
+        if protocol == "3pc":
+            return ThreePhaseTransaction(self._caller, self.transactions, participants, timeout)
+        if protocol != "2pc" or participants:
+            raise ConfigurationError(f'protocol={protocol!r}: expected "3pc" with participants, or "2pc" without')
         return DistributedTransaction(self._caller, self.config, self.transactions, timeout)
+
+    # -- registers
+
+    def register(self, name: str) -> Register:
+        """A handle on one value that can be read and written while the group has no leader. Sends nothing yet."""
+        return Register(self._caller, name)
+
+    def registers(self, prefix: str = "", *, decisions: bool = False, timeout: float | None = None) -> list[str]:
+        """The names of the registers, or of the `decisions`, with `prefix`, in order. Asks a majority page by page, so
+        writes under way may show or not."""
+        return registers.names(self._caller, prefix, decisions, timeout)
+
+    def decide(self, name: str, value: Any, *, timeout: float | None = None) -> Any:
+        """Propose `value`, and return the value that is decided for `name`: that of whoever was first. Harmless to
+        repeat. Errors as for `Register`. A decision of up to 4 KiB is then known here for a minute, without a
+        message."""
+        return self._decisions.decide(name, value, timeout)
+
+    def decided(self, name: str, default: Any = None, *, timeout: float | None = None) -> Any:
+        """The value that is decided for `name`, or `default`. Proposes nothing."""
+        return self._decisions.decided(name, default, timeout)
+
+    def forget(self, name: str, *, timeout: float | None = None) -> bool:
+        """Remove a decision; True if there was one. Other processes may go on answering with it for a minute, so do not
+        use the name again before that."""
+        return self._decisions.forget(name, timeout)
 
     # -- locks and elections
 

@@ -11,7 +11,8 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, TypeVar
 
 from coord.api.caller import Caller
-from coord.engine.view import Following, HoldName, LockFacts, Reader, Sighting, late, too_stale
+from coord.engine.engine import Submission
+from coord.engine.view import Answered, Following, HoldName, Later, LockFacts, Reader, Sighting, late, too_stale
 from coord.engine.watches import Event, Watch
 from coord.errors import Compacted, CoordError, IdentityError, MembershipError, OutcomeUnknown, Unavailable
 from coord.machine import transaction_rows
@@ -21,6 +22,7 @@ from coord.machine.transaction_commands import decision_of
 from coord.machine.transaction_table import INTENT
 from coord.member.membership_requests import Wish
 from coord.member.replica import member_of
+from coord.paxos.operations import UNSENT, Call
 from coord.raft.quorum import majority
 from coord.system.interpreter import breathe
 from coord.system.logs import Log
@@ -190,6 +192,25 @@ class LocalView:
 
     def await_decision(self, id: str, deadline: float) -> bool:
         return bool(self._loop.when(lambda: decision_of(self._replica.machine, id).state != INTENT or None, deadline))
+
+    def operate(self, kind: int, key: str, value: bytes, number: int, deadline: float) -> tuple[Answered | None, Later]:
+        loop = self._loop
+        loop.check()
+        waiter = loop.waiter()
+        call = Call(kind, key, waiter.done, value, number, deadline)
+
+        def later(until: float) -> Answered | None:
+            if waiter.answer is None:
+                waiter.wait(until - loop.clock())
+            answer: Answered | None = waiter.answer
+            return answer
+
+        try:
+            loop.post(Submission(self._replica.registers.add, call))
+            return later(deadline) or ((UNSENT, 0, b"", 0) if call.claim() else waiter.answer), later
+        except BaseException:
+            call.claim()
+            raise
 
     def saw(self, key: str, revision: int) -> None:
         """A member answers a command when it applies it, so its copy includes it."""

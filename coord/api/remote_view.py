@@ -9,6 +9,7 @@ What must not live here: sending questions (`coord.remote.queries`, `coord.remot
 
 from __future__ import annotations
 
+import itertools
 import os
 import weakref
 from collections.abc import Callable, Sequence
@@ -16,14 +17,23 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord.api.caller import Caller
-from coord.engine.view import Following, HoldName, LockFacts, Reader, Sighting, late, too_stale
+from coord.engine.view import Answered, Following, HoldName, Later, LockFacts, Reader, Sighting, late, too_stale
 from coord.engine.watches import Watch
-from coord.errors import AuthenticationError, CoordError, IdentityError, MembershipError, QueueFull, Unavailable
+from coord.errors import (
+    AuthenticationError,
+    CoordError,
+    IdentityError,
+    MembershipError,
+    OutcomeUnknown,
+    QueueFull,
+    Unavailable,
+)
 from coord.machine.commands import FIRST_VERSION, KEY_BYTES_MAX
 from coord.machine.lock_table import Hold, Waiting
 from coord.machine.records import Record
 from coord.machine.transaction_rows import Row
 from coord.member.membership_requests import FORCE, LEARNER
+from coord.paxos.operations import UNSENT, WRITES
 from coord.remote.engine import Remote
 from coord.remote.queries import Query
 from coord.remote.subscriptions import BEGINNING, Mirror, WatchSink
@@ -63,6 +73,7 @@ class RemoteView:
         self._loop = loop
         self.caches = [Cache(prefix) for prefix in caches]
         self.config: Reader = RemoteReader(self, None)
+        self._tickets = itertools.count(1)
         #: The number of each watch's stream; the loop's thread alone touches it.
         self._numbers: weakref.WeakKeyDictionary[Watch, int] = weakref.WeakKeyDictionary()
 
@@ -310,6 +321,26 @@ class RemoteView:
         except Unavailable:
             return False
         return True
+
+    # -- registers
+
+    def operate(self, kind: int, key: str, value: bytes, number: int, deadline: float) -> tuple[Answered | None, Later]:
+        ticket = next(self._tickets)
+
+        def later(until: float) -> Answered | None:
+            try:
+                return tuple(self.ask("outcome", ticket, deadline=until).value)
+            except Unavailable:
+                return None
+
+        try:
+            arguments = ticket, kind, key, value, number
+            answer = self.ask("register", *arguments, deadline=deadline, once=kind in WRITES, optional=True).value
+        except OutcomeUnknown:
+            return None, later
+        except Unavailable:
+            answer = None
+        return answer or (UNSENT, 0, b"", 0), later
 
     # -- the group
 

@@ -67,7 +67,10 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 
 def get(args: argparse.Namespace) -> int:
     with client_of(args) as client:
-        entry = client.call("get", args.timeout, key=args.key, linearizable=args.linearizable)
+        return print_entry(args, client.call("get", args.timeout, key=args.key, linearizable=args.linearizable))
+
+
+def print_entry(args: argparse.Namespace, entry: dict[str, Any] | None) -> int:
     if entry is None:
         raise CommandError(f"{args.key!r} is absent", FAILED)
     value = entry["value"]
@@ -86,7 +89,7 @@ def get(args: argparse.Namespace) -> int:
 
 
 def put(args: argparse.Namespace) -> int:
-    value = _value(args)
+    value = value_of(args)
     with client_of(args) as client:
         revision = client.call("put", args.timeout, key=args.key, value=value, revision=args.if_revision, ttl=args.ttl)
     if args.output == "json":
@@ -96,7 +99,7 @@ def put(args: argparse.Namespace) -> int:
     return OK
 
 
-def _value(args: argparse.Namespace) -> Any:
+def value_of(args: argparse.Namespace) -> Any:
     """The value to put, from the command line or from stdin."""
     text = args.value
     if text == "-":

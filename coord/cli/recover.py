@@ -22,6 +22,7 @@ from coord.control.errors import OK, USAGE, CommandError
 from coord.errors import ConfigurationError, StorageError
 from coord.machine import commands
 from coord.machine.config_store import ConfigStore
+from coord.machine.roster import Roster, Seat
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import Cut, State, read_state
 from coord.member.epoch import founding_epoch
@@ -45,6 +46,9 @@ does not run, into that of a new group with this one member, which goes on with 
 this one did not is gone, and nobody can say what that was. If a majority can be started again, start it: nothing is
 lost then. If several members are left, take the one with the last entry of the highest term, and of these the one with
 the most entries: ask each with --dry-run."""
+
+
+_ROSTER_LEAP = 10_000
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -185,6 +189,7 @@ class Survey:
     name: str
     commit: int
     replayed: Replayed
+    has_registers: bool = False
 
     def lines(self) -> list[str]:
         machine, index = self.replayed.machine, self.replayed.index
@@ -202,6 +207,11 @@ class Survey:
             f"it has {len(machine.store)} keys, {len(machine.sessions)} sessions, {len(machine.locks.copy().holds)} "
             "holds of locks; sessions and holds are to end, and ephemeral keys with them",
         ]
+        if self.has_registers:
+            lines.append(
+                "registers and decisions are kept as this member has them: writes that it missed are gone, "
+                "and a learner has none"
+            )
         return lines
 
     def row(self) -> dict[str, object]:
@@ -228,7 +238,9 @@ def survey(stopped: Stopped) -> Survey:
             f"data_dir {stopped.path!r} never was part of a running group: there is nothing in it to recover; nothing "
             "was changed; give the directory of a member that was, or restore a saved snapshot"
         )
-    return Survey(stopped.path, identity.group, identity.name, stopped.commit, replay(stopped, last))
+    replayed = replay(stopped, last)
+    has_registers = stopped.has_registers or bool(replayed.machine.roster.epoch)
+    return Survey(stopped.path, identity.group, identity.name, stopped.commit, replayed, has_registers)
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -278,6 +290,11 @@ def force_new_group(stopped: Stopped, found: Survey, group_number: int) -> NewGr
     membership = replace(membership_of({found.name: address}), group_number=group_number, protocol=version)
     epoch = next_epoch(replayed.machine.epoch)
     before = replayed.index
+    if found.has_registers:
+        # Above all that the old group may have reached. Since epoch 0, so the member keeps what it has accepted.
+        roster = replayed.machine.roster
+        seat = Seat(roster.last_number + _ROSTER_LEAP, found.name, stopped.identity.incarnation, 0)
+        replayed.machine.roster = Roster(roster.epoch + _ROSTER_LEAP, (seat,), (seat.number,), (), seat.number)
     cut = begin_anew(replayed.machine, stopped.hard_state.term, LEAP, epoch)
     meta = describe(cut, stopped.hard_state.term, membership)
     stopped.take_over(meta, cut.chunks())
@@ -385,6 +402,7 @@ def found(
     protocol.check(version)
     machine = Machine()
     machine.install(state)
+    machine.roster = Roster()  # a saved file has no registers
     epoch = machine.epoch + attempt
     if epoch > commands.EPOCH_MAX:
         raise CommandError(f"no token of a new group could be above those of epoch {machine.epoch}: there are no more")

@@ -52,6 +52,12 @@ class DamagedFile(CommandError):
     """This is not a whole, undamaged file of this kind; the text says why."""
 
 
+_HAS_REGISTERS = (
+    "this group uses registers, decisions or three-phase commit, and a saved snapshot has none of them; nothing was "
+    "saved; give --without-registers to save the rest"
+)
+
+
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = subparsers.add_parser("snapshot", help="save a group's state to a file, look into one, restore one")
     actions = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
@@ -78,6 +84,9 @@ def _add_save(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
     )
     parser.add_argument("file", metavar="FILE")
     parser.add_argument("--local", action="store_true", help="ask no quorum: take what this member has")
+    parser.add_argument(
+        "--without-registers", action="store_true", help="save a group that uses registers, but not them"
+    )
     parser.add_argument(
         "-d", "--data-dir", metavar="DIR", help="the member's data directory, whether it runs or not (COORD_DATA_DIR)"
     )
@@ -269,7 +278,7 @@ def save(args: argparse.Namespace) -> int:
     except Unreachable:
         if path is None:
             raise
-        saved, how = _save_stopped(args.file, path), "that does not run"
+        saved, how = _save_stopped(args.file, path, args.without_registers), "that does not run"
     else:
         with client:
             saved, how = _save_running(args, client), "as it is" if args.local else "confirmed by a quorum"
@@ -284,6 +293,8 @@ def save(args: argparse.Namespace) -> int:
 
 
 def _save_running(args: argparse.Namespace, client: ControlClient) -> Saved:
+    if not args.without_registers and client.call("settings", args.timeout).get("registers"):
+        raise CommandError(_HAS_REGISTERS)
     items = client.stream(
         "snapshot", patience=args.timeout + _TRANSFER_SECONDS, linearizable=not args.local, timeout=args.timeout
     )
@@ -304,10 +315,12 @@ def _checked(items: Iterator[Any]) -> Iterator[bytes]:
         yield piece
 
 
-def _save_stopped(file: str, path: str) -> Saved:
+def _save_stopped(file: str, path: str, without_registers: bool) -> Saved:
     stopped = open_stopped(path, mint=mint)
     try:
         survey_of = survey(stopped)
+        if survey_of.has_registers and not without_registers:
+            raise CommandError(_HAS_REGISTERS)
         replayed = replay(stopped, stopped.commit)
         if replayed.membership is None:
             raise CommandError(

@@ -96,6 +96,9 @@ ARGUMENTS: dict[str, dict[str, tuple[type, ...]]] = {
     "transactions": {"timeout": _NUMBER},
     "transaction": {"id": (str,), "timeout": _NUMBER},
     "resolve": {"id": (str,), "outcome": (str, _NONE), "finished": (list,), "timeout": _NUMBER},
+    "register_get": {"name": (str,), "timeout": _NUMBER},
+    "register_set": {"name": (str,), "value": (object,), "version": (int, _NONE), "timeout": _NUMBER},
+    "registers": {"prefix": (str,), "decisions": (bool,), "timeout": _NUMBER},
     "hold": {
         "kind": (str,),
         "name": (str,),
@@ -294,6 +297,7 @@ class ControlServer:
             "bind": self._bind,
             "encrypted": self._encrypted,
             "options": dataclasses.asdict(self._node.options),
+            "registers": member_of(self._caller.running_loop()).registers.paxos is not None,
             "release": __version__,
             "protocol": membership.protocol,
             "speaks": {name: member.protocol for name, member in membership.members.items()},
@@ -415,6 +419,23 @@ class ControlServer:
     def _resolve(self, connection: socket.socket, id: str, **arguments: Any) -> dict[str, Any]:
         return dataclasses.asdict(self._node.transactions.resolve(id, **arguments))
 
+    def _register_get(self, connection: socket.socket, name: str, timeout: float) -> dict[str, Any] | None:
+        entry = self._node.register(name).entry(timeout=timeout)
+        return None if entry is None else {"name": name, "value": entry.value, "version": entry.version}
+
+    def _register_set(
+        self, connection: socket.socket, name: str, value: Any, version: int | None, timeout: float
+    ) -> int:
+        register = self._node.register(name)
+        if version is None:
+            return register.set(value, timeout=timeout)
+        return register.compare_and_set(value, version=version, timeout=timeout)
+
+    def _registers(self, connection: socket.socket, prefix: str, decisions: bool, timeout: float) -> None:
+        names = self._node.registers(prefix, decisions=decisions, timeout=timeout)
+        for start in range(0, len(names), _KEYS_PER_ITEM):
+            send_frame(connection, [ITEM, names[start : start + _KEYS_PER_ITEM]])
+
     def _hold(self, connection: socket.socket, **arguments: Any) -> None:
         self._holds.serve(connection, arguments)
 
@@ -439,6 +460,9 @@ _OPERATIONS: dict[str, Callable[..., Any]] = {
     "transactions": ControlServer._transactions,
     "transaction": ControlServer._transaction,
     "resolve": ControlServer._resolve,
+    "register_get": ControlServer._register_get,
+    "register_set": ControlServer._register_set,
+    "registers": ControlServer._registers,
     "hold": ControlServer._hold,
 }
 assert _OPERATIONS.keys() == ARGUMENTS.keys()

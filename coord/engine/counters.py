@@ -116,6 +116,8 @@ class Counters:
     jobs: dict[str, int] = field(default_factory=lambda: dict.fromkeys(JOB_OUTCOMES, 0))
     #: Transactions with participants that this process ran, by outcome; "recovered": branches that it finished later.
     transactions: dict[str, int] = field(default_factory=lambda: dict.fromkeys(TRANSACTION_OUTCOMES, 0))
+    #: By the words of `coord.paxos.proposer.COUNTED`, which counts them, from the first register on.
+    registers: Mapping[str, int] = field(default_factory=dict)
     #: Functions called by elections that raised an exception.
     hook_errors: int = 0
     #: Values as of the last scrape, which reads them anew: see `coord.member.figures`.

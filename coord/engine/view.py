@@ -10,7 +10,7 @@ What must not live here: the handles that users see (`coord.api.config_map`, `co
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from coord.engine.watches import Watch
 from coord.errors import CoordError, OutcomeUnknown, TooStale, Unavailable
@@ -19,6 +19,11 @@ from coord.machine.records import Record
 if TYPE_CHECKING:
     from coord.machine.lock_table import Delay, Hold, Waiting
     from coord.machine.transaction_rows import Row
+
+
+#: The answer to a `coord.paxos.operations.Call`; and what waits for it, until a deadline. None: it has not come.
+Answered = tuple[int, int, Any, int]
+Later = Callable[[float], Answered | None]
 
 
 class Reader(Protocol):
@@ -180,6 +185,10 @@ class View(Protocol):
 
     def await_decision(self, id: str, deadline: float) -> bool:
         """Wait until this transaction is no intent any more, and so holds no key. False: not by `deadline`."""
+        ...
+
+    def operate(self, kind: int, key: str, value: bytes, number: int, deadline: float) -> tuple[Answered | None, Later]:
+        """Make a call on a register. No answer: it is a write that may have been sent."""
         ...
 
     def saw(self, key: str, revision: int) -> None:

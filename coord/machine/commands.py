@@ -16,10 +16,11 @@ from typing import Any
 import msgpack
 
 from coord.machine.limits import Limits, read_limits
+from coord.machine.roster import Roster, read_roster
 from coord.machine.values import pack
 
 # Operation numbers never change, because logs contain them. 48 to 79 belong to the lock table.
-OPEN_SESSION, EXPIRE_SESSION, TICK, SET_LIMITS, REPORT_HASH, SET_EPOCH = 1, 2, 3, 4, 5, 6
+OPEN_SESSION, EXPIRE_SESSION, TICK, SET_LIMITS, REPORT_HASH, SET_EPOCH, SET_ROSTER = 1, 2, 3, 4, 5, 6, 7
 CLOSE_SESSION = 16
 PUT, DELETE, TRANSACTION = 32, 33, 34
 COMMIT, RESOLVE, ACKNOWLEDGE = 35, 36, 37
@@ -29,7 +30,7 @@ FIRST_VERSION = 1
 #: For `decode`: whatever this software knows.
 ANY_VERSION = 255
 #: Commands that the first version of the protocol did not have, and the version that added each.
-SINCE: dict[int, int] = {COMMIT: 2, RESOLVE: 2, ACKNOWLEDGE: 2}
+SINCE: dict[int, int] = {COMMIT: 2, RESOLVE: 2, ACKNOWLEDGE: 2, SET_ROSTER: 2}
 
 #: Kinds of compare in a transaction; those above the second are new in version 2.
 COMPARE_REVISION, COMPARE_HOLD, COMPARE_EXISTS, COMPARE_EMPTY = 1, 2, 3, 4
@@ -116,6 +117,11 @@ def set_epoch(epoch: int) -> bytes:
     """Raise the epoch, with which every fencing token begins, to `epoch`, 1 to EPOCH_MAX. Does nothing if the epoch is
     that high already. No lock is granted before the first epoch is set."""
     return pack((SET_EPOCH, epoch))
+
+
+def set_roster(roster: Roster) -> bytes:
+    """Set the roster of the registers, if its epoch is the next one."""
+    return pack((SET_ROSTER, *roster))
 
 
 def close_session(session: int, sequence: int, low_water: int) -> bytes:
@@ -414,6 +420,13 @@ def _check_epoch(command: Command) -> None:
     _need(len(command) == 2 and _is_number(command[1], 1, EPOCH_MAX), "epoch")
 
 
+def _check_roster(command: Command) -> None:
+    try:
+        read_roster(command[1:])
+    except ValueError as error:
+        raise BadCommand(str(error)) from error
+
+
 def _check_close(command: Command) -> None:
     _check_sender(command, 4)
 
@@ -555,6 +568,7 @@ _CHECKS: dict[int, Callable[[Command], None]] = {
     SET_LIMITS: _check_limits,
     REPORT_HASH: _check_report,
     SET_EPOCH: _check_epoch,
+    SET_ROSTER: _check_roster,
     CLOSE_SESSION: _check_close,
     PUT: _check_put,
     DELETE: _check_delete,

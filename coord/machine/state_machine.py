@@ -20,6 +20,7 @@ from coord.machine.lock_table import LockEvent, LockTable
 from coord.machine.overwrites import Overwrites
 from coord.machine.records import CHANGE_OVERHEAD_BYTES, Change, Row, Write, changes_of, make_row
 from coord.machine.replies import Reply
+from coord.machine.roster import Roster, read_roster
 from coord.machine.sessions import CLOSED, EXPIRED, REPLY_VALUE_BYTES_MAX, SUPERSEDED, Session, SessionTable
 from coord.machine.state_snapshot import Cut, State, read_state
 from coord.machine.transaction_table import TransactionTable
@@ -75,6 +76,7 @@ class Machine:
         self.store = ConfigStore()
         self.locks = LockTable()
         self.transactions = TransactionTable()
+        self.roster = Roster()
         self._clock = ClusterClock()
         self._sessions = SessionTable()
         self._history = History(history_revisions, history_bytes)
@@ -219,6 +221,9 @@ class Machine:
             self._set_epoch(index, command)
         elif operation == commands.REPORT_HASH:
             self._report_hash(command)
+        elif operation == commands.SET_ROSTER:
+            if command[1] == self.roster.epoch + 1:
+                self.roster = read_roster(command[1:])
         else:
             assert operation == commands.SET_LIMITS, f"operation {operation} is decoded but not applied"
             self._set_limits(index, command)
@@ -518,6 +523,7 @@ class Machine:
             self.store,
             self.locks,
             self.transactions,
+            self.roster,
         )
 
     def cut(self) -> Cut:
@@ -553,7 +559,7 @@ class Machine:
         self.applied_index = state.index
         self.store.become(state.store)
         self.locks.become(state.locks)
-        self.transactions = state.transactions
+        self.transactions, self.roster = state.transactions, state.roster
 
 
 def is_plain_put(payload: bytes) -> bool:

@@ -21,6 +21,7 @@ of protocol version 1 never meet format 3::
 
     closed       opened, ceiling, exceptions                          by opened
     decision     the fields of `Decision`, but the number of its operations, which follow as rows      by id
+    roster       the fields of `Roster`
 
 The order is fixed and the history of changes is left out, so members that cut a snapshot at one log index make equal
 bytes, whatever each went through. Reading trusts nothing: it checks every field and then the state hash.
@@ -43,6 +44,7 @@ from coord.machine.digests import record_digest, state_digest
 from coord.machine.lock_table import EPOCH_SHIFT, Delay, Hold, LockTable, Waiting
 from coord.machine.records import Row
 from coord.machine.replies import is_reply
+from coord.machine.roster import Roster, read_roster
 from coord.machine.sessions import ENDED_MAX, Session, SessionTable
 from coord.machine.transaction_table import ABORTED, COMMITTED, INTENT, Decision, TransactionTable
 
@@ -79,6 +81,12 @@ class State:
     store: ConfigStore
     locks: LockTable
     transactions: TransactionTable = field(default_factory=TransactionTable)
+    roster: Roster = field(default_factory=Roster)
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether format 2 holds all of it."""
+        return not (self.transactions or self.roster.epoch)
 
     def digest(self) -> int:
         """The 64-bit hash of all of it."""
@@ -93,7 +101,7 @@ class State:
             self.locks.epoch,
             self.locks.digest(),
         )
-        return state_digest((*row, self.transactions.digest()) if self.transactions else row)
+        return state_digest(row if self.is_plain else (*row, self.transactions.digest(), self.roster))
 
 
 class Cut:
@@ -111,6 +119,8 @@ class Cut:
         self._ended = list(state.sessions.ended.items())
         self._locks = state.locks.copy()
         self._more = list(_transaction_rows(state.transactions))
+        if state.roster.epoch:
+            self._more.append(("roster", *state.roster))
         counts = (
             len(self._sessions),
             sum(len(replies) for _, replies in self._sessions),
@@ -214,7 +224,7 @@ def _read(source: _Source, breathe: Callable[[], None], *, goes_on: bool) -> Sta
     _check(all(one.delays or one.holders or one.queue or one.pins for one in locks.records()), "lock that nobody needs")
     if state.digest() != state_hash:
         raise DamagedState(f"its contents hash to {state.digest():#x}, its header says {state_hash:#x}")
-    _check(goes_on == bool(state.transactions), "format version for these rows")
+    _check(goes_on != state.is_plain, "format version for these rows")
     return state
 
 
@@ -477,4 +487,15 @@ def _read_decision(state: State, row: _Row, rows: Iterator[Any]) -> None:
     state.transactions.put(record)
 
 
-_KINDS: dict[str, Callable[[State, _Row, Iterator[Any]], None]] = {"closed": _read_closed, "decision": _read_decision}
+def _read_roster(state: State, row: _Row, rows: Iterator[Any]) -> None:
+    try:
+        state.roster = read_roster(row)
+    except ValueError as error:
+        raise DamagedState(str(error)) from error
+
+
+_KINDS: dict[str, Callable[[State, _Row, Iterator[Any]], None]] = {
+    "closed": _read_closed,
+    "decision": _read_decision,
+    "roster": _read_roster,
+}

@@ -5,13 +5,14 @@ What must not live here: when an entry is committed (`coord.raft`), what a comma
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from coord.engine.counters import Counters
 from coord.engine.lock_requests import Requests
-from coord.engine.reads import Confirmation, Reads
+from coord.engine.reads import REFUSED, Confirmation, Reads
 from coord.engine.watches import Watches
+from coord.errors import CoordError, StorageError
 from coord.machine.replies import SESSION_ENDED
 from coord.machine.state_machine import is_plain_put
 from coord.member.clients.service import Service
@@ -21,7 +22,7 @@ from coord.member.leader_tasks import LeaderTasks
 from coord.member.snapshots import Snapshots
 from coord.member.status import ReplicaStatus
 from coord.raft.batch import COMMANDS, Batch
-from coord.raft.messages import Apply
+from coord.raft.messages import Apply, InstallSnapshot, ReadFailed, ReadOk
 from coord.security.permissions import ELECTION
 
 #: Batches applied at a time, before watches and callers that wait for the state are told.
@@ -39,6 +40,8 @@ class Applying(ReplicaStatus):
     requests: Requests
     service: Service
     reads: Reads
+    #: The rest of a replica has it.
+    fail: Callable[[CoordError], None]
     leaders: LeaderHistory
     #: None unless this member leads.
     leader_tasks: LeaderTasks | None
@@ -135,6 +138,35 @@ class Applying(ReplicaStatus):
             self._release_reads()
         if eventful:
             self._comparison.look()
+            if self.machine.roster.epoch:
+                self.registers.start()
+
+    def on_install(self, command: InstallSnapshot) -> None:
+        meta = command.meta
+        if meta.index <= self.machine.applied_index:
+            return
+        before = self.machine.store.revision
+        try:
+            self.snapshots.restore(meta)
+        except StorageError as error:
+            self.fail(error)
+            return
+        self.watches.jumped(before, meta.index)
+        for proposal in self.numbering.unanswered():
+            # The state remembers, with the session, each reply that this member has not taken yet.
+            if (reply := self.machine.remembered_reply(self.numbering.session, proposal.sequence)) is not None:
+                self.settle(proposal.sequence, reply)
+        self.own.jumped()
+        self._publish()
+        self.requests.jumped()
+
+    def on_read_ok(self, command: ReadOk) -> None:
+        self.reads.answered(command.ids, command.index)
+        self._release_reads()
+
+    def on_read_failed(self, command: ReadFailed) -> None:
+        for read in self.reads.refused(command.ids, self.now + self.options.heartbeat):
+            read.done(REFUSED)
 
     def _release_reads(self) -> None:
         for read in self.reads.applied(self.machine.applied_index):

@@ -23,7 +23,9 @@ def figures_of(loop: Loop) -> dict[str, float]:
     replica, now = member_of(loop), loop.clock()
     core, machine, options, storage = replica.core, replica.machine, replica.options, replica.storage
     voters = core.voters
-    in_doubt = machine.transactions.unfinished()
+    in_doubt = [(replica.group_time() - record.since) / 1e9 for record in machine.transactions.unfinished()]
+    if (paxos := replica.registers.paxos) is not None:
+        in_doubt += [now - record.since for record in paxos.sites.unfinished()]
     found = {
         "voter": core.name in voters,
         "quorum": majority(len(voters)),
@@ -37,7 +39,11 @@ def figures_of(loop: Loop) -> dict[str, float]:
         "state_bytes": machine.store.state_bytes,
         "sessions": len(machine.sessions),
         "in_doubt": len(in_doubt),
-        "in_doubt_seconds": max(0, replica.group_time() - in_doubt[0].since) / 1e9 if in_doubt else 0,
+        "in_doubt_seconds": max([0, *in_doubt]),
+        "registers": 0 if paxos is None else paxos.acceptor.count,
+        "tombstones": 0 if paxos is None else len(paxos.acceptor.tombstones),
+        "roster_epoch": machine.roster.epoch,
+        "roster_joint": bool(machine.roster.incoming),
         "locks_held": replica.requests.held,
         "clients": len(replica.service.clients),
         "watches": len(replica.watches),

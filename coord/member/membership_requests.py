@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from coord.errors import ConfigurationError, CoordError, MembershipError, OutcomeUnknown
 from coord.member.context import MemberContext
+from coord.member.roster_changes import RosterChanges
 from coord.raft.membership import ADD, PROMOTE, REMOVE, REPLACE, Change, MemberRecord, Membership, ghost_of, is_name
 from coord.raft.membership_changes import Verdict, changed_by, objection
 from coord.raft.messages import ChangeRequest, ChangeResponse
@@ -93,8 +94,8 @@ class Wish:
 class MembershipRequests:
     """The changes asked for at one member."""
 
-    def __init__(self, replica: MemberContext) -> None:
-        self._replica = replica
+    def __init__(self, replica: MemberContext, roster: RosterChanges) -> None:
+        self._replica, self._roster = replica, roster
         self._wishes: list[Wish] = []
         #: Each process begins at another number, so that late requests of the previous one are not taken for its own.
         self._number = replica.core.rng.getrandbits(_PROCESS_BITS) << _NUMBER_BITS
@@ -150,7 +151,7 @@ class MembershipRequests:
         elif wrong := _wrong(message.change.kind, message.change.name, message.change.address):
             verdict = Verdict(0, wrong)
         else:
-            verdict = core.change_members(self._replica.now, message.change)
+            verdict = self._change(message.change)
             if not verdict.index and not verdict.again:
                 self._refused[sender.incarnation] = message.number
         response = ChangeResponse(core.term, message.number, verdict.index, verdict.again, verdict.reason)
@@ -201,10 +202,16 @@ class MembershipRequests:
         change = Change(wish.kind, wish.name, index, wish.address, wish.learner, wish.force)
         wish.asked[index] = change
         if core.role == LEADER:
-            self._take(wish, core.change_members(replica.now, change))
+            self._take(wish, self._change(change))
         else:
             wish.sent, wish.answered = True, False
             replica.send(core.leader, ChangeRequest(core.term, wish.number, change))
+
+    def _change(self, change: Change) -> Verdict:
+        reason = self._roster.objection(change)
+        return (
+            Verdict(0, reason, again=True) if reason else self._replica.core.change_members(self._replica.now, change)
+        )
 
     def _take(self, wish: Wish, verdict: Verdict) -> None:
         wish.index, wish.reason, wish.answered = verdict.index, verdict.reason, True

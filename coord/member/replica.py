@@ -20,7 +20,7 @@ from coord.engine.counters import Counters
 from coord.engine.lock_requests import Requests
 from coord.engine.loop import Loop
 from coord.engine.proposals import EXPIRED, WITHDRAWN, Numbering, Outbox, Proposal
-from coord.engine.reads import REFUSED, Read, Reads
+from coord.engine.reads import Read, Reads
 from coord.engine.session import OwnSession
 from coord.engine.watches import Watches
 from coord.errors import CoordError, IdentityError, OutcomeUnknown, StorageError
@@ -34,6 +34,7 @@ from coord.member.leader_tasks import LeaderTasks
 from coord.member.membership_requests import MembershipRequests
 from coord.member.peer_news import PeerNews
 from coord.member.refusals import Refusals
+from coord.member.registers import Registers
 from coord.member.short_turn import ShortTurn
 from coord.member.snapshots import Background, Snapshots
 from coord.options import Options
@@ -53,6 +54,7 @@ from coord.raft.messages import (
     KeepaliveResponse,
     MembershipChange,
     Message,
+    PaxosMessages,
     Persist,
     ProposalsTaken,
     Propose,
@@ -155,15 +157,15 @@ class Replica(ShortTurn):
         self.numbering = Numbering(rng.getrandbits(64) or 1)
         self.own = OwnSession(self, rng, alone=alone)
         self.requests = Requests(self)
-        self.membership_requests, self.service = MembershipRequests(self), Service(self, group)
+        self.registers = Registers(self, recovered, background, volatile)
+        self.membership_requests, self.service = MembershipRequests(self, self.registers.changes), Service(self, group)
         self.joining = Joining(self, group, addresses, volatile)
         self.refusals, self.leaders, self.peer_news = Refusals(self, group), LeaderHistory(self), PeerNews(self)
         self.outbox = Outbox(lambda: rng.getrandbits(64), 4 * options.heartbeat, options.max_batch_bytes)
         self._outbox_term = 0
         self._housekeeping_due = now
         self._disk_full = self._identity_due = False
-        self.reads = Reads()
-        self._heard = {}
+        self.reads, self._heard = Reads(), {}
         self._epoch = epoch
         self.leader_tasks: LeaderTasks | None = None
         #: When the next turn is due.
@@ -190,11 +192,14 @@ class Replica(ShortTurn):
         # Before the lease may be given up, which cancels requests: first in, first out.
         if proposals:
             self.enqueue(proposals)
+        registers = self.registers
+        if registers.paxos is not None:
+            frames = registers.take(registers.paxos, frames)
         answered_round = self.core.answered_round
         if (now < self._due or self._is_only_heartbeat_due(now)) and not events and not reads:
             taken, until = self.short_turn(now, frames)
             if until is not None:
-                return until
+                return until if registers.paxos is None else registers.finish(registers.paxos, until)
             frames = frames[taken:]
         self.asked = self._awaits_disk = self._steady = False
         self._look_at_disk()
@@ -224,11 +229,12 @@ class Replica(ShortTurn):
         self._awaits_disk = self.core.awaits_disk()
         if self._awaits_disk and self.storage.durable() != self._durable:
             self._due = now  # the disk finished while `_awaits_disk` was False, so no turn was called
-        return self._due
+        return self._due if registers.paxos is None else registers.finish(registers.paxos, self._due)
 
     def disk_progressed(self) -> bool:
         """The disk has made progress: is a turn due for that? Any thread may ask."""
-        return self._awaits_disk or self.storage.failure is not None
+        paxos = self.registers.paxos
+        return self._awaits_disk or self.storage.failure is not None or (paxos is not None and bool(paxos.post.held))
 
     def hand_over(self) -> bool:
         """Begin to hand leadership over. False: this member does not lead, or no other can take over."""
@@ -277,6 +283,7 @@ class Replica(ShortTurn):
         self._answers += [(read.done, error) for read in self.reads.drop()]
         self.own.stop(error)
         self.membership_requests.end(error)
+        self.registers.end()
         self.watches.end(error)
         self._answer()
 
@@ -396,6 +403,8 @@ class Replica(ShortTurn):
             self.membership_requests.answer(sender, message)
         elif isinstance(message, ChangeResponse):
             self.membership_requests.on_response(message)
+        elif isinstance(message, PaxosMessages):
+            self.registers.step(sender, message)
         else:
             self.service.step(sender, message)
 
@@ -433,14 +442,6 @@ class Replica(ShortTurn):
         for batch in command.batches:
             self.counters.bytes_written += len(batch.data)
         self.storage.write(command)
-
-    def _on_read_ok(self, command: ReadOk) -> None:
-        self.reads.answered(command.ids, command.index)
-        self._release_reads()
-
-    def _on_read_failed(self, command: ReadFailed) -> None:
-        for read in self.reads.refused(command.ids, self.now + self.options.heartbeat):
-            read.done(REFUSED)
 
     def _on_role(self, command: RoleChange) -> None:
         self.counters.role_changed(self.now, command.role, command.term, command.leader, command.reason)
@@ -496,25 +497,6 @@ class Replica(ShortTurn):
 
     def _on_store_snapshot(self, command: StoreSnapshot) -> None:
         self.snapshots.store(command)
-
-    def _on_install(self, command: InstallSnapshot) -> None:
-        meta = command.meta
-        if meta.index <= self.machine.applied_index:
-            return
-        before = self.machine.store.revision
-        try:
-            self.snapshots.restore(meta)
-        except StorageError as error:
-            self.fail(error)
-            return
-        self.watches.jumped(before, meta.index)
-        for proposal in self.numbering.unanswered():
-            # The state remembers, with the session, each reply that this member has not taken yet.
-            if (reply := self.machine.remembered_reply(self.numbering.session, proposal.sequence)) is not None:
-                self.settle(proposal.sequence, reply)
-        self.own.jumped()
-        self._publish()
-        self.requests.jumped()
 
     def _on_taken(self, command: ProposalsTaken) -> None:
         if not self.outbox.taken(command.stream, command.expected):
@@ -578,15 +560,15 @@ _PERFORM: dict[type[Command], Callable[[Replica, Any], None]] = {
     Send: Replica._on_send,
     Persist: Replica._on_persist,
     Apply: Replica.on_apply,
-    ReadOk: Replica._on_read_ok,
-    ReadFailed: Replica._on_read_failed,
+    ReadOk: Replica.on_read_ok,
+    ReadFailed: Replica.on_read_failed,
     RoleChange: Replica._on_role,
     MembershipChange: Replica._on_membership,
     Introduce: Replica._on_introduce,
     SendSnapshot: Replica._on_send_snapshot,
     RenewSnapshot: Replica._on_renew_snapshot,
     StoreSnapshot: Replica._on_store_snapshot,
-    InstallSnapshot: Replica._on_install,
+    InstallSnapshot: Replica.on_install,
     ProposalsTaken: Replica._on_taken,
     Refused: Replica._on_refused,
     Halt: Replica._on_halt,

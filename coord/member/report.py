@@ -12,6 +12,9 @@ from coord.machine.lock_table import LockRecord
 from coord.machine.transaction_table import INTENT, Decision
 from coord.member.context import MemberContext
 from coord.member.leader_history import LeaderHistory
+from coord.member.registers import Registers
+from coord.paxos.engine import Paxos
+from coord.paxos.operations import DECISION
 from coord.raft.quorum import majority
 from coord.raft.roles import LEADER
 from coord.security.permissions import ELECTION
@@ -28,6 +31,9 @@ class Reported(MemberContext, Protocol):
     @property
     def leaders(self) -> LeaderHistory: ...
 
+    @property
+    def registers(self) -> Registers: ...
+
     def peers(self) -> dict[str, str]:
         """The other members' names, and the addresses at which this one reaches them."""
         ...
@@ -41,7 +47,8 @@ def report_of(replica: Reported) -> dict[str, Any]:
     elections = [lock for lock in locks if lock.name.startswith(ELECTION)]
     plain = [lock for lock in locks if not lock.name.startswith(ELECTION)]
     now = replica.group_time()
-    in_doubt = machine.transactions.unfinished()
+    in_doubt, paxos = machine.transactions.unfinished(), replica.registers.paxos
+    at_sites = [] if paxos is None else _at_sites(paxos)
     sessions = islice(machine.sessions.values(), _ROWS_MAX)
     return {
         "node": core.name,
@@ -73,8 +80,10 @@ def report_of(replica: Reported) -> dict[str, Any]:
             for session in sessions
         ],
         "session_count": len(machine.sessions),
-        "transactions": [_transaction(record, now) for record in in_doubt[:_ROWS_MAX]],
-        "transaction_count": len(in_doubt),
+        "transactions": [*at_sites[:_ROWS_MAX], *(_transaction(record, now) for record in in_doubt[:_ROWS_MAX])],
+        "transaction_count": len(in_doubt) + len(at_sites),
+        "registers": [] if paxos is None else _registers(paxos),
+        "register_count": 0 if paxos is None else paxos.acceptor.count,
         "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first(_ROWS_MAX)],
         "key_count": len(machine.store),
         "revision": machine.store.revision,
@@ -106,6 +115,28 @@ def _member(
 ) -> dict[str, Any]:
     heard = None if silence < 0 else silence / _NANOSECONDS
     return {"name": name, "address": address, "voter": voter, "alive": alive, "lag": lag, "silence": heard}
+
+
+def _registers(paxos: Paxos) -> list[dict[str, Any]]:
+    """As this member has accepted them, which may be behind or ahead."""
+    cells = islice(((key, cell) for key, cell in paxos.acceptor.cells.items() if cell[2]), _ROWS_MAX)
+    return [
+        {"name": key[1:], "kind": "decision" if key[:1] == DECISION else "register", "version": cell[3]}
+        for key, cell in sorted(cells)
+    ]
+
+
+def _at_sites(paxos: Paxos) -> list[dict[str, Any]]:
+    return [
+        {
+            "id": one.id,
+            "state": "blocked" if one.blocked else one.site.phase.decode() if one.site.is_decided else "undecided",
+            "owner": paxos.post.names.get(one.participants[0], ""),
+            "age": paxos.post.now - one.since,
+            "awaited": list(one.pending[:_REQUESTS_MAX]),
+        }
+        for one in paxos.sites.unfinished()
+    ]
 
 
 def _transaction(record: Decision, now: int) -> dict[str, Any]:

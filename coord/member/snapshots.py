@@ -209,6 +209,14 @@ class Snapshots:
             _log.warning("%s: the newest snapshot is damaged or cannot be read; taking another", self._name)
             self._cut(core, core.applied, term)
 
+    def cut_now(self) -> None:
+        """Take a snapshot out of turn, if there are new entries, so that the log can be shortened."""
+        core = self._core
+        assert core is not None
+        term, newest = core.log.term_at(core.applied), 0 if core.snapshot is None else core.snapshot.index
+        if not self._cutting and term is not None and core.applied > newest and not transfer.wanted(core):
+            self._cut(core, core.applied, term)
+
     def close(self, patience: float) -> None:
         """Close the storage, after the last turn. If that spares the next start more time than it takes now, and takes
         less than `patience` seconds, write a snapshot first.

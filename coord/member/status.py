@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from coord.engine.turn import Turn
 from coord.machine.state_machine import Machine
+from coord.member.registers import Registers
 from coord.raft.core import Core
 from coord.raft.quorum import majority
 from coord.raft.roles import LEADER
@@ -16,6 +17,7 @@ class ReplicaStatus(Turn):
     """The part of a replica that others ask."""
 
     core: Core
+    registers: Registers
     machine: Machine
     #: The end of a leader's read lease: until then the local state is the group's newest, for a reader that looks at
     #: the clock first and then at the state. Not while entries wait to be applied, of which others may hear first.
@@ -61,6 +63,8 @@ class ReplicaStatus(Turn):
         """How many commands are expected to be decided soon."""
         core = self.core
         own, uncommitted = self.unanswered, core.log.last_index - core.commit
+        if (paxos := self.registers.paxos) is not None and paxos.proposer.active:
+            return own + len(paxos.proposer.active)
         return 0 if core.leader is None else own if own > uncommitted else uncommitted
 
     def silence(self, name: str) -> float:

@@ -233,6 +233,15 @@ class Introduction:
 
 
 @dataclass(slots=True)
+class PaxosMessages:
+    """For the registers: see `coord.paxos.messages`."""
+
+    #: Always 0: it belongs to no term.
+    term: int
+    body: bytes
+
+
+@dataclass(slots=True)
 class MemberAlive:
     """Tells the other members in which process the sender runs: those on its host can see it die."""
 
@@ -289,7 +298,7 @@ class KeepaliveResponses:
 
 SessionMessage = Keepalive | KeepaliveResponse | Keepalives | KeepaliveResponses
 #: Every message between members.
-AnyMessage = Message | SessionMessage | Introduction | MemberAlive | ChangeRequest | ChangeResponse
+AnyMessage = Message | SessionMessage | Introduction | MemberAlive | PaxosMessages | ChangeRequest | ChangeResponse
 
 # ---------------------------------------------------------------------------------------------------------------------
 # What a member keeps on disk.

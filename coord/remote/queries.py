@@ -15,7 +15,8 @@ from itertools import count
 from typing import Any
 
 from coord.errors import CoordError, OutcomeUnknown
-from coord.wire.client_messages import LATE, PATIENCE_MAX, Answer, Ask
+from coord.wire.client_codec import ARGUMENT_BYTES_MAX
+from coord.wire.client_messages import LATE, PATIENCE_MAX, Answer, Ask, LongAsk
 
 #: How many questions are on their way to a home at a time; the others wait here.
 WINDOW = 64
@@ -52,7 +53,8 @@ class Query:
     def message(self, now: float) -> Ask:
         question, arguments = self.arguments
         patience = min(PATIENCE_MAX, max(1, int(1000 * min(self.expires_at - now, PATIENCE_MAX))))
-        return Ask(self.number, question, arguments, self.linearizable, self.min_index, patience)
+        kind = LongAsk if any(type(one) is bytes and len(one) > ARGUMENT_BYTES_MAX for one in arguments) else Ask
+        return kind(self.number, question, arguments, self.linearizable, self.min_index, patience)
 
 
 class Queries:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from coord.errors import AuthenticationError
 from coord.machine import commands
 from coord.machine.sessions import ENDING
+from coord.paxos.operations import WRITES
 
 #: The name of an election's lock begins with this.
 ELECTION = "election:"
@@ -64,6 +65,8 @@ class Rights(NamedTuple):
             return "" if self.admin else f"{question} the members: {ADMIN}"
         if question == "report":
             return "" if "" in self.read else "report on everything: an empty read prefix"
+        if question == "register" and len(arguments) > 2 and type(arguments[2]) is str:
+            return (self._write if arguments[1] in WRITES else self._read)(arguments[2][1:])
         if question == "stem":
             return self._lock(TRANSACTIONS)
         if question in ("transaction", "transactions"):

@@ -6,7 +6,7 @@ What must not live here: file formats (`wal`, `snapshots`), or anything about ro
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -31,6 +31,8 @@ class Recovered:
     damage: str = ""
     #: Repairs that an operator should hear of: a torn tail was cut, a broken snapshot set aside.
     notes: list[str] = field(default_factory=list)
+    #: The pieces of the acceptor's snapshot, then its later writes.
+    acceptor: list[bytes] = field(default_factory=list)
 
 
 class Storage(Protocol):
@@ -42,6 +44,8 @@ class Storage(Protocol):
 
     #: The error that ended this storage, or None.
     failure: OSError | None
+    #: The number of the acceptor's last write that is on disk.
+    acceptor_durable: int
 
     @property
     def full(self) -> bool:
@@ -89,6 +93,19 @@ class Storage(Protocol):
 
     def read_snapshot(self, index: int, offset: int, size: int) -> bytes:
         """Bytes of a kept snapshot; shorter only at its end. FileNotFoundError when it is gone."""
+        ...
+
+    def write_acceptor(self, number: int, data: bytes) -> None:
+        """As `write`, for the acceptor of the registers. Numbers go on from `acceptor_durable` as `recover` left it."""
+        ...
+
+    @property
+    def acceptor_backlog(self) -> int:
+        """Bytes of the log that cannot go before `save_acceptor`."""
+        ...
+
+    def save_acceptor(self, number: int, pieces: Iterable[bytes]) -> None:
+        """Keep `pieces` in place of the writes up to `number`. Blocks; may run on another thread. Raises OSError."""
         ...
 
     def close(self) -> None:

@@ -11,15 +11,17 @@ from __future__ import annotations
 import errno
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
 
 from coord.errors import StorageError
 from coord.raft.messages import Persist, SnapshotMeta
+from coord.storage import acceptor
 from coord.storage.base import Recovered
 from coord.storage.directory import DataDirectory
 from coord.storage.files import Files
+from coord.storage.records import AcceptorWrite
 from coord.storage.recovery import Cut, LogReading, read_log
 from coord.storage.snapshots import SnapshotFile, SnapshotStore
 from coord.storage.stream import StreamEnd
@@ -41,6 +43,9 @@ _CLOSE_SECONDS = 3.0
 _CUTS_KEPT = 8
 _TEMPORARY = ".tmp"
 _BROKEN = ".broken"
+
+#: What one sync makes durable.
+Group = list[Persist | AcceptorWrite]
 
 
 class DiskStorage:
@@ -74,10 +79,10 @@ class DiskStorage:
         self._log = WriteAheadLog(self._files, self._path, self._reserve, segment_bytes=segment_bytes, mint=mint)
         self._snapshots = SnapshotStore(self._files, self._path, self._reserve)
         self._stream = StreamEnd()
-        self._durable = 0
-        self._queue: list[Persist] = []
+        self._durable = self.acceptor_durable = 0
+        self._queue: Group = []
         #: What the disk had no room for, oldest first. The sync thread tries it again now and then.
-        self._backlog: list[Persist] = []
+        self._backlog: Group = []
         self._progress: Callable[[], None] = _nothing
         #: Called with the seconds that each write and its sync took, one call at a time.
         self.timed: Callable[[float], object] = _ignore
@@ -99,7 +104,7 @@ class DiskStorage:
         self._left_to_thread = False
         # To the thread: Persists to write, an index to compact up to, or None to end. It stays short, because the core
         # lets only so much be in flight.
-        self._inbox: SimpleQueue[list[Persist] | int | None] = SimpleQueue()
+        self._inbox: SimpleQueue[Group | int | None] = SimpleQueue()
 
     # -- Starting -----------------------------------------------------------------------------------------------------
 
@@ -147,7 +152,8 @@ class DiskStorage:
         if position is not None:
             self._stream.reset(position)
         commit = max(min(replay.commit, last_index), first_needed - 1)
-        return Recovered(replay.hard_state, snapshot, batches, commit, damage, [] if damage else notes)
+        _, self.acceptor_durable, pieces = reading.acceptor
+        return Recovered(replay.hard_state, snapshot, batches, commit, damage, [] if damage else notes, pieces)
 
     def _fit_together(self, reading: LogReading, snapshot: SnapshotMeta | None) -> tuple[tuple[int, int] | None, str]:
         """Return the position to begin the log anew at, if the snapshot replaces it, and what is damaged."""
@@ -203,6 +209,10 @@ class DiskStorage:
             self._stream.follow(persist)
             self._queue.append(persist)
 
+    def write_acceptor(self, number: int, data: bytes) -> None:
+        if self.failure is None and not self._closed:
+            self._queue.append(AcceptorWrite(self._stream.seq, number, data))
+
     def sync(self) -> None:
         if not self._queue or self.failure is not None:
             return
@@ -229,7 +239,7 @@ class DiskStorage:
             usual < _AFTER_A_PAUSE * INLINE_SYNC_SECONDS and time.monotonic() - self._written_at > usual
         )
 
-    def _leave(self, item: list[Persist] | int | None) -> None:
+    def _leave(self, item: Group | int | None) -> None:
         self._given += 1
         self._inbox.put(item)
 
@@ -245,7 +255,7 @@ class DiskStorage:
             self._looks = True
             self._leave([])
 
-    def _timed(self, group: list[Persist]) -> None:
+    def _timed(self, group: Group) -> None:
         began = time.monotonic()
         self._write_group(group)
         self._written_at = time.monotonic()
@@ -278,7 +288,7 @@ class DiskStorage:
         except OSError as error:
             self._fail(error)
 
-    def _write_group(self, group: list[Persist]) -> None:
+    def _write_group(self, group: Group) -> None:
         """Group commit: one write and one sync for all of `group`, then it is durable."""
         group, waiting = self._backlog + group, []
         append = self._log.append
@@ -294,6 +304,7 @@ class DiskStorage:
         self._backlog = waiting
         if self.failure is None and group:
             self._durable = group[-1].seq
+            self.acceptor_durable = self._log.last_write
 
     def _fail(self, error: OSError) -> None:
         """End this storage for good (trap 37): after a failed sync the kernel may call lost pages clean, so a second
@@ -355,7 +366,7 @@ class DiskStorage:
             self._done += len(items)
         return self.failure is None and None not in items
 
-    def _work_off(self, items: list[list[Persist] | int | None]) -> None:
+    def _work_off(self, items: list[Group | int | None]) -> None:
         group = [persist for item in items if isinstance(item, list) for persist in item]
         if group:
             self._timed(group)
@@ -396,6 +407,21 @@ class DiskStorage:
 
     def read_snapshot(self, index: int, offset: int, size: int) -> bytes:
         return self._snapshots.read(index, offset, size)
+
+    @property
+    def acceptor_backlog(self) -> int:
+        return self._log.acceptor_backlog
+
+    def save_acceptor(self, number: int, pieces: Iterable[bytes]) -> None:
+        acceptor.save(self._files, self._path, number, self._while_open(pieces))
+        self._log.saved_write = number
+
+    def _while_open(self, pieces: Iterable[bytes]) -> Iterable[bytes]:
+        """After `close` the directory may be another process's, whose newer snapshot must not be replaced."""
+        for piece in pieces:
+            yield piece
+            if self._closed:
+                raise OSError(errno.EBADF, "the storage was closed")
 
     # -- Ending -------------------------------------------------------------------------------------------------------
 

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from coord.errors import ConfigurationError, CoordError, StorageError
 from coord.raft.batch import Batch
 from coord.raft.messages import HardState, Persist, SnapshotMeta
+from coord.storage import acceptor
 from coord.storage import directory as directories
 from coord.storage.directory import (
     IDENTITY,
@@ -195,6 +196,7 @@ class Stopped:
         self.batches = recovered.batches
         #: The member knew that entries up to this log index are committed; perhaps more are.
         self.commit = recovered.commit
+        self.has_registers = bool(recovered.acceptor)
         self._directory = directory
 
     def content(self) -> Iterator[bytes]:
@@ -289,7 +291,9 @@ def _copy(files: Files, source: str, target: str) -> None:
         raise ConfigurationError(
             f"the copy cannot be made in {target!r}: it holds {occupied[0]!r}; nothing was changed"
         )
-    names = [name for name in files.names(source) if is_segment_name(name) or is_snapshot_name(name)]
+    names = [
+        name for name in files.names(source) if is_segment_name(name) or is_snapshot_name(name) or name == acceptor.NAME
+    ]
     try:
         for name in names:
             _copy_file(files, f"{source}/{name}", f"{target}/{name}")

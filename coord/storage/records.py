@@ -23,6 +23,8 @@ written: it tells a torn tail from corruption (trap 40). The body holds the part
 
     HARD_STATE: term 8 | vote length 2 | vote        POSITION: index 8 | term 8        TRUNCATE: index 8
     then the batches, each as `coord.raft.batch` made it
+
+The body of an ACCEPTOR record is a number 8 and bytes. From the first one on, segments have format version 2.
 """
 
 from __future__ import annotations
@@ -30,19 +32,23 @@ from __future__ import annotations
 import struct
 import zlib
 from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import NamedTuple
 
 from coord.errors import IdentityError
 from coord.raft.batch import Batch, read_batch
 from coord.raft.messages import HardState, Persist
 
 MAGIC = b"coordwal"
-FORMAT_VERSION = 1
+FORMAT_VERSION = 2
+#: Of a log that never had an ACCEPTOR record.
+PLAIN_FORMAT = 1
 CRC32 = 1
 
 #: Kinds of records. PERSIST: what the core asked for. CHECKPOINT: begins every segment; the hard state, and the log's
 #: last index and term, as they stood before it, so that all older segments can be dropped. MARK: nothing but `durable`.
-PERSIST, CHECKPOINT, MARK = 1, 2, 3
-KIND_NAMES = {PERSIST: "persist", CHECKPOINT: "checkpoint", MARK: "mark"}
+#: ACCEPTOR: promises and values of registers.
+PERSIST, CHECKPOINT, MARK, ACCEPTOR = 1, 2, 3, 4
+KIND_NAMES = {PERSIST: "persist", CHECKPOINT: "checkpoint", MARK: "mark", ACCEPTOR: "acceptor"}
 
 #: Parts of a body. POSITION: in a CHECKPOINT the end of the log so far; in a PERSIST, forget the log and begin anew
 #: after this index and term, those of a snapshot.
@@ -64,6 +70,18 @@ NUMBER_LIMIT = 3 << 62
 Buffer = bytes | memoryview
 
 
+class AcceptorWrite(NamedTuple):
+    """Goes through the log beside the Persists."""
+
+    #: Of the last Persist before it.
+    seq: int
+    number: int
+    data: bytes
+
+    def body(self) -> list[Buffer]:
+        return [_INDEX.pack(self.number), self.data]
+
+
 class DamagedRecord(ValueError):
     """These bytes are not a whole, undamaged record or segment header."""
 
@@ -80,18 +98,19 @@ def unknown_format(file: str, version: int, readable: Collection[int]) -> Identi
 
 
 class SegmentHeader:
-    __slots__ = ("first_sequence", "number", "seed", "through")
+    __slots__ = ("first_sequence", "number", "seed", "through", "version")
 
-    def __init__(self, number: int, seed: int, first_sequence: int, through: int) -> None:
+    def __init__(self, number: int, seed: int, first_sequence: int, through: int, version: int = PLAIN_FORMAT) -> None:
         assert 0 < seed < 1 << 32, "a zero seed would make fresh zeros look like the start of a record"
         self.number = number
         self.seed = seed
         self.first_sequence = first_sequence
         self.through = through
+        self.version = version
 
     def encode(self) -> bytes:
         fields = (self.seed, self.number, self.first_sequence, self.through)
-        header = _SEGMENT.pack(MAGIC, FORMAT_VERSION, CRC32, 0, *fields)
+        header = _SEGMENT.pack(MAGIC, self.version, CRC32, 0, *fields)
         return header + _CRC.pack(zlib.crc32(header))
 
 
@@ -110,7 +129,7 @@ def read_segment_header(data: bytes) -> SegmentHeader:
 
 
 def _read_header_1(data: bytes) -> SegmentHeader:
-    _, _, algorithm, zero, seed, number, first_sequence, through = _SEGMENT.unpack_from(data)
+    _, version, algorithm, zero, seed, number, first_sequence, through = _SEGMENT.unpack_from(data)
     if (
         algorithm != CRC32
         or zero
@@ -119,11 +138,14 @@ def _read_header_1(data: bytes) -> SegmentHeader:
         or number >= NUMBER_LIMIT
     ):
         raise DamagedRecord(f"the segment header says nonsense: checksum {algorithm}, seed {seed}, {first_sequence}")
-    return SegmentHeader(number, seed, first_sequence, through)
+    return SegmentHeader(number, seed, first_sequence, through, version)
 
 
 #: For each format version read here, what reads its header. If its records differ too, the header must say so.
-_HEADER_READERS: dict[int, Callable[[bytes], SegmentHeader]] = {FORMAT_VERSION: _read_header_1}
+_HEADER_READERS: dict[int, Callable[[bytes], SegmentHeader]] = {
+    PLAIN_FORMAT: _read_header_1,
+    FORMAT_VERSION: _read_header_1,
+}
 
 
 class Record:
@@ -146,13 +168,15 @@ class Record:
 class Contents:
     """What a record says."""
 
-    __slots__ = ("batches", "hard_state", "position", "truncate_from")
+    __slots__ = ("acceptor", "batches", "hard_state", "position", "truncate_from")
 
     def __init__(self) -> None:
         self.hard_state: HardState | None = None
         self.position: tuple[int, int] | None = None
         self.truncate_from: int | None = None
         self.batches: list[Batch] = []
+        #: (number, bytes)
+        self.acceptor: tuple[int, bytes] | None = None
 
 
 def read_record(data: bytes, start: int, seed: int, previous: int | None) -> Record:
@@ -182,6 +206,9 @@ def read_contents(record: Record) -> Contents:
     contents = Contents()
     data, offset, parts = record.data, record.start + RECORD_HEADER_BYTES, record.parts
     try:
+        if record.kind == ACCEPTOR:
+            contents.acceptor = _INDEX.unpack_from(record.body)[0], data[offset + _INDEX.size : record.end]
+            offset = record.end
         if parts & HARD_STATE:
             term, length = _TERM_AND_LENGTH.unpack_from(data, offset)
             offset += _TERM_AND_LENGTH.size

@@ -19,11 +19,13 @@ from zlib import crc32
 from coord.raft.batch import BATCH_BYTES_MAX, COMMANDS, ENTRY_OVERHEAD_BYTES, HEADER_BYTES, MEMBERSHIP, Batch
 from coord.raft.membership import membership_in
 from coord.raft.messages import HardState
+from coord.storage import acceptor
 from coord.storage.files import Files
 from coord.storage.records import (
     CHECKPOINT,
     NUMBER_LIMIT,
     PERSIST,
+    PLAIN_FORMAT,
     RECORD_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
     Contents,
@@ -153,6 +155,8 @@ class SegmentFile:
     size: int
     #: The highest index of a batch in it that may still be in the log; 0 when none is.
     last_index: int = 0
+    #: The number of the last write of the acceptor in it; 0 when there is none.
+    last_write: int = 0
 
 
 @dataclass(slots=True)
@@ -185,6 +189,11 @@ class LogReading:
     cut: Cut | None = None
     #: Where and what; empty when all is well.
     damage: str = ""
+    #: The format version of the last segment.
+    version: int = PLAIN_FORMAT
+    #: The acceptor's writes in the log, and what `acceptor.load` makes of them and its snapshot.
+    writes: list[tuple[int, bytes]] = field(default_factory=list)
+    acceptor: tuple[int, int, list[bytes]] = field(default_factory=lambda: (0, 0, []))
 
 
 def read_log(files: Files, directory: str) -> LogReading:
@@ -205,10 +214,20 @@ def read_log(files: Files, directory: str) -> LogReading:
         _read_segment(files, directory, name, header, limit, reading)
         if reading.damage:
             break
-    reading.damage = reading.damage or header_damage
+    reading.damage = reading.damage or header_damage or _read_acceptor(files, directory, reading)
     if reading.damage:
         reading.cut, reading.tail = None, []
     return reading
+
+
+def _read_acceptor(files: Files, directory: str, reading: LogReading) -> str:
+    if reading.version == PLAIN_FORMAT:
+        return ""
+    try:
+        reading.acceptor = acceptor.load(files, directory, reading.writes)
+    except ValueError as error:
+        return str(error)
+    return "" if reading.acceptor[1] else f"{acceptor.NAME}: the snapshot of the registers is gone"
 
 
 def _read_headers(files: Files, directory: str) -> tuple[list[tuple[str, SegmentHeader]], str]:
@@ -234,7 +253,7 @@ def _read_segment(
     segment = SegmentFile(name, header.number, header.first_sequence, len(data))
     reading.segments.append(segment)
     tail: list[Record] = []
-    reading.tail = tail
+    reading.tail, reading.version = tail, header.version
     reading.durable = max(reading.durable, header.through)
     offset, previous, sequence = SEGMENT_HEADER_BYTES, header.seed, header.first_sequence
     while limit is None or sequence < limit:
@@ -259,6 +278,9 @@ def _read_segment(
             reading.damage = f"{name}, byte {offset}: {error}"
             break
         _note_indexes(reading.segments, record, contents)
+        if contents.acceptor is not None:
+            reading.writes.append(contents.acceptor)
+            segment.last_write = contents.acceptor[0]
         tail.append(record)
         reading.durable = max(reading.durable, record.durable)
         offset, previous, sequence = record.end, record.crc, sequence + 1

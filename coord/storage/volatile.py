@@ -8,7 +8,7 @@ from __future__ import annotations
 import errno
 import hashlib
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from coord.errors import StorageError
 from coord.raft.messages import Persist, SnapshotMeta
@@ -24,7 +24,7 @@ class VolatileStorage:
     def __init__(self) -> None:
         self.failure: OSError | None = None
         self.full = False
-        self._durable = 0
+        self._durable = self.acceptor_durable = self.acceptor_backlog = 0
         self._stream = StreamEnd()
         self._lock = threading.Lock()
         self._snapshots: dict[int, bytes] = {}
@@ -36,6 +36,12 @@ class VolatileStorage:
     def write(self, persist: Persist) -> None:
         self._stream.follow(persist)
         self._durable = persist.seq
+
+    def write_acceptor(self, number: int, data: bytes) -> None:
+        self.acceptor_durable = number
+
+    def save_acceptor(self, number: int, pieces: Iterable[bytes]) -> None:
+        """There is no log to shorten."""
 
     def sync(self) -> None:
         """Nothing to do: `write` did everything."""

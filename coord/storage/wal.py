@@ -15,19 +15,23 @@ from __future__ import annotations
 import errno
 import threading
 from collections.abc import Callable
-from itertools import groupby
+from itertools import dropwhile, groupby
 from operator import attrgetter
 
 from coord.raft.messages import Persist
 from coord.storage.files import Files
 from coord.storage.records import (
+    ACCEPTOR,
     CHECKPOINT,
+    FORMAT_VERSION,
     HARD_STATE,
     MARK,
     PERSIST,
+    PLAIN_FORMAT,
     POSITION,
     RECORD_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
+    AcceptorWrite,
     Buffer,
     SegmentHeader,
     encode_parts,
@@ -127,6 +131,10 @@ class WriteAheadLog:
         self._stated = 0
         # The state as of `_sequence`: what a checkpoint says.
         self._end = StreamEnd()
+        self._version = PLAIN_FORMAT
+        #: Numbers of the acceptor's last write, and of the last one that its snapshot has. Any thread raises the
+        #: second.
+        self.last_write = self.saved_write = 0
 
     # -- Starting -----------------------------------------------------------------------------------------------------
 
@@ -138,6 +146,8 @@ class WriteAheadLog:
         assert not reading.damage
         assert self._handle is None
         self._end = end_of(reading.replay)
+        self._version = reading.version
+        self.saved_write, self.last_write, _ = reading.acceptor
         last = reading.segments[-1] if reading.segments else None
         self._sequence = (last.first_sequence if last else reading.next_sequence) - 1
         if last:
@@ -148,6 +158,7 @@ class WriteAheadLog:
                 self._add(record.kind, record.parts, record.batch_count, record.commit, body)
             self._segments = [*reading.segments[:-1], self._segments[-1]]
             self._segments[-1].last_index = last.last_index
+            self._segments[-1].last_write = last.last_write
         else:
             self._begin_segment(1, self._set_room_aside(1, 0), checkpoint=True)
         if position is not None:
@@ -162,10 +173,13 @@ class WriteAheadLog:
 
     # -- Writing ------------------------------------------------------------------------------------------------------
 
-    def append(self, persist: Persist) -> None:
+    def append(self, persist: Persist | AcceptorWrite) -> None:
         """Encode one more record; `commit` makes it durable. A new segment may begin, which syncs the old one first.
 
         NoRoom: the record was not taken; the ones before it still wait for `commit`."""
+        if isinstance(persist, AcceptorWrite):
+            self._append_write(persist)
+            return
         parts, body = encode_persist(persist)
         if not body:
             return
@@ -182,6 +196,20 @@ class WriteAheadLog:
             segment = self._segments[-1]
             segment.last_index = max(segment.last_index, self._end.last_index)
 
+    def _append_write(self, write: AcceptorWrite) -> None:
+        body = write.body()
+        size = RECORD_HEADER_BYTES + len(body[0]) + len(body[1])
+        if self._offset + size > self._segments[-1].size or self._version == PLAIN_FORMAT:
+            self._roll(size)
+            self._version = FORMAT_VERSION
+        self._add(ACCEPTOR, 0, 0, self._end.commit, body)
+        self.last_write = self._segments[-1].last_write = write.number
+
+    @property
+    def acceptor_backlog(self) -> int:
+        """Bytes of the full segments that must stay until the acceptor has another snapshot. Any thread may ask."""
+        return sum(one.size for one in dropwhile(lambda one: one.last_write <= self.saved_write, self._segments[:-1]))
+
     def commit(self) -> None:
         """Make everything appended durable: one write and one sync, and for a new segment its name."""
         if not self._buffers:
@@ -189,7 +217,7 @@ class WriteAheadLog:
         assert self._handle is not None
         segment = self._segments[-1]
         if not self._named:
-            header = SegmentHeader(segment.number, self._seed, segment.first_sequence, self._sequence)
+            header = SegmentHeader(segment.number, self._seed, segment.first_sequence, self._sequence, self._version)
             self._buffers[0] = header.encode()
         together = self._named and not self._mark_unsynced
         if together:
@@ -234,6 +262,8 @@ class WriteAheadLog:
         """
         assert not self._buffers, "what drops a segment must be on disk first"
         while len(self._segments) > 1 and self._segments[0].last_index <= index:
+            if self._segments[0].last_write > self.saved_write:
+                break
             self._files.unlink(f"{self._directory}/{self._segments[0].name}")
             self._files.sync_directory(self._directory)
             del self._segments[0]

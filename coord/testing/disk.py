@@ -16,7 +16,7 @@ from coord.raft.batch import Batch
 from coord.raft.messages import HardState, Persist, SnapshotMeta
 from coord.storage.base import Recovered
 from coord.storage.directory import DataDirectory
-from coord.storage.disk import DiskStorage
+from coord.storage.disk import DiskStorage, Group
 from coord.storage.memory import SECTOR_BYTES, MemoryDisk, NameChange
 from coord.storage.records import RECORD_HEADER_BYTES
 from coord.storage.recovery import SEGMENT_PREFIX, is_segment_name
@@ -296,7 +296,7 @@ class SimStorage(DiskStorage):
                 self._fail(error)
                 self._progress()
 
-    def _write_group(self, group: list[Persist]) -> None:
+    def _write_group(self, group: Group) -> None:
         super()._write_group(group)
         if self.failure is None:
             self._disk.settle(self._durable)

@@ -9,7 +9,8 @@ The header is that of all frames (`coord.wire.frame`), with kinds from 32 up:
 
 The body is one msgpack array of the message's fields: strings, bytes, whole numbers, bools, None and arrays of these.
 No maps, and no array longer than ROWS_MAX. A client's message has at most MESSAGE_BYTES_MAX bytes, unless it carries
-commands. Decoding makes only the objects that a message of its kind has, so few bytes cannot become many objects.
+commands or the value of a register. Decoding makes only the objects that a message of its kind has, so few bytes cannot
+become many objects.
 
 What must not live here: what the messages mean (`coord.wire.client_messages`), who may send them
 (`coord.member.clients.service`).
@@ -56,6 +57,7 @@ from coord.wire.client_messages import (
     Hello,
     Leader,
     LockNews,
+    LongAsk,
     Observe,
     Renew,
     Renewed,
@@ -208,6 +210,10 @@ def _arguments(field: Any) -> Any:
     return tuple(_list(_argument, ARGUMENTS_MAX)(field))
 
 
+def _long_arguments(field: Any) -> Any:
+    return tuple(_list(lambda one: one if type(one) is bytes else _argument(one), ARGUMENTS_MAX)(field))
+
+
 def _plain(field: Any, depth: int = 0) -> Any:
     """What an answer may hold."""
     if type(field) is tuple and depth < _DEPTH_MAX:
@@ -279,6 +285,7 @@ _FROM_CLIENT: dict[int, _Kind] = {
         _kind(40, Seen, _count, _place),
         _kind(41, Unwatch, _count),
         _kind(42, Alive, _text(128), _count, _count),
+        _kind(43, LongAsk, _count, _text(QUESTION_BYTES_MAX), _long_arguments, _flag, _count, _number(PATIENCE_MAX)),
     )
 }
 _FROM_HOME: dict[int, _Kind] = {
@@ -307,6 +314,7 @@ _KIND_OF: dict[type[Any], _Kind] = {
     for kind in (*_FROM_CLIENT.values(), *_FROM_HOME.values())
 }
 SUBMIT_KIND = _KIND_OF[Submit].number
+_LONG_ASK_KIND = _KIND_OF[LongAsk].number
 HELLO_KIND = _KIND_OF[Hello].number
 #: Messages whose last field is a long list of plain values.
 _LONG = (_KIND_OF[Submit].number, _KIND_OF[Attach].number)
@@ -353,7 +361,7 @@ def encode(
 def decode_from_client(frame: bytes, receiver: Identity) -> Envelope:
     """Decode a client's frame to the member `receiver`. BadFrame for anything that is not whole, in range, and meant
     for it, and never another error, whatever the bytes. Only a Hello may leave the fingerprint 0."""
-    if len(frame) > MESSAGE_BYTES_MAX and kind_number(frame) != _KIND_OF[Submit].number:
+    if len(frame) > MESSAGE_BYTES_MAX and kind_number(frame) not in (SUBMIT_KIND, _LONG_ASK_KIND):
         raise BadFrame("length", f"{len(frame)} bytes without a command")
     return _decode(frame, receiver, _FROM_CLIENT)
 
@@ -407,7 +415,7 @@ def _unpack(body: memoryview, kind: _Kind) -> Any:
         if len(body) > _HARMLESS_BYTES:
             return _unpack_long(body, len(kind.readers))
         longest = ROWS_MAX
-    elif len(body) > _PLAIN_BYTES_MAX:
+    elif len(body) > _PLAIN_BYTES_MAX + MESSAGE_BYTES_MAX * (kind.number == _LONG_ASK_KIND):
         raise ValueError(f"{len(body)} bytes, more than a message of its kind has")
     else:
         longest = ARGUMENTS_MAX

@@ -183,6 +183,8 @@ class Ask:
     - "hold" (lock, session, request, token, shared): whether exactly this hold exists.
     - "pins" (lock), "stem" (session), "transaction" (id), "transactions" (after): as in `coord.engine.view.View`.
     - "decided" (id): None, once that transaction is no intent.
+    - "register" (ticket, kind, key, value, number): the answer to that `coord.paxos.operations.Call`.
+    - "outcome" (ticket): the same once more, for a write.
     - "status" (): (name, role, term, leader, commit index, applied index, last index, first index, state hash, whether
       there is a quorum, age of this copy, clients). Strings, numbers, a bool; an unknown leader is "".
     - "members" (): rows of (name, address, voter, alive, match index, lag, time since the last contact or -1,
@@ -202,6 +204,11 @@ class Ask:
     min_index: int = 0
     #: Milliseconds after which nobody waits for the answer any more; it is LATE then.
     patience: int = 10_000
+
+
+@dataclass(slots=True)
+class LongAsk(Ask):
+    """An Ask with the value of a register, which may be longer than other arguments. Since version 2."""
 
 
 @dataclass(slots=True)
@@ -397,7 +404,7 @@ class Busy:
     reason: str
 
 
-FromClient = Hello | Alive | Bye | Submit | Attach | Renew | Ask | Watch | Observe | Seen | Unwatch
+FromClient = Hello | Alive | Bye | Submit | Attach | Renew | Ask | LongAsk | Watch | Observe | Seen | Unwatch
 FromHome = Welcome | Leader | Taken | Replies | Attached | LockNews | Renewed | Answer | Changes | Sighted | Busy
 ClientMessage = FromClient | FromHome
 

@@ -37,6 +37,7 @@ from coord.raft.messages import (
     KeepaliveResponses,
     Keepalives,
     MemberAlive,
+    PaxosMessages,
     Propose,
     ProposeResponse,
     ReadRequest,
@@ -287,6 +288,7 @@ _KINDS: dict[int, _Kind] = {
         _kind(23, ChangeRequest, "N", _Change()),
         _kind(24, ChangeResponse, "NN?", _Text()),
         _kind(25, MemberAlive, "QNN", _Text(), since=2),
+        _kind(26, PaxosMessages, "", _Tail(), since=2),
     )
 }
 _KIND_OF: dict[Callable[..., AnyMessage], _Kind] = {kind.build: kind for kind in _KINDS.values()}

@@ -21,7 +21,7 @@ class TransactionStatus:
 
     id: str
     #: "undecided"; "intent": the row of `marker` decides, and the group does not know it yet; "committed"; "aborted";
-    #: "no longer known": it is over, and may have committed.
+    #: "no longer known": it is over, and may have committed; "blocked": see `Transactions.blocked`.
     state: str
     #: The name of its coordinator; "" without a record.
     owner: str = ""

@@ -23,7 +23,7 @@ from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, INTEN
 from coord.participants.adapt import Mode, adapt
 from coord.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
 from coord.security.permissions import TRANSACTIONS
-from coord.system.logs import Log
+from coord.system.logs import Log, clean_up
 
 _log = Log("coord.transactions")
 
@@ -57,6 +57,17 @@ class Branch:
     def xid(self, id: str) -> Xid:
         return Xid(FORMAT_ID, id, self.name)
 
+    def begin(self, id: str) -> None:
+        try:
+            self.participant.tpc_begin(self.xid(id))
+        except BaseException:
+            clean_up(_log, partial(self.participant.release, False))
+            raise
+
+    def prepared(self) -> list[str]:
+        """The transactions that have a prepared branch of this name."""
+        return [xid[1] for xid in self.participant.tpc_recover() if tuple(xid) == self.xid(xid[1])]
+
     def finish(self, records: Records, status: TransactionStatus) -> str:
         """Do this resource's part of a transaction. Returns the transaction's state."""
         id = status.id
@@ -80,12 +91,18 @@ class Resource:
     name: str
     connect: Callable[[], Any]
     mode: Mode
+    work: Callable[[Any, Any], object] | None = None
 
     @contextmanager
     def connected(self) -> Iterator[Branch]:
+        with self.connection() as connection:
+            yield Branch(self.name, adapt(connection, self.mode))
+
+    @contextmanager
+    def connection(self) -> Iterator[Any]:
         connection = self.connect()
         try:
-            yield Branch(self.name, adapt(connection, self.mode))
+            yield connection
         finally:
             if hasattr(connection, "close"):
                 connection.close()
@@ -102,7 +119,9 @@ def is_due(status: TransactionStatus, grace: float) -> bool:
 class Resolver:
     """Looks after one resource, round by round, on a thread of its own."""
 
-    def __init__(self, caller: Caller, resource: Resource, loop: Loop) -> None:
+    def __init__(self, caller: Caller, resource: Resource, loop: Loop, is_orphan: Callable[[str], bool]) -> None:
+        """is_orphan: tells the branches of three-phase commits that are to be rolled back."""
+        self._is_orphan = is_orphan
         self._caller, self._resource, self._loop = caller, resource, loop
         self._grace = caller.options.transaction_grace
         self._executor = loop.executor(f"recovery-{resource.name}")
@@ -147,7 +166,9 @@ class Resolver:
     def _sweep(self, branch: Branch) -> None:
         # Before the records are read: a row whose intent is gone by then has been mirrored.
         marked = branch.table.marked() if branch.guarantee == MARKABLE else ()
-        prepared = [xid[1] for xid in branch.participant.tpc_recover() if tuple(xid) == branch.xid(xid[1])]
+        prepared = branch.prepared()
+        for id in filter(self._is_orphan, prepared):
+            branch.participant.tpc_rollback(branch.xid(id))
         records, now = Records(self._caller, None), self._loop.clock()
         found = {one.id: one for one in records.unfinished() if branch.key in (one.marker, *one.pending)}
         mirrored = [id for id in marked if id not in found and records.is_ours(id)]

@@ -9,14 +9,19 @@ from typing import Any, Literal
 from coord.api.caller import Caller
 from coord.api.transactions.records import Records, TransactionStatus
 from coord.api.transactions.recovery import Branch, Resolver, Resource, check_name, recovery_lock
+from coord.api.transactions.sites import BLOCKED, ID, SiteHost, status_at, unfinished_at
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, Conflict, CoordError
+from coord.machine.commands import fits
 from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, INTENT
+from coord.member.replica import Replica
 from coord.participants.adapt import Mode, check_mode
 from coord.participants.base import BEST_EFFORT
 from coord.system.logs import Log
 
 _log = Log("coord.transactions")
+
+_OVER = (COMMITTED, ABORTED, FORGOTTEN)
 
 
 class Transactions:
@@ -28,13 +33,22 @@ class Transactions:
         self._resources: dict[tuple[str, Mode], Resource] = {}
         self._looked_for: set[str] = set()
 
-    def register(self, name: str, *, connect: Callable[[], Any], mode: Mode = None) -> None:
+    def register(
+        self,
+        name: str,
+        *,
+        connect: Callable[[], Any],
+        mode: Mode = None,
+        work: Callable[[Any, Any], object] | None = None,
+    ) -> None:
         """Offer to finish the transactions that any process has left at the resource `name`. Starts one thread, which
         ends with the coordinator. Does not block, and may be called before the start; a second call replaces `connect`.
 
         connect: returns a new connection, of a kind that `enlist` takes. It is called every few seconds in one of the
             workers that have registered the resource, and the connection is closed each time.
         mode: as it is enlisted.
+        work: for three-phase commit, on a `coord.Node`: `work(connection, argument)` does what another member has asked
+            for by `call`, on one of four more threads. An exception is a vote against the transaction.
         """
         check_name(name)
         check_mode(mode)
@@ -44,10 +58,13 @@ class Transactions:
             raise ConfigurationError('nothing can be recovered with mode="best effort"; leave this call out')
         new = Resource(name, connect, mode)
         resource = self._resources.setdefault((name, mode), new)
-        resource.connect = connect
+        resource.connect, resource.work = connect, work
 
         def begin(loop: Loop) -> None:
-            Resolver(self._caller, resource, loop)
+            host = None
+            if isinstance(member := loop.engine, Replica):
+                host = member.registers.host = member.registers.host or SiteHost(loop, self._resources)
+            Resolver(self._caller, resource, loop, host.is_orphan if isinstance(host, SiteHost) else lambda id: False)
 
         if resource is new:
             self._caller.at_each_start(begin)
@@ -56,10 +73,18 @@ class Transactions:
         """The intents, and the commits with a branch that is not acknowledged, oldest first. Those under way are among
         them, for a fraction of a second. Branches that are prepared and undecided are known to their database alone."""
         records = self._records(timeout)
-        return sorted(records.unfinished(), key=lambda status: -status.age)
+        return sorted([*records.unfinished(), *self._at_site()], key=lambda status: -status.age)
+
+    def blocked(self) -> list[TransactionStatus]:
+        """The three-phase commits for which this member reaches no majority of the participants. Never blocks."""
+        return [status for status in self._at_site() if status.state == BLOCKED]
 
     def status(self, id: str, *, timeout: float | None = None) -> TransactionStatus:
-        """What the group knows of a transaction now. ValueError if `id` is none."""
+        """What the group knows of a transaction now. ValueError if `id` is none. Of a three-phase commit only its
+        participants know, and each answers by itself."""
+        if fits(id, ID):
+            loop = self._caller.running_loop()
+            return status_at(loop, id) if isinstance(loop.engine, Replica) else TransactionStatus(id, FORGOTTEN)
         return self._records(timeout).status(id)
 
     def resolve(
@@ -74,6 +99,8 @@ class Transactions:
         and return its status. An intent stays one if its database is out of reach. `timeout` does not bound the
         databases.
 
+        For a three-phase commit it waits until the participants have decided, or until `timeout`.
+
         These two are for repairs by hand, and break atomicity if they are not true. Conflict if they do not fit.
 
         outcome: what the row of an intent's database says, which no worker can reach.
@@ -81,6 +108,12 @@ class Transactions:
         """
         if outcome not in (None, COMMITTED, ABORTED):
             raise ValueError(f'outcome={outcome!r}: expected "committed", "aborted" or None')
+        if fits(id, ID):
+            if outcome or finished:
+                raise Conflict(f"{id} is a three-phase commit, which only its participants decide and finish")
+            loop = self._caller.running_loop()
+            loop.when(lambda: self.status(id).state in _OVER or None, self._caller.deadline(loop, timeout))
+            return self.status(id)
         records = self._records(timeout)
         status = records.status(id)
         if outcome is not None and status.state == INTENT:
@@ -99,6 +132,10 @@ class Transactions:
         if state != INTENT:
             records.ledger.told(id)
         return status
+
+    def _at_site(self) -> list[TransactionStatus]:
+        loop = self._caller.running_loop()
+        return unfinished_at(loop) if isinstance(loop.engine, Replica) else []
 
     def _records(self, timeout: float | None) -> Records:
         records = Records(self._caller, timeout)
@@ -122,6 +159,10 @@ class Transactions:
             else:
                 status = replace(status, state=state) if status.state == INTENT else status
         return status.state
+
+
+def is_registered(transactions: Transactions, name: str) -> bool:
+    return any((name, mode) in transactions._resources for mode in (None, "prepare"))
 
 
 def warn_if_unattended(transactions: Transactions, branch: Branch, mode: Mode) -> None:

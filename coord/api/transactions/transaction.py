@@ -15,7 +15,7 @@ from coord.errors import ConfigurationError, HeuristicMixed
 from coord.machine.commands import BRANCHES_MAX
 from coord.participants.adapt import Mode, adapt
 from coord.participants.base import MARKABLE
-from coord.system.logs import Log, clean_up
+from coord.system.logs import Log
 
 T = TypeVar("T")
 
@@ -66,12 +66,8 @@ class DistributedTransaction(Transaction):
             )
         branch = Branch(name, participant)
         warn_if_unattended(self._transactions, branch, mode)
-        try:
-            participant.tpc_begin(branch.xid(commit.id))
-            commit.branches.append(branch)
-        except BaseException:
-            clean_up(_log, lambda: participant.release(False))
-            raise
+        branch.begin(commit.id)
+        commit.branches.append(branch)
         return resource
 
     def commit(self) -> int:

@@ -23,10 +23,12 @@ from coord.machine.records import Row, Write
 from coord.machine.transaction_commands import decision_of
 from coord.machine.transaction_table import INTENT
 from coord.member.clients.context import ClientService
+from coord.member.clients.register_calls import RegisterCalls, is_allowed
 from coord.member.context import MemberContext
 from coord.member.leader_tasks import LeaderTasks
 from coord.member.membership_requests import MembershipRequests, Wish
 from coord.member.report import Reported, member_rows, report_of
+from coord.paxos.operations import Call
 from coord.raft.membership import ADD, PROMOTE, REMOVE, REPLACE
 from coord.raft.roles import LEADER
 from coord.wire.client_messages import (
@@ -52,6 +54,8 @@ if TYPE_CHECKING:
 _NANOSECONDS = 1_000_000_000
 #: Bytes that a row takes in a message beside its key and value; a generous estimate.
 ROW_BYTES = 64
+#: The share of its time after which a call on a register is given up, so that its client still hears "no effect".
+_IN_TIME = 0.8
 #: Flags of a change of members.
 LEARNER, FORCE = 1, 2
 
@@ -111,6 +115,7 @@ class QueryService:
         #: (log index that must be applied, ticket to order equal indexes, question); a heap.
         self._waiting: list[tuple[int, int, _Pending]] = []
         self._tickets = count()
+        self._calls = RegisterCalls()
 
     def __len__(self) -> int:
         return len(self._pending)
@@ -308,6 +313,25 @@ class QueryService:
         return None
 
     # ----------------------------------------------------------------------------------------------------------------
+    # Registers.
+
+    def _register(
+        self, pending: _Pending, ticket: object, kind: object, key: object, value: object, number: object
+    ) -> None:
+        if type(value) is not bytes or type(number) is not int:
+            raise _Malformed
+        expires_at = self._replica.now + _IN_TIME * (pending.deadline - self._replica.now)
+        call = Call(_number(kind), _text(key), partial(self._answer, pending, OK), value, number, expires_at)
+        if not is_allowed(call):
+            raise _Malformed
+        pending.waits = lambda: None
+        self._calls.add(self._replica.registers, (pending.client.name, _number(ticket)), call)
+
+    def _outcome(self, pending: _Pending, ticket: object) -> None:
+        pending.waits = lambda: None
+        self._calls.outcome((pending.client.name, _number(ticket)), partial(self._answer, pending, OK))
+
+    # ----------------------------------------------------------------------------------------------------------------
     # The group.
 
     def _status(self, pending: _Pending) -> Reply:
@@ -381,6 +405,8 @@ _ANSWERS: dict[str, Callable[..., Reply | None]] = {
     "transaction": QueryService._transaction,
     "transactions": QueryService._transactions,
     "decided": QueryService._decided,
+    "register": QueryService._register,
+    "outcome": QueryService._outcome,
     "status": QueryService._status,
     "members": QueryService._members,
     "history": QueryService._history,

@@ -1,0 +1,249 @@
+"""Registers and decide-once, as a user holds them. What must not live here: how they are decided (`coord.paxos`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, NamedTuple
+
+from coord.api.caller import Caller
+from coord.api.checks import check_name
+from coord.engine.view import Answered, Later
+from coord.errors import ConfigurationError, Conflict, OutcomeUnknown, QuotaExceeded, RegisterUnknown, Unavailable
+from coord.machine.commands import SIGNED_MAX
+from coord.machine.values import Value, decode_value, encode_value
+from coord.paxos import operations
+from coord.paxos.acceptor import NO_BYTES
+from coord.paxos.engine import FRAME_BYTES_MAX
+from coord.paxos.operations import ANY, DECISION, GET, INCREMENT, LIST, LOST, OK, REGISTER, SET, SETTLE, UNSENT
+
+NAME_BYTES_MAX = 500
+#: Seconds for which a process answers with a decision that it knows; so many of them, and of so many bytes each.
+KNOWN_SECONDS, _KNOWN_MAX, _KNOWN_BYTES_MAX = 60.0, 10_000, 4096
+#: The longest pause before a call is tried again, in seconds.
+_AGAIN_SECONDS = 0.05
+
+
+class RegisterEntry(NamedTuple):
+    """What a register holds."""
+
+    value: Any
+    #: Rises with each write, also over a delete.
+    version: int
+
+
+class Register:
+    """One value of up to 64 KiB, of the kinds that the config map takes. All calls are linearizable, and block until a
+    majority of the voters has answered; they need no leader. For any thread.
+
+    Unavailable: no effect. RegisterUnknown: a write may have happened. QuotaExceeded: too large, or too many.
+    """
+
+    def __init__(self, caller: Caller, name: str) -> None:
+        check_name(name, "register", NAME_BYTES_MAX)
+        self.name = name
+        self._caller = caller
+        self._call = partial(_call, caller, REGISTER + name)
+
+    def get(self, default: Any = None, *, timeout: float | None = None) -> Any:
+        """The value, or `default`."""
+        entry = self.entry(timeout=timeout)
+        return default if entry is None else entry.value
+
+    def entry(self, *, timeout: float | None = None) -> RegisterEntry | None:
+        """The value with its version; None if there is none."""
+        _, _, value, version = self._call(GET, b"", ANY, timeout, tuple)
+        return RegisterEntry(decode_value(value), version) if value else None
+
+    def set(self, value: Value, *, timeout: float | None = None) -> int:
+        """Set it; returns the version."""
+        return int(self._call(SET, _encoded(value), ANY, timeout, self._number_in))
+
+    def compare_and_set(self, value: Value, *, version: int, timeout: float | None = None) -> int:
+        """Set it if it has this version (`coord.ABSENT`: no value), else Conflict; returns the new version."""
+        return int(self._call(SET, _encoded(value), _checked("version", version, 0), timeout, self._number_in))
+
+    def increment(self, amount: int = 1, *, timeout: float | None = None) -> int:
+        """Add to a whole number, or to 0 if there is no value; returns the sum. Conflict if it holds something else,
+        or the sum needs more than 64 bits."""
+        return int(self._call(INCREMENT, b"", _checked("amount", amount, -SIGNED_MAX), timeout, self._number_in))
+
+    def delete(self, *, version: int | None = None, timeout: float | None = None) -> bool:
+        """Delete the value; True if there was one. With `version`, only if it has that, else Conflict."""
+        expected = ANY if version is None else _checked("version", version, 0)
+        return bool(self._call(SET, b"", expected, timeout, lambda answer: bool(self._number_in(answer))))
+
+    def update(self, fn: Callable[[Any], Value], *, default: Any = None, timeout: float | None = None) -> Any:
+        """Set it to `fn(value)`, or `fn(default)`; returns the new value. `fn` is called again whenever somebody else
+        writes in between, so it must have no other effect. Unavailable if that goes on until the timeout."""
+        loop = self._caller.running_loop()
+        deadline, pause = self._caller.deadline(loop, timeout), 0.002
+        while True:
+            found, version = self.entry(timeout=max(0.0, deadline - loop.clock())) or (default, 0)
+            value = fn(found)
+            if (left := deadline - loop.clock()) > 0:
+                with suppress(Conflict):
+                    return self._call(SET, _encoded(value), version, left, partial(self._updated, value))
+            if left <= pause:
+                raise Unavailable(
+                    f"register {self.name!r} could not be updated in time; nothing was changed; try again"
+                )
+            loop.back_off(pause)
+            pause = min(2 * pause, _AGAIN_SECONDS)
+
+    def __repr__(self) -> str:
+        return f"<coord.Register {self.name!r}>"
+
+    def _updated(self, value: Any, answer: Answered) -> Any:
+        self._number_in(answer)
+        return value
+
+    def _number_in(self, answer: Answered) -> int:
+        status, number = answer[:2]
+        if status == OK:
+            return number
+        found = f"is at version {number}" if number else "has no value"
+        if status == operations.NO_NUMBER:
+            found = "holds no whole number to which this can be added"
+        raise Conflict(f"register {self.name!r} {found}; nothing was changed; read it, and decide again", key=self.name)
+
+
+def names(caller: Caller, prefix: str, decisions: bool, timeout: float | None) -> list[str]:
+    if prefix != "":
+        check_name(prefix, "register", NAME_BYTES_MAX)
+    loop, key = caller.running_loop(), (DECISION if decisions else REGISTER) + prefix
+    deadline, after, more = caller.deadline(loop, timeout), "", True
+    found: list[str] = []
+    while more:
+        _, _, page, more = _call(caller, key, LIST, after.encode(), 0, max(0.0, deadline - loop.clock()), tuple)
+        found += [name[1:] for name, has_value in page if has_value]
+        after = page[-1][0] if page else ""
+    return found
+
+
+class Decisions:
+    """Decide-once: a register that is set only while it has no value. It never changes, so it can be known here."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller = caller
+        #: (until when it may be used, encoded value)
+        self._known: dict[str, tuple[float, bytes]] = {}
+        #: Replaced by each `forget`, so that an answer from before it is not kept.
+        self._era = object()
+
+    def decide(self, name: str, value: Value, timeout: float | None) -> Any:
+        encoded, loop = _encoded(value), self._caller.running_loop()
+        deadline = self._caller.deadline(loop, timeout)
+        unknown: RegisterUnknown | None = None
+        while True:
+            try:
+                if found := self._ask(name, SET, encoded, max(0.0, deadline - loop.clock())):
+                    return decode_value(found)
+            except RegisterUnknown as error:  # asking again does no harm
+                unknown = RegisterUnknown(*error.args, resolve=partial(self.decide, name, value))
+            except Unavailable:
+                if unknown is None:
+                    raise
+            if unknown is not None and loop.clock() >= deadline:
+                raise unknown
+
+    def decided(self, name: str, default: Any, timeout: float | None) -> Any:
+        found = self._ask(name, GET, b"", timeout)
+        return decode_value(found) if found else default
+
+    def forget(self, name: str, timeout: float | None) -> bool:
+        check_name(name, "decision", NAME_BYTES_MAX)
+        try:
+            return bool(_call(self._caller, DECISION + name, SET, b"", ANY, timeout, lambda answer: bool(answer[1])))
+        finally:
+            self._era = object()
+            self._known.pop(name, None)
+
+    def _ask(self, name: str, kind: int, value: bytes, timeout: float | None) -> bytes:
+        check_name(name, "decision", NAME_BYTES_MAX)
+        loop, era = self._caller.running_loop(), self._era
+        loop.check()
+        began, (until, found) = loop.clock(), self._known.get(name, (0.0, b""))
+        if not found or began >= until:
+            status, _, found, _ = _call(self._caller, DECISION + name, kind, value, 0, timeout, tuple)
+            found = value if kind == SET and status == OK else found
+            if len(self._known) >= _KNOWN_MAX:
+                self._known.clear()
+            if len(found) <= _KNOWN_BYTES_MAX:
+                self._known[name] = began + KNOWN_SECONDS, found
+            if era is not self._era:
+                self._known.pop(name, None)
+        return found
+
+
+def _call(
+    caller: Caller,
+    key: str,
+    kind: int,
+    value: bytes,
+    number: int,
+    timeout: float | None,
+    read: Callable[[Answered], Any],
+) -> Any:
+    """Do one operation, and return what `read` makes of its answer."""
+    if caller.options.max_frame_bytes < FRAME_BYTES_MAX:
+        raise ConfigurationError(f"registers need max_frame_bytes={FRAME_BYTES_MAX} or more, on all members")
+    loop = caller.running_loop()
+    deadline = caller.deadline(loop, timeout)
+    while True:
+        answer, later = caller.view.operate(kind, key, value, number, deadline)
+        if answer is not None and answer[0] == OK:
+            return read(answer)
+        if answer is None or answer[0] == LOST:
+            raise _unknown(caller, key, later, read)
+        if answer[0] != UNSENT or loop.clock() >= deadline:
+            return _read(caller, key, answer, read)
+        loop.check()
+        loop.back_off(min(_AGAIN_SECONDS, deadline - loop.clock()))
+
+
+def _read(caller: Caller, key: str, answer: Answered, read: Callable[[Answered], Any]) -> Any:
+    if answer[0] == UNSENT:
+        raise Unavailable(
+            f"no majority of the voters answered for {key[1:]!r} in time (the first use of registers also needs a "
+            "leader, and protocol version 2); it had no effect, and may be repeated"
+        )
+    if answer[0] == operations.FULL:
+        limit = "max_state_bytes" if answer[1] & NO_BYTES else "max_registers"
+        raise QuotaExceeded(f"registers and decisions have reached {limit}; nothing was changed; delete or forget some")
+    return read(answer)
+
+
+def _unknown(caller: Caller, key: str, later: Later, read: Callable[[Answered], Any]) -> RegisterUnknown:
+    def resolve(timeout: float | None) -> Any:
+        loop = caller.running_loop()
+        deadline = caller.deadline(loop, timeout)
+        answer = later(deadline)
+        if answer is not None and answer[0] != LOST:
+            return _read(caller, key, answer, read)
+        with suppress(Unavailable):
+            if answer is not None:
+                # What a dead member has left at a minority is completed or overruled by this.
+                _call(caller, key, SETTLE, b"", ANY, max(0.0, deadline - loop.clock()), tuple)
+                raise OutcomeUnknown(f"nobody knows any more whether {key[1:]!r} was written; read it")
+        raise _unknown(caller, key, later, read)
+
+    return RegisterUnknown(
+        f"the write of {key[1:]!r} got no answer; it may have happened or may yet, once at most; call resolve() on "
+        "this error before you repeat it",
+        resolve=resolve,
+    )
+
+
+def _encoded(value: Value) -> bytes:
+    encoded = encode_value(value)
+    if len(encoded) > operations.VALUE_BYTES_MAX:
+        raise QuotaExceeded(f"the value takes {len(encoded)} bytes, and a register holds 64 KiB; nothing was changed")
+    return encoded
+
+
+def _checked(name: str, number: int, least: int) -> int:
+    if type(number) is not int or not least <= number <= SIGNED_MAX:
+        raise ValueError(f"{name}={number!r}: expected a whole number from {least} to {SIGNED_MAX}")
+    return number

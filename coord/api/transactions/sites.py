@@ -1,0 +1,149 @@
+"""A member's resources in three-phase commits: it does the work that coordinators send, and finishes branches.
+
+What must not live here: the decision (`coord.paxos.sites`), the coordinator's side (`three_phase`).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from contextlib import ExitStack
+from functools import partial
+from typing import Any
+
+from coord.api.transactions.records import TransactionStatus
+from coord.api.transactions.recovery import Branch, Resource
+from coord.engine.loop import Loop
+from coord.errors import ConfigurationError
+from coord.machine.transaction_table import FORGOTTEN, UNDECIDED
+from coord.machine.values import decode_value
+from coord.member.replica import member_of
+from coord.participants.adapt import Mode, adapt
+from coord.participants.base import RECOVERABLE
+from coord.paxos.three_phase import ABORT, COMMIT
+from coord.system.logs import Log
+
+_log = Log("coord.transactions")
+
+ID = re.compile(r"3pc-[0-9a-f]{24}")
+BLOCKED = "blocked"
+#: So many transactions work at a time. Others wait, and their coordinators abort them if that takes too long.
+_WORKERS = 4
+
+
+def branch_id(loop: Loop, id: str) -> str:
+    """Two members may each have a branch of one transaction in the same database."""
+    return f"{id}-{member_of(loop).identity.incarnation:016x}"
+
+
+def must_prepare(branch: Branch) -> None:
+    if branch.guarantee != RECOVERABLE:
+        raise ConfigurationError(f"{branch.name!r} is {branch.guarantee}; three-phase commit needs a durable prepare")
+
+
+def status_at(loop: Loop, id: str) -> TransactionStatus:
+    """As this member knows it. Any thread may ask."""
+    paxos = member_of(loop).registers.paxos
+    record = paxos.sites.records.get(id) if paxos is not None else None
+    phase = paxos.sites.outcome(id) if paxos is not None else None
+    state = phase.decode() if phase is not None and phase in (COMMIT, ABORT) else UNDECIDED if phase else FORGOTTEN
+    if paxos is None or record is None:
+        return TransactionStatus(id, state)
+    owner, age = paxos.post.names.get(record.participants[0], ""), loop.clock() - record.since
+    return TransactionStatus(id, BLOCKED if record.blocked else state, owner, age, pending=record.pending)
+
+
+def unfinished_at(loop: Loop) -> list[TransactionStatus]:
+    paxos = member_of(loop).registers.paxos
+    return [status_at(loop, record.id) for record in (paxos.sites.unfinished() if paxos is not None else ())]
+
+
+class SiteHost:
+    """Implements `coord.paxos.sites.Resources`. Its threads start with the first three-phase commit."""
+
+    def __init__(self, loop: Loop, resources: Mapping[tuple[str, Mode], Resource]) -> None:
+        self._loop, self._resources, self._registers = loop, resources, member_of(loop).registers
+        #: How many transactions each has to do. Another thread finishes: the workers may wait for its rows.
+        self._workers = {loop.executor("3pc-work"): 0 for _ in range(_WORKERS)}
+        self._finisher = loop.executor("3pc-finish")
+        self._decided: dict[str, bool] = {}
+        self._finishing = False
+
+    # On the loop's thread.
+
+    def prepare(self, id: str, work: bytes) -> None:
+        worker = min(self._workers, key=self._workers.__getitem__)
+        self._workers[worker] += 1
+
+        def vote(branches: tuple[str, ...], refusal: str) -> None:
+            self._workers[worker] -= 1
+            self._registers.start().sites.vote(id, branches, refusal)
+
+        worker.run(lambda: self._loop.post(partial(vote, *self._work(id, work))))
+
+    def finish_branches(self, id: str, committed: bool) -> None:
+        self._decided[id] = committed
+        self._go_on()
+
+    def _go_on(self) -> None:
+        if self._decided and not self._finishing and self._loop.running:
+            decided, self._decided, self._finishing = self._decided, {}, True
+            self._finisher.run(lambda: self._loop.post(partial(self._finished, decided, self._finish(decided))))
+
+    def _finished(self, decided: dict[str, bool], branches: tuple[str, ...]) -> None:
+        for id in decided:
+            self._registers.start().sites.finished(id, branches)
+        self._finishing = False
+        self._go_on()
+
+    # On the other threads.
+
+    def _work(self, id: str, work: bytes) -> tuple[tuple[str, ...], str]:
+        """Returns the branches that are prepared, or why this member votes no."""
+        if not self._loop.running or status_at(self._loop, id).state != UNDECIDED:
+            return (), "it came too late"
+        try:
+            calls: Any = decode_value(work)
+            with ExitStack() as stack:
+                branches = [self._begin(stack, id, name, arguments) for name, arguments in calls.items()]
+                for branch in branches:
+                    branch.participant.tpc_prepare()
+        except Exception as error:
+            return (), f"member {self._loop.name!r} voted no: {error!r}"
+        return tuple(branch.key for branch in branches), ""
+
+    def _begin(self, stack: ExitStack, id: str, name: str, arguments: list[Any]) -> Branch:
+        resource = next((one for one in list(self._resources.values()) if one.name == name and one.work), None)
+        if resource is None or resource.work is None:
+            raise ConfigurationError(f"no work is registered for {name!r}")
+        connection = stack.enter_context(resource.connection())
+        branch = Branch(name, adapt(connection, resource.mode))
+        must_prepare(branch)
+        stack.callback(branch.participant.release, False)
+        branch.participant.tpc_begin(branch.xid(branch_id(self._loop, id)))
+        for argument in arguments:
+            resource.work(connection, argument)
+        return branch
+
+    def _finish(self, decided: dict[str, bool]) -> tuple[str, ...]:
+        """Returns the resources that have no branch of these transactions any more."""
+        clean = []
+        for resource in list(self._resources.values()):
+            try:
+                with resource.connected() as branch:
+                    own = {branch_id(self._loop, id) for id in decided if branch.guarantee == RECOVERABLE}
+                    for gtrid in sorted({*own, *branch.prepared()}):
+                        if (committed := decided.get(gtrid.rpartition("-")[0])) is not None:
+                            participant = branch.participant
+                            (participant.tpc_commit if committed else participant.tpc_rollback)(branch.xid(gtrid))
+                    clean.append(branch.key)
+            except Exception as error:
+                _log.warning(
+                    "%s: %r cannot be finished now: %s; trying again", self._loop.name, resource.name, repr(error)
+                )
+        return tuple(clean)
+
+    def is_orphan(self, gtrid: str) -> bool:
+        """Whether this prepared branch is this member's, and it never voted for it: a commit stays known until then."""
+        id = gtrid.rpartition("-")[0]
+        return gtrid == branch_id(self._loop, id) and status_at(self._loop, id).state in (ABORT.decode(), FORGOTTEN)

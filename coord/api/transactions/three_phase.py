@@ -1,0 +1,196 @@
+"""`coordinator.transaction(protocol="3pc")`: the coordinator's side of a three-phase commit."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Sequence
+from functools import partial
+from types import TracebackType
+from typing import Any, NoReturn, TypeVar
+
+from coord.api.caller import Caller
+from coord.api.transactions.ledger import ledger_of
+from coord.api.transactions.recovery import Branch, check_name
+from coord.api.transactions.registry import Transactions, is_registered
+from coord.api.transactions.sites import branch_id, must_prepare
+from coord.errors import (
+    ConfigurationError,
+    CoordError,
+    HeuristicMixed,
+    QuotaExceeded,
+    TransactionAborted,
+    TransactionInDoubt,
+)
+from coord.machine.values import Value, decode_value, encode_value
+from coord.member.replica import Replica
+from coord.participants.adapt import adapt
+from coord.paxos.operations import VALUE_BYTES_MAX
+from coord.paxos.sites import RECORDS_MAX
+from coord.paxos.three_phase import ABORT, COMMIT, YES
+from coord.system.logs import Log, clean_up
+
+T = TypeVar("T")
+
+_log = Log("coord.transactions")
+
+#: The share of the timeout within which all must have voted.
+_FOR_VOTES = 0.7
+
+
+class ThreePhaseTransaction:
+    """Changes of databases at several members, which all happen or none. A majority of these members decides it, and
+    the group's leader takes no part. For one thread; in a `with` statement it commits at the end, unless the block
+    raised.
+    """
+
+    def __init__(
+        self, caller: Caller, transactions: Transactions, participants: Sequence[str], timeout: float | None
+    ) -> None:
+        self._caller, self._transactions, self._timeout = caller, transactions, timeout
+        self._loop = caller.running_loop()
+        member = self._loop.engine
+        if not isinstance(member, Replica) or member.registers.volatile:
+            raise ConfigurationError(
+                "the coordinator of a three-phase commit keeps its vote on disk, so it is a coord.Node with a data_dir "
+                'and mode="thread"; use protocol="2pc" here'
+            )
+        self._registers = member.registers
+        #: By member and resource: the arguments for its work.
+        self._work: dict[str, dict[str, Any]] = {name: {} for name in (caller.name, *participants)}
+        if isinstance(participants, str) or len(self._work) < 3:
+            raise ConfigurationError(
+                f"participants={participants!r}: with this member they must be three or more, or no majority could go "
+                "on without it; one that has no work is a witness"
+            )
+        if strangers := self._work.keys() - member.core.membership.members.keys():
+            raise ConfigurationError(f"{min(map(repr, strangers))} is no member, and only members keep votes on disk")
+        #: For `Transactions.status`, at any participant.
+        self.id = f"3pc-{secrets.token_hex(12)}"
+        self._branches: list[Branch] = []
+        self._done = False
+        #: ABORT, COMMIT; or YES: this member has voted, and the outcome is not known.
+        self._state = ABORT
+
+    def enlist(self, resource: T, *, name: str) -> T:
+        """As `DistributedTransaction.enlist`, for a resource that can prepare, and that this member has registered."""
+        self._check_open()
+        if not is_registered(self._transactions, name) or any(branch.name == name for branch in self._branches):
+            raise ConfigurationError(f"enlist {name!r} once, after transactions.register({name!r}, connect=...)")
+        branch = Branch(name, adapt(resource))
+        must_prepare(branch)
+        branch.begin(branch_id(self._loop, self.id))
+        self._branches.append(branch)
+        return resource
+
+    def call(self, member: str, name: str, argument: Value = None) -> None:
+        """At the commit, have another participant call the `work` that it has registered for the resource `name`, with
+        `argument`. QuotaExceeded beyond 64 KiB for one member. Does not block."""
+        self._check_open()
+        check_name(name)
+        if member not in self._work or member == self._caller.name:
+            raise ConfigurationError(
+                f"{member!r} is none of the other participants; this member's resources are enlisted"
+            )
+        work = {**self._work[member], name: [*self._work[member].get(name, ()), decode_value(encode_value(argument))]}
+        if len(encode_value(work)) > VALUE_BYTES_MAX:
+            raise QuotaExceeded(f"the arguments for {member!r} take more than 64 KiB; this call was not added")
+        self._work[member] = work
+
+    def put(self, *arguments: Any, **keywords: Any) -> NoReturn:
+        """Always ConfigurationError, like the other changes and requirements of the config map."""
+        raise ConfigurationError('the map and the locks are in the log, which takes no part here; use protocol="2pc"')
+
+    delete = require = require_revision = require_exists = require_empty = put
+
+    def commit(self) -> None:
+        """Returns when the commit is decided and this member's branches are finished; the others follow.
+        TransactionAborted; TransactionInDoubt if no majority of the participants answers within the timeout."""
+        self._check_open()
+        try:
+            reason = self._decide()
+        except HeuristicMixed:
+            raise
+        except Exception as error:
+            retryable = getattr(
+                error, "retryable", isinstance(error, TimeoutError) or not isinstance(error, CoordError)
+            )
+            if self._state == ABORT:
+                raise TransactionAborted(str(error).partition("; ")[0], retryable) from error
+            raise TransactionInDoubt(self.id, why=repr(error)) from error
+        finally:
+            self._end()
+        if self._state == ABORT:
+            raise TransactionAborted(
+                reason or "the participants took its coordinator for lost", "voted no" not in reason
+            )
+        if self._state != COMMIT:
+            raise TransactionInDoubt(self.id, why="no majority of its participants has answered")
+
+    def rollback(self) -> None:
+        """Undo everything, unless the transaction has ended."""
+        if not self._done:
+            self._check_open()
+            self._end()
+
+    def __enter__(self) -> ThreePhaseTransaction:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if kind is None and not self._done:
+            self.commit()
+        self.rollback()
+
+    def _check_open(self) -> None:
+        self._caller.running_loop()
+        if self._done:
+            raise RuntimeError("this transaction has ended; begin another")
+
+    def _decide(self) -> str:
+        """Returns the reason for an abort."""
+        loop = self._loop
+        deadline = self._caller.deadline(loop, self._timeout)
+        if (work := loop.when(self._seated, deadline)) is None:
+            raise TimeoutError("the participants have no seats yet, which takes a leader and protocol version 2")
+        sites, begun, told = self._registers.start().sites, loop.waiter(), loop.waiter()
+        if len(sites.records) >= RECORDS_MAX:
+            raise QuotaExceeded(f"{RECORDS_MAX} transactions wait for participants that are away, or were not removed")
+        try:
+            loop.post(
+                partial(sites.begin, self.id, work, _FOR_VOTES * (deadline - loop.clock()), begun.done, told.done)
+            )
+            if not begun.wait(deadline - loop.clock()):
+                raise TimeoutError("this member's disk did not answer in time")
+            for branch in self._branches:
+                branch.participant.tpc_prepare()
+        except BaseException:
+            loop.post(partial(sites.vote, self.id, (), "its coordinator voted no"))
+            raise
+        self._state = YES
+        loop.post(partial(sites.vote, self.id, tuple(branch.key for branch in self._branches)))
+        if told.wait(deadline - loop.clock()) and told.answer[0] in (COMMIT, ABORT):
+            self._state = told.answer[0]
+            return str(told.answer[1])
+        return ""
+
+    def _seated(self) -> dict[int, bytes] | None:
+        """On the loop's thread: the work by member number, once all have one."""
+        if not self._registers.may_start or not (post := self._registers.start().post).ready:
+            return None
+        numbers = {seat.name: seat.number for seat in post.roster.seats}
+        if not numbers.keys() >= self._work.keys():
+            return None
+        return {numbers[name]: encode_value(work) if work else b"" for name, work in self._work.items()}
+
+    def _end(self) -> None:
+        self._done, committed = True, self._state == COMMIT
+        ledger_of(self._caller).count("in_doubt" if self._state == YES else self._state.decode())
+        if self._state != YES:
+            clean_up(_log, *(partial(self._finish, branch) for branch in self._branches))
+        clean_up(_log, *(partial(branch.participant.release, committed) for branch in self._branches))
+
+    def _finish(self, branch: Branch) -> None:
+        (branch.participant.tpc_commit if self._state == COMMIT else branch.participant.tpc_rollback)()
+        if (paxos := self._registers.paxos) is not None:
+            self._loop.post(partial(paxos.sites.finished, self.id, (branch.key,)))

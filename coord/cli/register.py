@@ -1,0 +1,58 @@
+"""`coord register get`, `set` and `ls`."""
+
+from __future__ import annotations
+
+import argparse
+
+from coord.cli.config import print_entry, value_of
+from coord.cli.control import add_node_arguments, add_timeout, client_of
+from coord.cli.output import print_json, printable
+from coord.control.errors import OK
+
+
+def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+    parser = subparsers.add_parser("register", help="read, set or list the registers, which need no leader")
+    commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
+
+    getting = commands.add_parser("get", help="print a register's value; exit code 1 if it has none")
+    getting.add_argument("key", metavar="NAME")
+    getting.add_argument("--json", action="store_true", help="print the value as JSON")
+
+    setting = commands.add_parser("set", help="set a register; prints the version")
+    setting.add_argument("key", metavar="NAME")
+    setting.add_argument("value", metavar="VALUE", help="text; with --json, JSON; - reads it from stdin")
+    setting.add_argument("--json", action="store_true", help="the value is JSON")
+    setting.add_argument("--if-version", type=int, metavar="N", help="only if it has version N; 0: if it has no value")
+
+    listing = commands.add_parser("ls", help="list the registers")
+    listing.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
+    listing.add_argument("--decisions", action="store_true", help="list the names that are decided instead")
+
+    for parser, func in ((getting, get), (setting, put), (listing, ls)):
+        add_timeout(parser)
+        add_node_arguments(parser)
+        parser.set_defaults(func=func)
+
+
+def get(args: argparse.Namespace) -> int:
+    with client_of(args) as client:
+        return print_entry(args, client.call("register_get", args.timeout, name=args.key))
+
+
+def put(args: argparse.Namespace) -> int:
+    value = value_of(args)
+    with client_of(args) as client:
+        version = client.call("register_set", args.timeout, name=args.key, value=value, version=args.if_version)
+    print_json({"name": args.key, "version": version} if args.output == "json" else version)
+    return OK
+
+
+def ls(args: argparse.Namespace) -> int:
+    with client_of(args) as client:
+        asked = {"prefix": args.prefix, "decisions": args.decisions, "timeout": args.timeout}
+        names = [name for page in client.stream("registers", patience=args.timeout + 5.0, **asked) for name in page]
+    if args.output == "json":
+        print_json(names)
+    elif names:
+        print("\n".join(map(printable, names)))
+    return OK

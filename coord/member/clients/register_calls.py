@@ -1,0 +1,54 @@
+"""Clients' calls on registers. A client counts as a caller of its home, which remembers the outcomes of the last
+writes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from coord.engine.view import Answered
+from coord.machine.commands import KEY_BYTES_MAX, SIGNED_MAX, is_text
+from coord.member.registers import Registers
+from coord.paxos.operations import DECISION, GET, LIST, LOST, SETTLE, VALUE_BYTES_MAX, WRITES, Call
+
+_REMEMBERED_MAX = 10_000
+
+#: (client, its number for the write)
+Ticket = tuple[str, int]
+Tell = Callable[[Answered], None]
+
+
+def is_allowed(call: Call) -> bool:
+    if call.kind == LIST:  # whose number would raise the floor
+        fits = call.number == 0 and len(call.value) <= KEY_BYTES_MAX
+    else:
+        fits = call.kind in (GET, SETTLE, *WRITES) and len(call.value) <= VALUE_BYTES_MAX
+    return fits and is_text(call.key, KEY_BYTES_MAX) and abs(call.number) <= SIGNED_MAX
+
+
+class RegisterCalls:
+    def __init__(self) -> None:
+        #: The answer to a write, or whom to tell it.
+        self._writes: dict[Ticket, Answered | Tell] = {}
+
+    def add(self, registers: Registers, ticket: Ticket, call: Call) -> None:
+        if ticket in self._writes:
+            self.outcome(ticket, call.done)
+            return
+        if call.kind in WRITES:
+            self._writes[ticket], call.done = call.done, partial(self._done, ticket, call.key.startswith(DECISION))
+            if len(self._writes) > _REMEMBERED_MAX:
+                del self._writes[next(iter(self._writes))]
+        registers.add(call)
+
+    def outcome(self, ticket: Ticket, tell: Tell) -> None:
+        found = self._writes.get(ticket, (LOST, 0, b"", 0))
+        if callable(found):
+            self._writes[ticket] = tell
+        else:
+            tell(found)
+
+    def _done(self, ticket: Ticket, with_value: bool, answer: Answered) -> None:
+        if callable(tell := self._writes.get(ticket)):
+            self._writes[ticket] = short = (answer[0], answer[1], b"", 0)
+            tell(answer if with_value else short)

@@ -1,0 +1,224 @@
+"""Runs `coord.paxos` in a member: its frames, its share of the log, and its snapshots. Nothing of it exists before the
+group's first register.
+
+What must not live here: how the roster follows the members (`coord.member.roster_changes`).
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Protocol
+
+from coord.errors import CoordError, StorageError
+from coord.member.context import MemberContext
+from coord.member.roster_changes import RosterChanges
+from coord.member.snapshots import Background, Snapshots
+from coord.paxos.engine import Paxos
+from coord.paxos.operations import UNSENT, Call
+from coord.paxos.sites import Resources
+from coord.raft.membership import ANY
+from coord.raft.messages import PaxosMessages
+from coord.storage.base import Recovered, Storage
+from coord.system.interpreter import breathe
+from coord.system.logs import Log
+from coord.transports.base import Arrival
+from coord.wire.frame import KIND_AT, Identity, common_header
+from coord.wire.peer_codec import number_of
+from coord.wire.version import active
+from coord.wire.ways import Way, beginning_of
+
+_log = Log("coord.registers")
+
+_RETRY_SECONDS = 5.0
+_KIND = number_of(PaxosMessages)
+_KIND_BYTE = bytes([_KIND])
+
+
+class Member(MemberContext, Protocol):
+    failure: CoordError | None
+    asked: bool
+    storage: Storage
+    snapshots: Snapshots
+    send_frame: Callable[[str, bytes], bool]
+
+
+class Registers:
+    """On the loop's thread."""
+
+    def __init__(self, member: Member, recovered: Recovered, background: Background, volatile: bool) -> None:
+        self._member, self._storage, self._background = member, member.storage, background
+        self.volatile = volatile
+        self.paxos: Paxos | None = None
+        self.changes = RosterChanges(member)
+        #: Takes part in three-phase commits with resources; without one this member is a witness.
+        self.host: Resources | None = None
+        self._ways: dict[str, Way] = {}
+        self._heard_as: dict[bytes, tuple[tuple[str, int], Way]] = {}
+        self._known: tuple[object, ...] = ()
+        self._look_at = -math.inf
+        #: No snapshot is begun before: one is under way, or has just failed.
+        self._save_at = -math.inf
+        if recovered.acceptor:
+            try:
+                self.start(recovered.acceptor)
+            except (ValueError, TypeError, LookupError) as error:
+                raise StorageError(f"the registers on this member's disk cannot be read: {error!r}") from error
+        elif member.machine.roster.epoch:
+            self.start()
+
+    def start(self, pieces: Sequence[bytes] = ()) -> Paxos:
+        """Idempotent."""
+        if self.paxos is None:
+            member, options = self._member, self._member.options
+            who = member.identity.name, member.identity.incarnation
+            self.paxos = Paxos(
+                who, self, self, member.core.rng, max_keys=options.max_registers, max_bytes=options.max_state_bytes
+            )
+            self.paxos.start(member.now, pieces, self._storage.acceptor_durable)
+            member.counters.registers = self.paxos.proposer.counts
+        return self.paxos
+
+    @property
+    def may_start(self) -> bool:
+        """An older release could not read the log any more."""
+        return self.paxos is not None or active("registers", self._member.machine.protocol)
+
+    def add(self, call: Call) -> None:
+        if self._member.failure is not None or not self.may_start:
+            call.done((UNSENT, 0, b"", 0))
+        else:
+            self.start().add(call)
+
+    def end(self) -> None:
+        if self.paxos is not None:
+            self.paxos.end()
+
+    # -- a turn
+
+    def take(self, paxos: Paxos, frames: Sequence[Arrival]) -> Sequence[Arrival]:
+        """Before the member's turn: take the frames that come as usual, and return the others."""
+        paxos.post.now = self._member.now
+        others = []
+        for arrival in frames:
+            frame = arrival[1]
+            found = self._heard_as.get(beginning_of(frame)) if frame[KIND_AT : KIND_AT + 1] == _KIND_BYTE else None
+            if found is not None and found[1].is_whole(frame, len(frame)):
+                self._member.counters.frames_received += 1
+                self._receive(paxos, found[0], frame[found[1].body :])
+            else:
+                others.append(arrival)
+        return others
+
+    def step(self, sender: Identity, message: PaxosMessages) -> None:
+        """A frame that was judged in full. The next ones of this member need only begin with the same bytes."""
+        member, who = self._member, (sender.name, sender.incarnation)
+        if self.may_start:
+            self._receive(self.start(), who, message.body)
+            if member.core.membership.has(*who):
+                begins = common_header(_KIND, sender, member.identity.name, ANY, 0)
+                self._heard_as[begins] = who, Way(member.core.membership.protocol, begins)
+
+    def _receive(self, paxos: Paxos, who: tuple[str, int], body: bytes) -> None:
+        try:
+            paxos.receive(who, body)
+        except ValueError as error:
+            if self._member.counters.dropped("field"):
+                _log.warning("%s: dropped a frame: %s (first of its kind)", self._member.identity.name, error)
+
+    def finish(self, paxos: Paxos, due: float) -> float:
+        """After the member's turn, which wants the next at `due`. Returns when that is due for both."""
+        member = self._member
+        if member.failure is not None:
+            return due
+        if member.machine.roster.epoch > paxos.post.roster.epoch:
+            paxos.adopt(member.machine.roster)
+        if member.now >= self._look_at:
+            self._look(paxos)
+        own = paxos.flush()
+        if self._storage.failure is not None or member.asked:
+            member.asked = True
+            return member.now
+        return own if own < due else due
+
+    def _look(self, paxos: Paxos) -> None:
+        """About once a heartbeat, in a turn that happens anyway."""
+        member = self._member
+        self._look_at = member.now + member.options.heartbeat / 2
+        if (known := (member.identity, member.core.membership)) != self._known:
+            self._known, self._ways, self._heard_as = known, {}, {}
+        if not paxos.post.me and member.core.leader not in (None, member.core.name):
+            paxos.tell_roster(member.core.leader or "")
+        member.asked |= self.changes.advance(paxos)
+        if member.now >= self._save_at and self._storage.acceptor_backlog > paxos.acceptor.bytes:
+            paxos.flush()
+            self._save_at = math.inf
+            self._background(partial(self._save, paxos.post.written, paxos.cut()))
+
+    def _save(self, number: int, pieces: Iterator[bytes]) -> Callable[[], None]:
+        """On a thread of its own."""
+
+        def slowly() -> Iterator[bytes]:
+            for piece in pieces:
+                breathe()
+                yield piece
+
+        try:
+            self._storage.save_acceptor(number, slowly())
+        except OSError as error:
+            _log.warning("%s: no snapshot of the registers, so the log grows: %s", self._member.identity.name, error)
+            return partial(self._saved, False)
+        return partial(self._saved, True)
+
+    def _saved(self, well: bool) -> None:
+        self._save_at = self._member.now + (0.0 if well else _RETRY_SECONDS)
+        if well and self._member.failure is None:
+            # A segment goes only when the group's snapshots cover its entries too, however few they are.
+            self._member.snapshots.cut_now()
+
+    # -- `coord.paxos.engine.Driver`
+
+    def transmit(self, name: str, body: bytes) -> None:
+        member, way = self._member, self._ways.get(name)
+        if way is None:
+            way = self._ways[name] = Way(
+                member.core.membership.protocol, common_header(_KIND, member.identity, name, ANY, 0)
+            )
+        member.counters.frames_sent += 1
+        if not member.send_frame(name, way.write(body)):
+            member.counters.frames_unsent += 1
+
+    def write(self, number: int, rows: bytes) -> None:
+        counters = self._member.counters
+        counters.persists += 1
+        counters.bytes_written += len(rows)
+        self._storage.write_acceptor(number, rows)
+        self._storage.sync()
+
+    def durable(self) -> int:
+        return self._storage.acceptor_durable
+
+    # -- `coord.paxos.sites.Host`
+
+    def prepare(self, id: str, work: bytes) -> None:
+        name = self._member.identity.name
+        if self.volatile:
+            self.start().sites.vote(
+                id, (), f"member {name!r} voted no: it has no data_dir, so it could forget its vote"
+            )
+        elif work and self.host is not None:
+            self.host.prepare(id, work)
+        else:
+            self.start().sites.vote(id, (), f"member {name!r} voted no: it has registered no work" if work else "")
+
+    def finish_branches(self, id: str, committed: bool) -> None:
+        if self.host is not None:
+            self.host.finish_branches(id, committed)
+
+    def blocked(self, id: str) -> None:
+        _log.warning(
+            "%s: transaction %s is blocked: no majority of its participants answers; its rows stay locked",
+            self._member.identity.name,
+            id,
+        )

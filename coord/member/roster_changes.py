@@ -1,0 +1,89 @@
+"""What a leader does so that the acceptors of the registers follow the voters.
+
+A new voter becomes an acceptor afterwards. One that is to be removed stops being an acceptor first: a removed member
+stops at once, and the change may need it for the old majority.
+"""
+
+from __future__ import annotations
+
+import math
+
+from coord.machine import commands
+from coord.machine.roster import Roster, Who
+from coord.member.context import MemberContext
+from coord.paxos.engine import Paxos
+from coord.raft.batch import encode_entry
+from coord.raft.membership import REMOVE, REPLACE, Change, ghost_name
+from coord.raft.membership_changes import objection
+
+#: Seconds for which a member is kept out of the acceptors after its removal was last asked for.
+_LEAVING_SECONDS = 10.0
+
+
+class RosterChanges:
+    def __init__(self, member: MemberContext) -> None:
+        self._member = member
+        self._leaving, self._leaving_until = "", -math.inf
+        #: Term and log index of the last step that was proposed.
+        self._proposed = (0, 0)
+
+    def advance(self, paxos: Paxos) -> bool:
+        """Propose the next step, if there is one."""
+        member = self._member
+        core, roster = member.core, member.machine.roster
+        if not self._is_settled() or not core.accepting:
+            return False
+        if member.now > self._leaving_until or self._leaving not in core.membership.members:
+            self._leaving = ""
+        step = self._step(self._leaving, bool(roster.incoming) and paxos.rescanned(roster.epoch))
+        if step is roster:
+            return False
+        self._proposed = core.term, core.propose(member.now, [encode_entry(commands.set_roster(step))])
+        return True
+
+    def objection(self, change: Change) -> str:
+        """Why this change of the members has to wait; "" if it need not."""
+        member = self._member
+        core, roster = member.core, member.machine.roster
+        in_use = roster.epoch or self._proposed[0] == core.term
+        if (
+            not in_use
+            or change.kind not in (REMOVE, REPLACE)
+            or not core.leads_surely
+            or objection(core.membership, change)
+        ):
+            return ""
+        leaving = change.name if change.kind == REMOVE else ""
+        if self._is_settled() and not roster.incoming and not self._step(leaving).incoming:
+            return ""
+        present = [(seat.name, seat.incarnation) for seat in roster.seats if seat.number in roster.acceptors]
+        if not (self._can_decide(self._voters(leaving)) and self._can_decide(present)):
+            return "" if change.force else "too few acceptors of the registers answer; bring them back, or force it"
+        if leaving and self._leaving in ("", leaving):
+            self._leaving, self._leaving_until = leaving, member.now + _LEAVING_SECONDS
+        return "the registers are being copied to their next acceptors"
+
+    def _is_settled(self) -> bool:
+        """Whether this member leads, and has applied all changes of the members and of the roster in its log."""
+        core, applied = self._member.core, self._member.machine.applied_index
+        caught_up = (
+            applied >= max(core.term_start, core.history.latest_index) and (core.term, applied) >= self._proposed
+        )
+        return core.leads_surely and caught_up and not core.membership.outgoing
+
+    def _step(self, leaving: str, rescanned: bool = False) -> Roster:
+        members = self._member.core.membership.members
+        known = [(name, record.incarnation) for name, record in members.items() if record.incarnation]
+        return self._member.machine.roster.towards(known, self._voters(leaving) or self._voters(""), rescanned)
+
+    def _voters(self, without: str) -> list[Who]:
+        """A ghost keeps its seat until its successor votes."""
+        membership = self._member.core.membership
+        voters = [(name, record.incarnation) for name, record in membership.members.items() if record.voter]
+        voters += [(ghost_name(ghost), int(ghost.rpartition(" ")[2], 16)) for ghost in membership.ghosts]
+        return [who for who in voters if who[0] != without]
+
+    def _can_decide(self, acceptors: list[Who]) -> bool:
+        member, patience = self._member, self._member.options.election_timeout[1]
+        there = [who[0] for who in acceptors if member.core.membership.has(*who)]
+        return 2 * sum(name == member.core.name or member.silence(name) <= patience for name in there) > len(acceptors)

@@ -1,0 +1,42 @@
+"""Three members each write a row, all or none, and decide that among themselves.
+
+`python three_phase.py "dbname=..."` needs psycopg, and a PostgreSQL with max_prepared_transactions. It makes the table
+`coord_example` there, and drops it again.
+"""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+
+import psycopg
+
+import coord
+from coord.testing import Group
+
+if len(sys.argv) != 2:
+    print(__doc__)
+    sys.exit()
+connect = partial(psycopg.connect, sys.argv[1], autocommit=True)
+
+
+def book(connection, seat):
+    connection.execute("INSERT INTO coord_example VALUES (%s)", (seat,))
+
+
+with Group() as group, connect() as connection:  # three members in this process; yours would be three processes
+    connection.execute("CREATE TABLE coord_example (seat int CHECK (seat < 6))")
+    for node in group.running:
+        node.transactions.register("seats", connect=connect, work=book)
+    for first in (1, 4):
+        try:
+            with group["a"].transaction(protocol="3pc", participants=["b", "c"]) as tx:
+                book(tx.enlist(connection, name="seats"), first)
+                tx.call("b", "seats", first + 1)
+                tx.call("c", "seats", first + 2)
+        except coord.TransactionAborted as error:
+            print(error.reason.partition(":")[0])
+    with connection.transaction():
+        connection.execute("LOCK coord_example")  # waits until the others have finished
+        print("booked:", sorted(seat for (seat,) in connection.execute("SELECT seat FROM coord_example")))
+        connection.execute("DROP TABLE coord_example")

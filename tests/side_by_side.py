@@ -14,7 +14,12 @@ from checkout import ROOT, TESTS
 
 #: Below these folders single tests take long, and share nothing. The tests of any other file stay together: in
 #: `tests/real` they share what they have started, and elsewhere they are too quick to be handed out one by one.
-_APART = ("tests/simulated/exhaustive/", "tests/simulated/simulation/")
+_APART = (
+    "tests/simulated/exhaustive/",
+    "tests/simulated/simulation/",
+    "tests/simulated/commits/",
+    "tests/simulated/paxos/",
+)
 
 
 @pytest.hookimpl(optionalhook=True)

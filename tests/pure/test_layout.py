@@ -43,6 +43,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "coord.options": ("coord.errors",),
     "coord.raft": ("coord.raft",),
     "coord.machine": ("coord.machine", "coord.errors"),
+    "coord.paxos": ("coord.paxos", "coord.machine"),
     "coord.wire.version": ("coord.errors",),
     "coord.wire.frame": ("coord.wire.version",),
     "coord.wire.peer_codec": ("coord.raft", "coord.wire.frame", "coord.wire.version"),
@@ -72,6 +73,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
 PURE = (
     "coord.raft",
     "coord.machine",
+    "coord.paxos",
     "coord.wire.version",
     "coord.wire.frame",
     "coord.wire.peer_codec",

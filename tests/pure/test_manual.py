@@ -13,7 +13,7 @@ import pytest
 from checkout import ROOT, TESTS
 from coord.control import protocol, state_export
 from coord.machine import state_snapshot
-from coord.storage import directory, records, snapshots
+from coord.storage import acceptor, directory, records, snapshots
 from coord.wire import version
 from pages import functions, read
 from test_layout import SOURCES, imports, within
@@ -24,6 +24,7 @@ FORMATS = {
     "frames between members and with clients": version.NEWEST,
     "log segments": records.FORMAT_VERSION,
     "identity of a data directory": directory.FORMAT_VERSION,
+    "the acceptor's snapshot": acceptor.FORMAT_VERSION,
     "snapshot files": snapshots.FORMAT_VERSION,
     "the state in a snapshot": state_snapshot.FORMAT_VERSION,
     "saved snapshots (`coord snapshot save`)": state_export.FORMAT_VERSION,

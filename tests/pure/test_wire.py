@@ -30,6 +30,7 @@ from coord.raft.messages import (
     Keepalives,
     MemberAlive,
     Message,
+    PaxosMessages,
     Propose,
     ProposeResponse,
     ReadRequest,
@@ -105,6 +106,7 @@ SAMPLES: dict[str, AnyMessage] = {
     "keepalives": Keepalives(5, [(0xABCD << 48, 77), (1, 2)]),
     "keepalive responses": KeepaliveResponses(5, 123_000, [(0xABCD << 48, 77, True), (1, 2, False)]),
     "introduction": Introduction(0, 0xFEDC << 48, True, "tcp://host.example:7400"),
+    "paxos": PaxosMessages(0, b"\x92\x01\x90"),
     "member alive": MemberAlive(0, 0xABCD << 48, 4711, 241095, "f848228f-17be/4026531836 /srv/coord"),
     "change request": ChangeRequest(5, 9, Change(ADD, "d", 12, "tcp://10.0.0.4:7400", learner=True, force=True)),
     "change response": ChangeResponse(5, 9, 13, again=True, reason="später"),
@@ -223,6 +225,7 @@ MESSAGES: st.SearchStrategy[AnyMessage] = st.one_of(
     st.builds(Keepalives, term, st.lists(st.tuples(u64, number), max_size=4)),
     st.builds(KeepaliveResponses, term, number, st.lists(st.tuples(u64, number, st.booleans()), max_size=4)),
     st.builds(Introduction, term, u64, st.booleans(), texts),
+    st.builds(PaxosMessages, term, st.binary(max_size=20)),
     st.builds(MemberAlive, term, u64, number, number, texts),
     st.builds(
         ChangeRequest,
@@ -329,7 +332,7 @@ def test_a_message_of_a_later_version_is_neither_said_nor_heard_before(monkeypat
 
 #: What has a tail of its own.
 MAY_BE_LONGER = (
-    *(SnapshotOffer, TransferRefused, Unknown, Introduction, MemberAlive, ChangeRequest, ChangeResponse),
+    *(SnapshotOffer, TransferRefused, Unknown, Introduction, MemberAlive, PaxosMessages, ChangeRequest, ChangeResponse),
     *(Keepalives, KeepaliveResponses),
 )
 

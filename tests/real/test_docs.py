@@ -69,6 +69,7 @@ True True
     "members": "hello\nhello learner\n[('c', False)]\n['a']\n",
     "monitoring": "",
     "options": "",
+    "registers": "worker-1\nworker-1\n1 10\n0 True\n",
     "transactions": "7 ('paid',)\n",
 }
 #: Pages whose code takes more than to run it: for each of them there is a test here, or a module that is named.

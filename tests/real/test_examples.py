@@ -22,6 +22,9 @@ SAYS = {
     "transaction": ["last paid: 1", "another worker died", "(2, 'paid')", "last paid: 2"],
     "transaction_django": ["orders: 1 last: 1"],
     "transaction_sqlalchemy": ["order 2 is not the first", "orders: [1] first: 1"],
+    "register": ["ticket 1", "the leader hangs", "ticket 2", "has the job: True", "the map has not answered"],
+    # It runs with a PostgreSQL in registers/test_processes.py.
+    "three_phase": ["needs psycopg"],
     "watch": [
         "callback: put limits/requests = 100",
         "= 250",

@@ -74,6 +74,8 @@ _QUESTIONS: dict[str, list[Any]] = {
     "locks": ["", ""],
     **{name: [TRANSACTION] for name in ("pins", "transaction", "transactions", "decided")},
     "stem": [ONE],
+    "register": [1, 3, "rname", b"\x01", 0],
+    "outcome": [1],
     "hold": ["jobs/1", ONE, 5, 9, False],
     "change": [ADD, "c", "tcp://127.0.0.1:3", 0],
 }

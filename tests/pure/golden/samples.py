@@ -15,6 +15,7 @@ from coord.control import protocol
 from coord.machine import commands as make
 from coord.machine.limits import Limits
 from coord.machine.lock_table import EPOCH_SHIFT
+from coord.machine.roster import Roster
 from coord.machine.state_machine import Machine, Outcome
 from coord.raft.batch import COMMANDS, MEMBERSHIP, NOOP, Batch, encode_entry, make_batch
 from coord.raft.membership import MemberRecord, Membership
@@ -155,6 +156,7 @@ COMMANDS_OF[2] = [
         make.acknowledge(*own(ONE, 7), [(TRANSACTION, "p@1")], 1, 3, [1]),
         (37, ONE, 7, 0, ((TRANSACTION, "p@1"),), 1, 3, (1,)),
     ),
+    ("set roster", make.set_roster(Roster().towards([], [("a", 9)])), (7, 1, ((1, "a", 9, 1),), (1,), (), 1)),
 ]
 
 

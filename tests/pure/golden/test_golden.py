@@ -36,6 +36,8 @@ HERE = Path(__file__).parent
 #: Of the protocol.
 VERSIONS = range(OLDEST, NEWEST + 1)
 _LINE_BYTES = 32
+#: See tests/simulated/paxos/test_input.py.
+OF_PAXOS = {"acceptor_v1.txt", "paxos_v2.txt", "segment_v2.txt"}
 
 
 def agrees(name: str, now: str, rewrite: bool) -> str:
@@ -92,10 +94,12 @@ def test_frames_of_clients(version: int, rewrite: bool) -> None:
         **{name: (encode(home, client.name, m), m) for name, m in FROM_HOME.items()},
     }
     assert {type(message) for _, message in said.values()} == set(get_args(ClientMessage)), "a sample of each"
+    if version < 2:
+        del said["long ask"]
     now = "".join(f"{name}: {frame.hex()}\n" for name, (frame, _) in said.items())
     read = {name: bytes.fromhex(frame) for name, frame in lines(agrees(f"client_v{version}.txt", now, rewrite)).items()}
-    for name, message in FROM_CLIENT.items():
-        assert client_codec.decode_from_client(read[name], HOME) == (client, message)
+    for name in FROM_CLIENT.keys() & said.keys():
+        assert client_codec.decode_from_client(read[name], HOME) == (client, FROM_CLIENT[name])
     for name, answer in FROM_HOME.items():
         assert client_codec.decode_from_home(read[name], CLIENT_IDENTITY) == (home, answer)
 
@@ -217,4 +221,4 @@ def test_control_frames(rewrite: bool) -> None:
 def test_all_golden_files_are_looked_at() -> None:
     names = {f"{name}_v{version}.txt" for name in ("wire", "client", "commands") for version in VERSIONS}
     names |= {f"{name}_v1.txt" for name in ("batches", "identity", "segment", "snapshot", "backup", "control")}
-    assert {path.name for path in HERE.glob("*.txt")} == {*names, "state_v3.txt"}
+    assert {path.name for path in HERE.glob("*.txt")} == names | {"state_v3.txt"} | OF_PAXOS

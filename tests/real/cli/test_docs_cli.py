@@ -109,7 +109,7 @@ def names(text: str) -> list[str]:
 
 def test_json_has_the_names_that_are_promised(folder: Path) -> None:
     rows = re.findall(r"^\| `coord ([^`]+)` \| [^|]+ \| (.+) \|$", PAGE, re.MULTILINE)
-    assert len(rows) == 14
+    assert len(rows) == 15
     at, address = ("-d", str(folder / "a")), f"tcp://127.0.0.1:{free_port()}"
     with Node("a", bind=address, peers={"a": address}, data_dir=folder / "a", registry=None) as node, node.lock("held"):
         node.once("report", key="2026-12-20")(lambda: None)()

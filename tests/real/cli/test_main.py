@@ -123,7 +123,7 @@ def test_nobody_has_to_listen(shell: str, code: int, said: str, tmp_path: Path) 
 @pytest.mark.parametrize("kind", ERRORS)
 def test_an_error_of_a_command_is_one_line_and_its_exit_code(kind: type[CoordError]) -> None:
     with mock.patch("coord.cli.monitoring.alerts.render", side_effect=kind("why")):
-        assert complaint(exit_code(kind("why")), "monitoring", "rules") == "coord: why"
+        assert complaint(exit_code(kind("why")), "monitoring", "rules") == f"coord: {kind('why')}"
 
 
 def test_every_error_has_an_exit_code() -> None:

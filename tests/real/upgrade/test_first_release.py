@@ -42,10 +42,13 @@ def test_what_is_new_waits_for_the_last_member(tmp_path):
                 assert client.lock("job").describe().transactions == ()
                 with pytest.raises(coord.Unavailable):
                     commit(client, connection, 1.0)
+                with pytest.raises(coord.Unavailable):
+                    client.register("new").get(timeout=0.5)
                 member.kill()
                 use(member, None)
                 member.start()
             commit(client, connection, PATIENCE)
+            assert client.decide("new", 1, timeout=PATIENCE) == 1
             load.wait(history.acknowledged + WRITES)
         load.check()
         check_end(group, history)

@@ -138,6 +138,8 @@ class World:
 
     def locked(self, node):
         if hold := node.lock("job", fenced=True).acquire(timeout=1.0):
+            if self.rng.random() < 0.3:  # another thread releases it meanwhile
+                self.stage.spawn(node, lambda: (self.stage.sleep(self.rng.uniform(0, 0.03)), give_up(hold)))
             try:
                 self.transact(node, hold)
             finally:

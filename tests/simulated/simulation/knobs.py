@@ -39,6 +39,8 @@ def tight(**settings: Any) -> Options:
 class Knobs:
     """Times in seconds; `every` knobs are mean intervals; rates are probabilities unless said otherwise."""
 
+    #: Callers use registers, too.
+    registers: bool = False
     members: int = 3
     #: How long things go wrong before everything is repaired.
     chaos: float = 12.0
@@ -177,6 +179,7 @@ def draw(seed: int) -> Knobs:
     pace = one_of("pace", 0.3, 0.3, 1)
     return Knobs(
         members=members,
+        registers=bool(one_of("registers", 0, 0, 0, 1)),
         chaos=one_of("chaos", 5, 10, 15),
         options={
             "heartbeat": one_of("heartbeat", 0.15, 0.3) * pace,

@@ -312,7 +312,7 @@ CALLERS = [
         "waiting requests are not looked up after a snapshot",
         "etcd's watches",
         (LockTable, "become", "self._events.extend(self._differences(other))", "pass"),
-        (Replica, "_on_install", "self.requests.jumped()", "pass"),
+        (Replica, "on_install", "self.requests.jumped()", "pass"),
         world=locks_in_snapshots,
     ),
     mutant(

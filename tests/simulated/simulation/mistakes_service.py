@@ -109,7 +109,7 @@ EXACTLY_ONCE = [
         "trap 54",
         (
             Replica,
-            "_on_install",
+            "on_install",
             "if (reply := self.machine.remembered_reply(self.numbering.session, proposal.sequence)) is not None:",
             "if False:",
         ),

@@ -64,6 +64,7 @@ class Mutant:
 
     def _knobs_of(self, seed: int) -> Knobs:
         knobs = draw(seed)
+        knobs.registers = False  # they have mistakes of their own
         self.world(knobs)
         return knobs
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from coord.machine.records import Change
 from coord.machine.state_machine import Machine
 from coord.raft.batch import COMMANDS, MEMBERSHIP, Batch
+from coord.raft.membership import membership_in
 from simulation.configs import Configs
 
 if TYPE_CHECKING:
@@ -82,6 +83,7 @@ class Truth:
         machine = self.machine
         if batch.kind == MEMBERSHIP:
             self.configs.commit(batch)
+            machine.protocol = membership_in(batch).protocol
             self.note("membership committed")
             for look in self.on_membership:
                 look(batch)

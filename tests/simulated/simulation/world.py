@@ -34,6 +34,7 @@ from simulation.leases import Leases
 from simulation.lock_clients import LockClients
 from simulation.lock_rules import LockRules
 from simulation.promises import Promises
+from simulation.register_clients import RegisterClients
 from simulation.replies import Replies
 from simulation.rules import Rules
 from simulation.steward import Steward
@@ -189,6 +190,7 @@ class World(Simulation):
             self.revive(name)
         self.clients.begin()
         self.lock_clients.begin()
+        self.register_clients = RegisterClients(self)
 
     # -----------------------------------------------------------------------------------------------------------------
     # The two phases.
@@ -204,12 +206,13 @@ class World(Simulation):
             self._advance(min(self.timeline.now + _LOOK_EVERY, self.knobs.chaos))
         self._make_peace()
         self.allow_time()
-        while self._unfinished():
+        while unfinished := self._unfinished() or self.register_clients.unfinished():
             if self.timeline.now > self._recovered_by:
-                raise Stuck(f"at {self.timeline.now:.4f}: " + "; ".join(self._unfinished()) + self._describe_all())
+                raise Stuck(f"at {self.timeline.now:.4f}: " + "; ".join(unfinished) + self._describe_all())
             self._advance(self.timeline.now + _LOOK_EVERY)
             self.steward.look()
         self._check_end()
+        self.register_clients.check()
 
     def allow_time(self) -> None:
         """From now on, for what still has to be done."""

@@ -1,0 +1,87 @@
+"""Registers and three-phase commits among processes that are killed, stopped and cut off."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from contextlib import closing
+
+import pytest
+
+import coord
+from checkout import ROOT
+from coord.paxos import sites
+from registers.lab import group_in
+from safety import never
+from transactions.databases import INITDB, MISSING, PATIENCE, Postgres, connect, dsn, read, until
+
+
+def test_each_increment_happens_once_whoever_fails(tmp_path):
+    with group_in(tmp_path, wal_segment_bytes=64 << 10) as group:
+
+        def progress():
+            wanted = group["a"].call("register", name="count", method="get", arguments=[0]) + 300
+            until(lambda: group["a"].call("register", name="count", method="get", arguments=[0]) > wanted, "increments")
+
+        counting = [group[name].ask("count") for name in "aabb"]
+        for step in (group["b"].pause, group["b"].resume, group["c"].kill, group["c"].start) * 2:
+            progress()
+            step()
+        group["a"].call("enough"), group["b"].call("enough")
+        sums = sorted(total for future in counting for total in future.result(PATIENCE))
+        never(sums != list(range(1, len(sums) + 1)), "an increment was lost or doubled")
+        for member in group.alive:
+            member.kill()
+        group.start("b", "c")
+        never(group["c"].call("register", name="count", method="get") != len(sums), "increments are gone")
+
+
+@pytest.fixture(scope="module")
+def lab(tmp_path_factory):
+    if INITDB is None:
+        pytest.skip(MISSING)
+    with Postgres() as postgres, group_in(tmp_path_factory.mktemp("3pc")) as group:
+        for name, database in zip("abc", ("one", "two", "two"), strict=True):
+            group[name].call("offer", port=postgres.port, database=database)
+        group["a"].call("transact", key="first")
+        until(lambda: not postgres.prepared(), "the first commit")
+        yield group, postgres
+
+
+def outcome(postgres, key):
+    until(lambda: not postgres.prepared(), "all branches")
+    with closing(connect("psycopg", postgres.port)) as one, closing(connect("psycopg", postgres.port, "two")) as two:
+        found = {read(one, f"{key}-a"), read(two, f"{key}-b"), read(two, f"{key}-c")}
+    never(len(found) > 1, "a mixed outcome")
+    return found.pop()
+
+
+@pytest.mark.parametrize(
+    ("step", "cut", "commits"), [(sites.ACCEPT, "b", True), (sites.OUTCOME, "bc", True), (sites.ASK, "c", False)]
+)
+def test_three_phases_with_cut_links(lab, step, cut, commits):
+    group, postgres = lab
+    error = (
+        group["a"]
+        .ask("transact", key=f"cut{step}", cut_at=step, names=cut, timeout=50 if commits else 3)
+        .exception(PATIENCE)
+    )
+    never(outcome(postgres, f"cut{step}") != (error is None), "the caller was told the wrong outcome")
+    group["a"].call("cut", names="")
+    assert (error is None) if commits else isinstance(error, coord.TransactionAborted)
+
+
+def test_the_majority_goes_on_and_the_minority_says_that_it_is_blocked(lab):
+    group, postgres = lab
+    group["a"].ask("transact", key="minority", cut_at=sites.ACCEPT, names="bc", deaf=True)
+    until(lambda: group["a"].call("blocked"), "a to be blocked")
+    until(lambda: [gid.rpartition(":")[2] for gid in postgres.prepared()] == ["one"], "b and c to finish")
+    group["a"].kill()
+    group["a"].start()
+    group["a"].call("offer", port=postgres.port, database="one")
+    assert not outcome(postgres, "minority")
+
+
+def test_the_example(lab):
+    command = [sys.executable, ROOT / "examples" / "three_phase.py", dsn(lab[1].port)]
+    assert subprocess.check_output(command, text=True, timeout=PATIENCE) == "member 'c' voted no\nbooked: [1, 2, 3]\n"

@@ -1,0 +1,84 @@
+"""What registers take from the wire and the disk, and from whom."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import msgpack
+
+from coord.paxos import messages
+from coord.paxos.operations import COLLECT, GET, INCREMENT, LIST, SET
+from coord.security.permissions import read_rights
+from golden.test_golden import agrees, from_text, to_text
+from machine.test_transactions import spoiled
+from paxos.lab import Lab
+from paxos.schedules import Worker
+from storage.builders import PATH, fresh_storage
+
+
+def story(deliver):
+    """With a message of every kind."""
+    lab = Lab("abc", "f", member=Worker)
+    lab.deliver = lambda frame: deliver(lab, frame)
+    lab.towards("ab")
+    lab.towards("abc")
+    lab.tell("abf")
+    for call in (
+        ("a", SET, 1),
+        ("f", INCREMENT, None, 1),
+        ("b", GET),
+        ("b", LIST, None, 0),
+        ("a", SET),
+        ("a", COLLECT),
+    ):
+        lab.call(*call)
+        lab.run()
+    lab.members["a"].paxos.sites.begin("t", {1: b"", 2: b"", 3: b""}, 1.0, bool, bool)
+    lab.call("a", SET, 2)
+    lab.run()
+    return lab
+
+
+def test_no_field_makes_a_member_fail():
+    first = {}
+
+    def note(lab, frame):
+        first.update({kind: first.get(kind, frame) for kind in frame.kinds})
+        Lab.deliver(lab, frame)
+
+    story(note)
+    assert first.keys() == messages._SHAPES.keys()
+    for target in first.values():
+        for body in map(msgpack.packb, spoiled(messages.unpack(target.body))):
+
+            def swap(lab, frame, target=target, body=body):
+                member = lab.members[frame.target]
+                with suppress(ValueError):
+                    member.paxos.receive((frame.source, 1), body if frame == target else frame.body)
+                member.flush()
+
+            try:
+                messages.decode(body)
+            except ValueError:
+                continue
+            story(swap)
+
+
+def test_the_formats(rewrite):
+    frames = []
+    member = story(lambda lab, frame: (frames.append(frame.body), Lab.deliver(lab, frame))).members["b"]
+    agrees("paxos_v2.txt", "".join(f"{body.hex()}\n" for body in dict.fromkeys(frames)), rewrite)
+    disk, storage = fresh_storage(2000)
+    for number, rows in enumerate(member.disk, 1):
+        storage.write_acceptor(number, rows)
+    storage.sync()
+    storage.save_acceptor(len(member.disk), member.paxos.cut())
+    for golden, name in (("acceptor_v1.txt", "acceptor"), ("segment_v2.txt", f"wal-{2:016x}")):
+        assert from_text(agrees(golden, to_text(name, disk.read(f"{PATH}/{name}", 0, 2000)), rewrite))
+
+
+def test_rights_go_by_the_name():
+    rights = read_rights(["read=seen/", "write=own/"])
+    calls = [(kind, key) for key in ("rown/1", "dseen/1", "r") for kind in (GET, LIST, SET, INCREMENT)]
+    allowed = [call for call in calls if not rights.denies_question("register", (1, *call, b"", 0))]
+    assert allowed == calls[:6]

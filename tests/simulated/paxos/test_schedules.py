@@ -1,0 +1,30 @@
+"""Fixed schedules, the stories, and the mistakes that they catch."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from paxos.mistakes import MISTAKES, hunt
+from paxos.schedules import registers, three_phase
+from paxos.stories import STORIES
+
+
+@pytest.mark.parametrize("first", range(0, 5000, 1000))
+def test_registers(first):
+    assert sum(map(registers, range(first, first + 1000)), Counter()).keys() >= {"epochs", "forwards", "dropping"}
+
+
+def test_three_phase():
+    assert sum(map(three_phase, range(500)), Counter()).keys() == {"committed", "aborted", "blocked"}
+
+
+@pytest.mark.parametrize("story", STORIES)
+def test_a_story(story):
+    story()
+
+
+@pytest.mark.parametrize("name", MISTAKES)
+def test_a_mistake_is_caught(name):
+    assert hunt(name)

@@ -1,0 +1,59 @@
+"""Callers of registers at all members of a world, and the judge of what they were told."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import count
+
+from coord.engine.engine import Submission
+from coord.machine.values import pack
+from coord.paxos.operations import ANY, COLLECT, GET, INCREMENT, OK, SET, Call
+from coord.testing.chance import stream
+from paxos.judge import Noted, check
+
+#: So few calls on each key that all their orders can be searched.
+_CALLS_PER_KEY = 10
+
+
+class RegisterClients:
+    def __init__(self, world):
+        self._world, self._rng, self._ticks = world, stream(world.seed, "registers"), count()
+        self.history = {}
+        self._last_reads = {}
+        if world.knobs.registers:
+            world.timeline.after(0.1, self._act, 0)
+
+    def _act(self, number):
+        world, rng = self._world, self._rng
+        if not world.calm:
+            if world.alive():
+                calls = [(GET,), (SET,), (COLLECT,), (INCREMENT, b"", 1000), (SET, pack(number), rng.choice((0, ANY)))]
+                self._call(f"r{number // _CALLS_PER_KEY}", *rng.choice(calls))
+            world.timeline.after(rng.choice((0.0, 0.002, 0.3)), self._act, number + 1)
+
+    def _call(self, key, kind, value=b"", number=ANY):
+        process, noted = self._rng.choice(self._world.alive()), Noted(key, kind, value, number, next(self._ticks))
+        self.history.setdefault(key, []).append(noted)
+        call = Call(kind, key, partial(self._answered, noted), value, number, process.local() + 1.0)
+        process.calls.append(Submission(process.replica.registers.add, call))
+        process.wake()
+        return noted
+
+    def _answered(self, noted, answer):
+        noted.answer, noted.ended = answer, next(self._ticks)
+
+    def unfinished(self):
+        """In peace every key is read once more."""
+        if not any(process.replica.machine.roster.epoch for process in self._world.alive()):
+            return []
+        unread = []
+        for key in self.history:
+            reads = self._last_reads.setdefault(key, [])
+            if not any(read.answer and read.answer[0] == OK for read in reads):
+                reads.append(self._call(key, GET))
+                unread.append(key)
+        return [f"the registers {unread} cannot be read"] if unread else []
+
+    def check(self):
+        for calls in self.history.values():
+            check(calls)

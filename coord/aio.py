@@ -44,17 +44,16 @@ from coord.api.once_async import AsyncJob, async_job
 from coord.api.session import Session
 from coord.api.status import Member, Status
 from coord.api.transactions.asynchronous import AsyncTransaction, AsyncTransactions
+from coord.api.watch_async import Watch as Watch
 from coord.client import Client
-from coord.engine import watches as watches
 from coord.engine.proposals import Maker
 from coord.engine.reads import Read
-from coord.engine.watches import Event
 from coord.errors import CoordError, LeadershipLost, LockTimeout, QueueFull
 from coord.machine import commands
 from coord.machine.replies import intent_in
 from coord.machine.values import Value
 from coord.shared import Opened
-from coord.system.event_loops import Interruption, Landing, tell, this_task
+from coord.system.event_loops import Interruption, Landing, this_task
 from coord.system.threads import fresh
 
 T = TypeVar("T")
@@ -227,6 +226,11 @@ class ConfigMap:
     ) -> list[tuple[str, Any]]:
         return await self._range(self._map.items, prefix, linearizable, timeout)
 
+    async def entries(
+        self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
+    ) -> list[Entry]:
+        return await self._range(self._map.entries, prefix, linearizable, timeout)
+
     async def keys(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[str]:
         return await self._range(self._map.keys, prefix, linearizable, timeout)
 
@@ -271,6 +275,12 @@ class ConfigMap:
         arguments = writes.delete_arguments(key, revision)
         return bool((await self._write(commands.delete, arguments, timeout))[2])
 
+    async def delete_prefix(self, prefix: str, *, timeout: float | None = None) -> int:
+        return (await self._write(commands.delete_prefix, writes.prefix_arguments(prefix), timeout))[2]
+
+    async def renew(self, key: str, ttl: float, *, revision: int | None = None, timeout: float | None = None) -> None:
+        await self._write(commands.renew_key, writes.renew_arguments(key, ttl, revision), timeout)
+
     async def update(
         self, key: str, fn: Callable[[Any], Value], *, default: Any = None, timeout: float | None = None
     ) -> Any:
@@ -285,12 +295,19 @@ class ConfigMap:
         transaction.revision = (await self._write(commands.transaction, changes_of(transaction), timeout))[1]
 
     def watch(
-        self, prefix: str = "", *, from_revision: int | None = None, initial: bool = True, conflate: bool = True
+        self,
+        prefix: str = "",
+        *,
+        from_revision: int | None = None,
+        initial: bool = True,
+        conflate: bool = True,
+        exact: bool = False,
     ) -> Watch:
-        """`async for event in config.watch("db/")`, as `coord.ConfigMap.watch`; `close` ends it."""
+        """`async for event in config.watch("db/")`, as `coord.ConfigMap.watch`; `close` ends it. If anything else
+        ends it, the `async for` raises the reason."""
         return Watch(
-            partial(open_watch, self._coordinator.caller, prefix, from_revision, initial, conflate, None),
-            self._coordinator,
+            partial(open_watch, self._coordinator.caller, prefix, from_revision, initial, conflate, None, exact=exact),
+            self._coordinator.call,
         )
 
     async def _write(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None) -> tuple[int, int, int]:
@@ -330,76 +347,6 @@ async def _confirm_reads(caller: Caller, timeout: float | None) -> None:
         read.abandoned = True
     if error is not None:
         raise fresh(error)
-
-
-class _Feed:
-    """Opens a watch, on a thread, and closes it; `close` may come before `open`."""
-
-    def __init__(self, begin: Callable[[], watches.Watch]) -> None:
-        self._begin = begin
-        self._closed = False
-        self._watch: watches.Watch | None = None
-
-    def open(self) -> watches.Watch:
-        watch = self._watch = self._begin()
-        if self._closed:
-            watch.close()
-        return watch
-
-    def close(self) -> None:
-        self._closed = True
-        if self._watch is not None:
-            self._watch.close()
-
-
-class Watch:
-    """An asynchronous iterator of events. If a wait for an event is cancelled, the next one goes on from there.
-    `close`, or the end of an `async with`, ends the watch; so does the garbage collector."""
-
-    def __init__(self, begin: Callable[[Callable[[object], None]], watches.Watch], of: Coordinator) -> None:
-        self._coordinator = of
-        self._news = asyncio.Event()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._feed = _Feed(partial(begin, partial(_tell_of_news, weakref.ref(self))))
-        weakref.finalize(self, self._feed.close).atexit = False
-        self._opening: asyncio.Future[watches.Watch] | None = None
-        self._closed = False
-
-    def __aiter__(self) -> Watch:
-        return self
-
-    async def __anext__(self) -> Event:
-        if self._opening is None:
-            self._loop = asyncio.get_running_loop()
-            self._opening = asyncio.ensure_future(self._coordinator.call(self._feed.open))
-            self._opening.add_done_callback(lambda done: done.cancelled() or done.exception())
-        watch = await asyncio.shield(self._opening)
-        while not self._closed:
-            self._news.clear()
-            event = watch.take()
-            if event is not None:
-                return event
-            await self._news.wait()
-        raise StopAsyncIteration
-
-    def close(self) -> None:
-        """End the watch, and every `async for` that waits for its events. Idempotent; never blocks."""
-        self._closed = True
-        self._news.set()
-        self._feed.close()
-
-    async def __aenter__(self) -> Watch:
-        return self
-
-    async def __aexit__(self, *exception: object) -> None:
-        self.close()
-
-
-def _tell_of_news(reader: Callable[[], Watch | None], watch: object) -> None:
-    """Wake the reader, if it still exists. On any thread."""
-    found = reader()
-    if found is not None and found._loop is not None:
-        tell(found._loop, found._news.set)
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -12,11 +12,21 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from concurrent.futures import Future
+from functools import partial
 from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any
 
 from coord.api.caller import Caller, HandleMaker, caller_of
-from coord.api.config_writes import Entry, check_revision, delete_arguments, entry_of, outcome, put_arguments
+from coord.api.config_writes import (
+    Entry,
+    check_revision,
+    delete_arguments,
+    entry_of,
+    outcome,
+    prefix_arguments,
+    put_arguments,
+    renew_arguments,
+)
 from coord.api.hold import give_up, requirement
 from coord.api.lock import Lock
 from coord.engine.watches import Event, Watch, deliver_soon
@@ -28,11 +38,10 @@ from coord.errors import (
 from coord.machine import commands
 from coord.machine.config_store import STRIDE, ConfigStore
 from coord.machine.records import Change
-from coord.machine.values import Value, decode_value
+from coord.machine.values import Value, decode_value, encode_value
 from coord.system.interpreter import breathe
 
 if TYPE_CHECKING:
-    from coord.api.config_writes import Entry, check_revision, delete_arguments, entry_of, outcome, put_arguments
     from coord.api.hold import Hold
 
 _log = logging.getLogger("coord.config")
@@ -118,6 +127,18 @@ class ConfigMap(MutableMapping[str, Any]):
             return None
         return entry_of(key, record, self._caller.view.group_time() if record.expires_at else 0)
 
+    def entries(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[Entry]:
+        """The `Entry` of each key that starts with `prefix`, in order, all at one revision. `linearizable`, `timeout`:
+        as for `get`."""
+        records = self._caller.config_as_of(linearizable, timeout).range(prefix)[1]
+        now = self._caller.view.group_time()
+        found: list[Entry] = []
+        for key, record in records:
+            found.append(entry_of(key, record, now))
+            if len(found) % STRIDE == 0:
+                breathe()
+        return found
+
     def keys(  # type: ignore[override]
         self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
     ) -> list[str]:
@@ -195,6 +216,19 @@ class ConfigMap(MutableMapping[str, Any]):
     def delete(self, key: str, *, revision: int | None = None, timeout: float | None = None) -> bool:
         """Delete `key`; True if it was there. With `revision`, only if the key is at that revision, else Conflict."""
         return bool(self._write(commands.delete, delete_arguments(key, revision), timeout)[2])
+
+    def delete_prefix(self, prefix: str, *, timeout: float | None = None) -> int:
+        """Delete all keys that start with `prefix`, at one revision; returns how many. ValueError for an empty prefix.
+        QuotaExceeded, and none is deleted, if they are more than 10,000."""
+        return self._write(commands.delete_prefix, prefix_arguments(prefix), timeout)[2]
+
+    def renew(self, key: str, ttl: float, *, revision: int | None = None, timeout: float | None = None) -> None:
+        """Let `key` live for `ttl` seconds from now, be that longer or shorter than before. Its value and revision
+        stay, and watches get no event.
+
+        Conflict if the key is absent, is not at `revision`, or is ephemeral and belongs to another live session.
+        """
+        self._write(commands.renew_key, renew_arguments(key, ttl, revision), timeout)
 
     def update(  # type: ignore[override]
         self, key: str, fn: Callable[[Any], Value], *, default: Any = None, timeout: float | None = None
@@ -318,6 +352,8 @@ class ConfigMap(MutableMapping[str, Any]):
         conflate: bool = True,
         timeout: float | None = None,
         callback: Callable[[Event], object] | None = None,
+        exact: bool = False,
+        on_end: Callable[[CoordError | None], object] | None = None,
     ) -> Watch:
         """Watch the keys that start with `prefix`: an iterator of events in order of revision, without a gap.
 
@@ -327,10 +363,21 @@ class ConfigMap(MutableMapping[str, Any]):
         instead of the present keys, the changes since that revision, itself included; `Compacted` if they are no longer
         kept. `timeout`: the iteration ends after so many seconds without an event. `callback`: called with each event,
         on a thread for callbacks, one at a time; an exception is logged and the watch goes on.
+
+        `exact`: only the key `prefix` itself. `on_end`: called once when the watch has ended, on the thread for
+        callbacks, after the last `callback`: with None after `close`, else with the reason, such as `Compacted` or
+        `ClosedError`. It is not called if this call raises.
         """
+        if on_end is not None and not callable(on_end):
+            raise TypeError(f"on_end={on_end!r}: expected a function of one argument, or None")
+        if on_end is not None and prefix:
+            commands.check_key(prefix)  # a client does not subscribe to what cannot be a key, so that would never end
         dispatcher = self._caller.running_loop().dispatcher
         notify = None if callback is None else lambda watch: deliver_soon(dispatcher, watch, callback)
-        return open_watch(self._caller, prefix, from_revision, initial, conflate, timeout, notify)
+        watch = open_watch(self._caller, prefix, from_revision, initial, conflate, timeout, notify, exact)
+        if on_end is not None:
+            watch.when_over(lambda error: dispatcher.run(partial(on_end, error)))
+        return watch
 
     # -- within
 
@@ -398,13 +445,17 @@ def open_watch(
     conflate: bool,
     timeout: float | None,
     notify: Callable[[Watch], None] | None,
+    exact: bool = False,
 ) -> Watch:
     """notify: called when there are events to take, once until all are taken; on any thread; must not block."""
     loop = caller.running_loop()
     if from_revision is not None and (type(from_revision) is not int or from_revision < 1):
         raise ValueError(f"from_revision={from_revision!r}: expected a revision, 1 or more")
+    if exact:
+        commands.check_key(prefix)
     watch = Watch(
         prefix,
+        exact=exact,
         conflate=conflate,
         timeout=timeout,
         decode=_event,
@@ -446,6 +497,12 @@ class Transaction:
         """Require that `key` exists, whatever it holds."""
         commands.check_key(key)
         self._require(commands.compare_exists(key))
+
+    def require_value(self, key: str, value: Value) -> None:
+        """Require that `key` holds `value`, as it is stored: 1, 1.0 and True differ, and so do dicts whose keys are in
+        another order. A value that was read from the key always fits."""
+        commands.check_key(key)
+        self._require(commands.compare_value(key, encode_value(value, f'config["{key}"]')))
 
     def require_empty(self, prefix: str) -> None:
         """Require that no key begins with `prefix`."""

@@ -37,15 +37,32 @@ class Entry:
     session: int
     #: Seconds after which a key with a `ttl` may be deleted, by the group's own clock, which stands still while nobody
     #: leads. None: it has no `ttl`; or this entry comes with a `Conflict`, or to a client that has only just started.
+    #: A client's cache does not hear when others renew a key; a linearizable read does.
     expires: float | None = field(default=None, compare=False)
 
 
 def put_arguments(key: str, value: Value, ephemeral: bool, ttl: float | None) -> tuple[str, bytes, bool, int]:
     commands.check_key(key)
-    if ttl is not None and not (isinstance(ttl, int | float) and 0 < ttl < 1e9):
-        raise ValueError(f"ttl={ttl!r}: expected seconds, more than 0 and less than a billion, or None")
     encoded = encode_value(value, f'config["{key}"]')
-    return key, encoded, bool(ephemeral), 0 if ttl is None else max(1, int(ttl * _NANOSECONDS))
+    return key, encoded, bool(ephemeral), 0 if ttl is None else _nanoseconds(ttl)
+
+
+def renew_arguments(key: str, ttl: float, revision: int | None) -> tuple[str, int, int]:
+    commands.check_key(key)
+    return key, _nanoseconds(ttl), commands.ANY if revision is None else check_revision(revision)
+
+
+def _nanoseconds(ttl: float) -> int:
+    if not (isinstance(ttl, int | float) and 0 < ttl < 1e9):
+        raise ValueError(f"ttl={ttl!r}: expected seconds, more than 0 and less than a billion")
+    return max(1, int(ttl * _NANOSECONDS))
+
+
+def prefix_arguments(prefix: str) -> tuple[str]:
+    if prefix == "":
+        raise ValueError("an empty prefix would delete everybody's configuration; give the prefix of your own keys")
+    commands.check_key(prefix)
+    return (prefix,)
 
 
 def delete_arguments(key: str, revision: int | None) -> tuple[Any, ...]:
@@ -93,6 +110,8 @@ def outcome(reply: Any, config: Reader) -> tuple[int, int, int]:
         raise Conflict(
             f"{reply[1]!r} is ephemeral and belongs to another live session; nothing was changed", key=reply[1]
         )
+    if reply[:2] == (replies.QUOTA, "prefix_keys"):
+        raise QuotaExceeded(f"more than {reply[2]} keys have this prefix; nothing was changed; use longer prefixes")
     if status == replies.QUOTA:
         raise QuotaExceeded(f"the write would exceed the limit max_{reply[1]}={reply[2]}; nothing was changed")
     if status == replies.HOLD_GONE:
@@ -107,4 +126,6 @@ def outcome(reply: Any, config: Reader) -> tuple[int, int, int]:
         raise not_allowed(reply[1])
     if status == replies.STALE:
         raise OutcomeUnknown("the group no longer remembers this request; read before repeating it")
+    if replies.is_too_new(reply):
+        raise CoordError("this write can be used once all members run a release that knows it; nothing was changed")
     raise CoordError(f"the group refused the write: {' '.join(map(str, reply[1:]))}; nothing was changed")

@@ -17,6 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord.api.caller import Caller
+from coord.engine.proposals import Proposal
 from coord.engine.view import Answered, Following, HoldName, Later, LockFacts, Reader, Sighting, late, too_stale
 from coord.engine.watches import Watch
 from coord.errors import (
@@ -28,9 +29,11 @@ from coord.errors import (
     QueueFull,
     Unavailable,
 )
+from coord.machine import commands
 from coord.machine.commands import FIRST_VERSION, KEY_BYTES_MAX
 from coord.machine.lock_table import Hold, Waiting
 from coord.machine.records import Record
+from coord.machine.replies import Reply
 from coord.machine.transaction_rows import Row
 from coord.member.membership_requests import FORCE, LEARNER
 from coord.paxos.operations import UNSENT, WRITES
@@ -62,6 +65,14 @@ class Cache:
 
     def covers(self, text: str) -> bool:
         return text.startswith(self.prefix)
+
+    def is_written_by(self, proposal: Proposal) -> bool:
+        kind, arguments = proposal.kind, proposal.arguments
+        if kind == commands.TRANSACTION:
+            return any(self.covers(operation[1]) for operation in arguments[1])
+        if kind == commands.DELETE_PREFIX:
+            return self.covers(arguments[0]) or self.prefix.startswith(arguments[0])
+        return kind in (commands.PUT, commands.DELETE) and self.covers(arguments[0])
 
 
 class RemoteView:
@@ -198,9 +209,13 @@ class RemoteView:
             if revision > cache.must_see and cache.covers(key):
                 cache.must_see = revision
 
-    def _wrote(self, keys: Sequence[str], revision: int) -> None:
-        for key in keys:
-            self.saw(key, revision)
+    def _wrote(self, proposal: Proposal, reply: Reply) -> None:
+        for cache in self.caches:
+            if proposal.kind == commands.RENEW_KEY and cache.covers(key := proposal.arguments[0]):
+                self.saw(key, reply[3])
+                cache.mirror.renewed(key, *reply[3:])
+            elif reply[2] and cache.is_written_by(proposal):
+                cache.must_see = max(cache.must_see, reply[1])
 
     # -- watching
 

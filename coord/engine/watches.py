@@ -73,8 +73,10 @@ class Watch:
         notify: Callable[[], None] | None,
         on_close: Callable[[Watch], None],
         wait_for: WaitFor = wait_for,
+        exact: bool = False,
     ) -> None:
         self.prefix = prefix
+        self._exact = exact
         self._conflate = conflate
         self._timeout = timeout
         self._decode = decode
@@ -93,6 +95,9 @@ class Watch:
         self._notified = False
         #: Older changes are left out; 0: none are.
         self.first_revision = 0
+        #: Why it is over, once it is; the first counts. And who is still to be told so.
+        self._over: list[CoordError | None] = []
+        self._when_over: list[Callable[[CoordError | None], None]] = []
 
     def __iter__(self) -> Iterator[Event]:
         return self
@@ -117,6 +122,7 @@ class Watch:
         self._backlog.clear()
         self._bell.ring()
         self._on_close(self)
+        self._finish(None)
 
     @property
     def closed(self) -> bool:
@@ -128,6 +134,21 @@ class Watch:
         return self._conflate
 
     # For coord itself, not for users.
+
+    def when_over(self, tell: Callable[[CoordError | None], None]) -> None:
+        """Call `tell` once, on any thread, with the error that has ended the watch, or None; also if it is over now."""
+        self._when_over.append(tell)
+        if self._over:
+            self._finish(self._over[0])
+
+    def _finish(self, error: CoordError | None) -> None:
+        if not self._over:
+            self._over.append(error)
+        try:
+            tell = self._when_over.pop()
+        except IndexError:
+            return
+        tell(self._over[0])
 
     def begin_at(self, revision: int) -> None:
         """Leave out changes before `revision`, even those that are still to come."""
@@ -148,7 +169,7 @@ class Watch:
         if self._closed or self._error is not None:
             return
         for change in changes:
-            if change.revision < self.first_revision:
+            if change.revision < self.first_revision or (self._exact and change.key != self.prefix):
                 continue
             if self._conflate:
                 # Moved to the end, so that revisions never fall.
@@ -180,10 +201,12 @@ class Watch:
         if change is None:
             # Whatever comes from now on is told anew; so look once more for what came just before.
             self._notified = False
+            error = self._error
             change = self._next()
         if change is None:
-            if self._error is not None and not self._closed:
-                raise self._error
+            if error is not None and not self._closed:
+                self._finish(error)
+                raise error
             return None
         self._notified = True
         return self._decode(change)
@@ -195,6 +218,8 @@ class Watch:
         if self._notify is not None and not self._notified:
             self._notified = True
             self._notify()
+        elif self._notify is None and self._error is not None:
+            self._finish(self._error)
 
     def _wait(self) -> Any:
         change = None
@@ -215,6 +240,8 @@ class Watch:
         """The oldest change not yet read. Order of reading is order of revision."""
         if not self._closed:
             for change in self._first:
+                if self._exact and change.key != self.prefix:
+                    continue
                 if not self._conflate or change.key not in self._latest:
                     return change
             with suppress(IndexError):

@@ -53,6 +53,11 @@ def revision_in(packed: bytes) -> int:
     return revision
 
 
+def differs(packed: bytes, other: bytes | None) -> bool:
+    """Whether watches see a difference between two packed rows. A renewal makes none."""
+    return packed != other and (other is None or unpack(packed)[:5] != unpack(other)[:5])
+
+
 def key_bytes(key: str) -> int:
     """Length of `key` in UTF-8."""
     return len(key) if key.isascii() else len(key.encode())
@@ -331,6 +336,11 @@ class ConfigStore:
         self.state_bytes = size
         self._version = (revision, (), rows, index, undo)
 
+    def renew(self, key: str, row: Row, expires_at: int) -> None:
+        """Give `key`, which holds `row`, another end. No revision changes."""
+        after = (*row[:5], expires_at, record_digest(key.encode(), *row[:5], expires_at))
+        self.commit(self.revision, [(key, row, after)], self.state_bytes)
+
     def put_plain(self, revision: int, key: str, value: bytes, limits: Limits) -> Sequence[Write] | None:
         """Put `key`, which is ASCII and gets neither an owner nor an end: what `make_row`, `sizes_after` and `commit`
         do, in one step. Returns the writes. None, and nothing changed: the key has an owner or an end, or a limit
@@ -384,7 +394,7 @@ class ConfigStore:
         found: dict[int, list[Write]] = {}
         for key, packed in newer._rows.items():
             held = self._rows.get(key)
-            if packed != held:
+            if differs(packed, held):
                 before, after = None if held is None else unpack(held), unpack(packed)
                 found.setdefault(after[1] if after[1] > self.revision else last, []).append((key, before, after))
         for key, packed in self._rows.items():

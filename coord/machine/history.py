@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import chain, islice
 
-from coord.machine.config_store import STRIDE, ConfigStore, Frozen, pack, revision_in, unpack
+from coord.machine.config_store import STRIDE, ConfigStore, Frozen, differs, pack, revision_in, unpack
 from coord.machine.records import CHANGE_OVERHEAD_BYTES, DELETE, PUT, Change, Record, Write
 
 #: Defaults: how many changed revisions are kept, and how many bytes of memory they may take.
@@ -108,7 +108,7 @@ class Difference:
         for key in _breathing(iter(after), breathe):
             packed = after.get(key)
             assert packed is not None
-            if packed != before.get(key):
+            if differs(packed, before.get(key)):
                 revision = revision_in(packed)
                 if revision > seen:
                     heaps.setdefault(revision >> bits, []).append(key)
@@ -133,7 +133,7 @@ class Difference:
             if packed is None:
                 if held is not None:
                     late.append(key)
-            elif held != unpack(packed):
+            elif held is None or differs(packed, pack(held)):
                 (ordered if revision_in(packed) > floor else late).append(key)
         ordered.sort(key=self._place)
         skipped = frozenset(touched)
@@ -173,6 +173,7 @@ class Present:
         #: The same for keys that have changed since, and None for those that are gone.
         self._later: dict[str, bytes | None] = {}
         frozen = self._frozen
+        self._revision = frozen.revision
         ordered = _in_order(frozen.keys(prefix), self._place, frozen.revision.bit_length(), breathe)
         while piece := tuple((key, self._held(key)) for key in islice(ordered, STRIDE)):
             self._pieces.append(piece)
@@ -193,6 +194,9 @@ class Present:
             if key.startswith(self._prefix):
                 row = self._store.row(key)
                 later[key] = None if row is None else pack(row)
+        for key, packed in list(later.items()):
+            if packed is not None and revision_in(packed) <= self._revision:
+                del later[key]  # it was only renewed, and keeps its place in the order
         news = [(key, packed) for key, packed in later.items() if packed is not None]
         news.sort(key=lambda pair: (revision_in(pair[1]), pair[0]))
         return _Puts(chain(chain.from_iterable(self._pieces), news), later)

@@ -14,7 +14,8 @@ Reply = tuple[Any, ...]
 #: (OK, revision, changed): done. `revision` is the log index at which it happened; `changed` how many keys it changed,
 #: 0 for a delete of an absent key; for a lock's commands, how many requests (0: a cancel found none). For
 #: `open_session`, `revision` is the index at which the session was opened. For `commit` and `resolve` it is (OK,
-#: revision, 0, state of the transaction), and `revision` is 0 unless that has written the map.
+#: revision, 0, state of the transaction), and `revision` is 0 unless that has written the map. For `renew_key` it
+#: is (OK, log index, 0, revision of the key, cluster time at which it ends).
 OK = 0
 #: (BAD_COMMAND, reason): these bytes are no command. No effect; never remembered, since a duplicate fails the same way.
 BAD_COMMAND = 1
@@ -65,6 +66,11 @@ CANCELLED_REPLY: Reply = (CANCELLED,)
 def intent_in(reply: Reply) -> str:
     """The transaction whose intent has refused a write; "" for any other reply."""
     return str(reply[2]) if reply[0] == DENIED and len(reply) == 3 else ""
+
+
+def is_too_new(reply: Reply) -> bool:
+    """Whether the version in force does not have the command. Every release says so in these words."""
+    return bool(reply[0] == BAD_COMMAND and reply[1].startswith("no operation has the number"))
 
 
 def remembered_value_bytes(reply: Reply) -> int:

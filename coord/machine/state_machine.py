@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 
 import msgpack
 
-from coord.machine import commands, lock_commands, replies, transaction_commands
+from coord.machine import command_checks, commands, key_commands, lock_commands, replies, transaction_commands
 from coord.machine.cluster_clock import ClusterClock
 from coord.machine.commands import BadCommand, Command
 from coord.machine.config_store import ConfigStore, key_bytes
@@ -204,9 +204,9 @@ class Machine:
         """Apply a command of any kind."""
         self.eventful += 1
         try:
-            command = commands.decode(payload, self.protocol)
+            command = command_checks.decode(payload, self.protocol)
         except BadCommand as error:
-            waiter = commands.sender(payload)
+            waiter = command_checks.sender(payload)
             return None if waiter is None else (*waiter, (replies.BAD_COMMAND, str(error)))
         operation = command[0]
         if operation >= commands.CLOSE_SESSION:
@@ -256,6 +256,10 @@ class Machine:
             reply = self._transaction(index, session, command)
         elif operation >= commands.ACQUIRE:
             reply = lock_commands.apply(self.locks, session, self.limits, index, self._clock.now, command)
+        elif operation == commands.RENEW_KEY:
+            reply = key_commands.renew(self, session, index, command)
+        elif operation == commands.DELETE_PREFIX:
+            reply = key_commands.delete_prefix(self, session, index, command)
         elif operation >= commands.COMMIT:
             reply = transaction_commands.apply(self, session, index, command)
         else:
@@ -420,7 +424,7 @@ class Machine:
                     return self._conflict(session, first, self.store.row(first))
                 continue
             before = self.store.row(key)
-            holds = before is not None if compare[0] == commands.COMPARE_EXISTS else _revision(before) == compare[2]
+            holds = key_commands.satisfies(before, compare)
             if not holds:
                 return self._conflict(session, key, before)
         writes: list[Write] = []

@@ -37,7 +37,7 @@ from typing import Any
 
 import msgpack
 
-from coord.machine import commands, limits
+from coord.machine import command_checks, commands, limits
 from coord.machine.cluster_clock import TIME_MAX
 from coord.machine.config_store import STRIDE, ConfigStore, unpack
 from coord.machine.digests import record_digest, state_digest
@@ -473,8 +473,8 @@ def _read_decision(state: State, row: _Row, rows: Iterator[Any]) -> None:
     fields: _Row = (*row[:-1], tuple(next(rows, None) for _ in range(row[-1])))
     record = Decision(*fields)
     try:
-        commands.check_branches(record.id, record.pending, record.marker)
-        commands.check_changes(record.compares, record.operations)
+        command_checks.check_branches(record.id, record.pending, record.marker)
+        command_checks.check_changes(record.compares, record.operations)
     except commands.BadCommand as error:
         raise DamagedState(f"{error} in a decision") from error
     _check(record.id not in state.transactions.records and record.state in (INTENT, COMMITTED, ABORTED), "decision")

@@ -100,6 +100,10 @@ def _commit(state: State, session: Session, index: int, command: Command) -> Rep
         owned = {key for key, _, after in writes if after is not None and after[4]}
         operations = tuple((*one[:3], True, one[4]) if one[1] in owned else one for one in operations)
         compares = tuple(one for one in compares if one[0] != commands.COMPARE_HOLD)
+        # The intent only holds the key. Values could make its record longer than a row of a snapshot may be.
+        compares = tuple(
+            commands.compare_exists(one[1]) if one[0] == commands.COMPARE_VALUE else one for one in compares
+        )
         if table.intent_bytes + bytes_of(compares + operations) > state.limits.state_bytes:
             return replies.QUOTA, "state_bytes", state.limits.state_bytes
         record = record._replace(state=INTENT, revision=0, compares=compares, operations=operations)

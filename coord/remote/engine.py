@@ -92,8 +92,8 @@ class Remote(HomeConnection):
         super().__init__(identity, group, selector, options, send, set_peers, now)
         #: The newest log index this client has heard of: all later answers must include it.
         self.seen = 0
-        #: Called with (keys, revision) for what this client has written, before the caller is answered.
-        self.wrote: Callable[[Sequence[str], int], None] | None = None
+        #: Called with each command of this client that has succeeded, and its reply, before the caller is answered.
+        self.wrote: Callable[[Proposal, replies.Reply], None] | None = None
         #: Why the home last refused something, and until when it is sent no commands.
         self.shed_reason = ""
         self._hold_until = 0.0
@@ -457,8 +457,8 @@ class Remote(HomeConnection):
             self._fetch(sequence, reply)
             return
         self.numbering.end(sequence)
-        if self.wrote is not None and reply[0] == replies.OK and reply[2]:
-            self.wrote(_keys_of(proposal), reply[1])
+        if self.wrote is not None and reply[0] == replies.OK:
+            self.wrote(proposal, reply)
         self._answers.append((proposal.done, reply))
 
     def _fetch(self, sequence: int, reply: replies.Reply) -> None:
@@ -540,15 +540,6 @@ class Remote(HomeConnection):
                 if self._hold_until > self.now:
                     due = min(due, self._hold_until)
         return due
-
-
-def _keys_of(proposal: Proposal) -> Sequence[str]:
-    """The keys of the config map that the proposal may have changed."""
-    if proposal.kind in (commands.PUT, commands.DELETE):
-        return (proposal.arguments[0],)
-    if proposal.kind == commands.TRANSACTION:
-        return [operation[1] for operation in proposal.arguments[1]]
-    return ()
 
 
 _HANDLERS: dict[type[Any], Callable[[Remote, Any], None]] = {

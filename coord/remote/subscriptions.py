@@ -185,6 +185,8 @@ class Mirror:
         self._changed = changed
         self._ended = ended
         self._pending: dict[str, Change] = {}
+        #: (revision, end) of keys that this client has renewed at a revision that the copy does not include yet.
+        self._renewed: dict[str, tuple[int, int]] = {}
 
     def begin(self, changes: list[Change], revision: int | None) -> None:
         assert revision is not None, "a copy begins with all there is"
@@ -204,6 +206,18 @@ class Mirror:
     def end(self, error: CoordError) -> None:
         self.told = -1
         self._ended(error)
+
+    def renewed(self, key: str, revision: int, expires_at: int) -> None:
+        """This client has given `key` at `revision` another end. That is no change, so the home does not report it."""
+        self._renewed[key] = revision, expires_at
+        self._renew(self.told)
+
+    def _renew(self, told: int) -> None:
+        for key, (revision, expires_at) in list(self._renewed.items()):
+            if revision <= told:
+                del self._renewed[key]
+                if (row := self.copy.row(key)) is not None and row[1] == revision:
+                    self.copy.renew(key, row, expires_at)
 
     def includes(self, revision: int) -> bool:
         return self.told >= max(0, revision)
@@ -225,6 +239,7 @@ class Mirror:
             revision = max(revision, change.revision)
         if writes:
             self.copy.commit(revision, writes, self.copy.sizes_after(writes)[0])
+        self._renew(told)
         self.told = told
         self._changed()
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from coord.errors import AuthenticationError
-from coord.machine import commands
+from coord.machine import command_checks, commands
 from coord.machine.sessions import ENDING
 from coord.paxos.operations import WRITES
 
@@ -40,14 +40,16 @@ class Rights(NamedTuple):
     def denies(self, payload: bytes) -> str:
         """The right that a command needs and this client lacks; "" if the command is allowed. An invalid command passes
         here: the state machine refuses it."""
-        if "" in self.write and "" in self.lock and (self.admin or _ENDING not in payload):
+        if "" in self.write and "" in self.lock and (self.admin or not _may_end_sessions(payload)):
             return ""
         try:
-            command = commands.decode(payload)
+            command = command_checks.decode(payload)
         except commands.BadCommand:
             return ""
         kind = command[0]
-        if kind in (commands.PUT, commands.DELETE):
+        if kind == commands.DELETE_PREFIX and ENDING.startswith(command[4]):
+            return self._write(command[4]) or self._write(ENDING)
+        if kind in (commands.PUT, commands.DELETE, commands.RENEW_KEY, commands.DELETE_PREFIX):
             return self._write(command[4])
         if kind in (commands.TRANSACTION, commands.COMMIT):
             compared = [self._read(one[1]) for one in command[4] if one[0] != commands.COMPARE_HOLD]
@@ -96,6 +98,13 @@ class Rights(NamedTuple):
         if plain.startswith(self.lock) or (self.write and name.startswith(_TURNS)):
             return ""
         return f"lock {name!r}"
+
+
+def _may_end_sessions(payload: bytes) -> bool:
+    """False if it is plain without decoding that the command writes no key under ENDING."""
+    # Only after the short form of an array, and in its own short form, is the operation the second byte.
+    is_short = len(payload) > 1 and payload[0] < 0xA0 and payload[1] < 0x80
+    return not is_short or payload[1] == commands.DELETE_PREFIX or _ENDING in payload
 
 
 def not_allowed(what: str) -> AuthenticationError:

@@ -13,7 +13,7 @@ import pytest
 
 from coord.engine.proposals import Numbering, Outbox, Proposal
 from coord.errors import QuotaExceeded
-from coord.machine import commands
+from coord.machine import command_checks, commands
 from coord.machine.commands import WINDOW
 from coord.machine.replies import SESSION_ENDED
 from coord.machine.state_machine import Machine
@@ -71,12 +71,12 @@ def test_sequences_count_from_one_and_the_low_water_follows_the_oldest_open(numb
     first, second, third = begun(numbering, 3)
     assert [p.sequence for p in (first, second, third)] == [1, 2, 3]
     numbering.end(2)
-    assert commands.decode(payload(begun(numbering, 1)[0]))[2:4] == (4, 0), "1 is still open"
+    assert command_checks.decode(payload(begun(numbering, 1)[0]))[2:4] == (4, 0), "1 is still open"
     numbering.end(1)
-    assert commands.decode(payload(begun(numbering, 1)[0]))[2:4] == (5, 2), "3 is still open"
+    assert command_checks.decode(payload(begun(numbering, 1)[0]))[2:4] == (5, 2), "3 is still open"
     for sequence in (3, 4, 5):
         numbering.end(sequence)
-    assert commands.decode(payload(begun(numbering, 1)[0]))[2:4] == (6, 5)
+    assert command_checks.decode(payload(begun(numbering, 1)[0]))[2:4] == (6, 5)
     assert numbering.end(3) is None, "answered once"
 
 
@@ -94,7 +94,7 @@ def test_the_window_bounds_what_is_open(numbering: Numbering) -> None:
 
 def test_every_number_of_a_full_window_is_a_good_command(numbering: Numbering) -> None:
     for proposal in begun(numbering, WINDOW):
-        commands.decode(payload(proposal))
+        command_checks.decode(payload(proposal))
     assert begin(numbering) is None
 
 
@@ -120,7 +120,7 @@ def test_what_cannot_be_encoded_leaves_no_hole(numbering: Numbering) -> None:
         begin(numbering, "k", encode_value(b"x" * (1 << 20)))
     assert len(numbering) == 0
     numbering.advance()
-    assert commands.decode(payload(begun(numbering, 1)[0]))[2:4] == (3, 2)
+    assert command_checks.decode(payload(begun(numbering, 1)[0]))[2:4] == (3, 2)
 
 
 def test_numbers_of_many_threads_have_no_gap_and_no_double(numbering: Numbering) -> None:
@@ -131,7 +131,7 @@ def test_numbers_of_many_threads_have_no_gap_and_no_double(numbering: Numbering)
         for _ in range(count // 4):
             proposal = begin(numbering, patience=1000.0)
             assert proposal is not None
-            commands.decode(payload(proposal))
+            command_checks.decode(payload(proposal))
             found.append(proposal.sequence)
 
     threads = [threading.Thread(target=work) for _ in range(4)]
@@ -152,10 +152,10 @@ def test_renewal_encodes_anew_what_is_queued_and_the_rest_when_it_comes(numberin
     queued, coming = begun(numbering, 2)
     outbox.add(queued)
     assert numbering.renew(8) == [queued]
-    assert commands.decode(payload(queued))[1] == queued.session == 8
+    assert command_checks.decode(payload(queued))[1] == queued.session == 8
     assert coming.session == SESSION
     numbering.encode_again(coming)
-    assert commands.decode(payload(coming))[1:3] == (8, 2)
+    assert command_checks.decode(payload(coming))[1:3] == (8, 2)
 
 
 def test_unanswered_is_what_was_queued_oldest_first(numbering: Numbering, outbox: Outbox) -> None:

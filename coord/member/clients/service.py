@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
-from coord.machine import commands, replies
+from coord.machine import command_checks, commands, replies
 from coord.machine.commands import BadCommand
 from coord.machine.lock_table import LockEvent
 from coord.member.clients.connections import Client
@@ -297,13 +297,13 @@ class Service:
         payload = entry[ENTRY_OVERHEAD_BYTES:]
         if len(entry) > self._options.max_batch_bytes or encode_entry(payload) != entry:
             return 0, 0
-        found = commands.sender(payload)
+        found = command_checks.sender(payload)
         if found is None:
             return 0, 0
         if found[1] == 0:
             # An open may end an older session of the owner it names, so a client may name only itself.
             try:
-                _, _, owner, _, ttl, _, _ = commands.decode(payload)
+                _, _, owner, _, ttl, _, _ = command_checks.decode(payload)
             except BadCommand:
                 return 0, 0
             if owner != client.name or not _TTL_RANGE[0] <= ttl <= _TTL_RANGE[1]:

@@ -12,7 +12,7 @@ import coord
 from coord.engine.lease import SUSPENDED, VALID
 from coord.engine.lock_requests import GRANTED, Request
 from coord.engine.lock_requests import HELD as REQUEST_HELD
-from coord.machine import commands, replies
+from coord.machine import command_checks, commands, replies
 from coord.raft.batch import ENTRY_OVERHEAD_BYTES
 from coord.remote.engine import Remote
 from coord.remote.member_selector import MemberSelector
@@ -161,7 +161,7 @@ def welcome(state: str = ATTACHED, leader: str = "a") -> Welcome:
 
 
 def command(entry: bytes) -> tuple[Any, ...]:
-    return commands.decode(entry[ENTRY_OVERHEAD_BYTES:])
+    return command_checks.decode(entry[ENTRY_OVERHEAD_BYTES:])
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -11,7 +11,7 @@ import zlib
 
 import msgpack
 
-from coord.machine import commands
+from coord.machine import command_checks
 from coord.machine.commands import BadCommand
 from coord.raft.batch import HEADER_BYTES as BATCH_HEADER_BYTES
 from coord.raft.batch import MEMBERSHIP
@@ -111,12 +111,12 @@ def _from_home(frame: bytes) -> None:
 
 
 def _command(payload: bytes) -> None:
-    commands.sender(payload)
+    command_checks.sender(payload)
     try:
-        command = commands.decode(payload)
+        command = command_checks.decode(payload)
     except BadCommand:
         return
-    assert commands.decode(msgpack.packb(command)) == command
+    assert command_checks.decode(msgpack.packb(command)) == command
 
 
 def _members(payload: bytes) -> None:

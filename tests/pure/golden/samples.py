@@ -157,6 +157,13 @@ COMMANDS_OF[2] = [
         (37, ONE, 7, 0, ((TRANSACTION, "p@1"),), 1, 3, (1,)),
     ),
     ("set roster", make.set_roster(Roster().towards([], [("a", 9)])), (7, 1, ((1, "a", 9, 1),), (1,), (), 1)),
+    ("renew key", make.renew_key(*own(ONE, 8), "team/é1", SECOND, 3), (38, ONE, 8, 0, "team/é1", SECOND, 3)),
+    (
+        "transaction, where a key has a value",
+        make.transaction(*own(ONE, 9), [make.compare_value("team/é1", b"\x02")], [make.put_operation("t", b"\x03")]),
+        (34, ONE, 9, 0, ((5, "team/é1", b"\x02"),), ((32, "t", b"\x03", False, 0),)),
+    ),
+    ("delete prefix", make.delete_prefix(*own(ONE, 10), "team/"), (39, ONE, 10, 0, "team/")),
 ]
 
 

@@ -16,7 +16,7 @@ import pytest
 
 from coord.cli import snapshot as saved_snapshot
 from coord.control import protocol
-from coord.machine import commands
+from coord.machine import command_checks
 from coord.machine.state_machine import Machine
 from coord.raft.batch import KINDS, read_batch
 from coord.raft.membership import membership_in
@@ -107,7 +107,7 @@ def test_frames_of_clients(version: int, rewrite: bool) -> None:
 @pytest.mark.parametrize("version", VERSIONS)
 def test_commands_and_what_they_do(version: int, rewrite: bool) -> None:
     """A command that gets another meaning makes members of two releases go apart: hence the replies and the hashes."""
-    assert {decoded[0] for some in COMMANDS_OF.values() for _, _, decoded in some} == commands._CHECKS.keys(), (
+    assert {decoded[0] for some in COMMANDS_OF.values() for _, _, decoded in some} == command_checks._CHECKS.keys(), (
         "a sample of each"
     )
     now = ""
@@ -116,7 +116,7 @@ def test_commands_and_what_they_do(version: int, rewrite: bool) -> None:
     golden = agrees(f"commands_v{version}.txt", now, rewrite)
     for name, _, decoded in COMMANDS_OF[version]:
         written, _, _ = lines(golden)[name].partition(" -> ")
-        assert commands.decode(bytes.fromhex(written), version) == decoded
+        assert command_checks.decode(bytes.fromhex(written), version) == decoded
 
 
 def test_a_state_of_format_3(rewrite: bool) -> None:

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.machine import commands, replies
+from coord.machine import command_checks, commands, replies
 from coord.machine.commands import (
     ABSENT,
     ANY,
@@ -67,7 +67,7 @@ GOOD: list[bytes] = [
 
 @pytest.mark.parametrize("payload", GOOD)
 def test_what_is_made_is_read(payload: bytes) -> None:
-    command = commands.decode(payload)
+    command = command_checks.decode(payload)
     assert msgpack.packb(command) == payload
 
 
@@ -202,8 +202,8 @@ BAD: list[Any] = [
 
 def test_what_the_bad_lock_commands_are_made_of_is_good() -> None:
     for command in (ACQUIRE, RELEASE, CANCEL, SET_VALUE, DOWNGRADE):
-        assert commands.decode(msgpack.packb(command))
-    assert commands.decode(msgpack.packb([commands.TRANSACTION, 7, 5, 4, [COMPARE_HOLD], []]))
+        assert command_checks.decode(msgpack.packb(command))
+    assert command_checks.decode(msgpack.packb([commands.TRANSACTION, 7, 5, 4, [COMPARE_HOLD], []]))
 
 
 def test_a_lock_command_with_one_thing_wrong_is_refused_and_answered() -> None:
@@ -214,7 +214,7 @@ def test_a_lock_command_with_one_thing_wrong_is_refused_and_answered() -> None:
 
 def refuse_and_answer(command: Any) -> None:
     with pytest.raises(BadCommand):
-        commands.decode(msgpack.packb(command))
+        command_checks.decode(msgpack.packb(command))
     machine = Machine()
     machine.apply(1, 1, 1, commands.open_session(7, "owner", 1, 10))
     machine.apply(2, 1, 1, commands.set_epoch(1))
@@ -232,7 +232,7 @@ def refuse_and_answer(command: Any) -> None:
 @pytest.mark.parametrize("command", BAD, ids=lambda command: repr(command)[:60])
 def test_what_is_no_command_is_refused(command: Any) -> None:
     with pytest.raises(BadCommand):
-        commands.decode(msgpack.packb(command))
+        command_checks.decode(msgpack.packb(command))
 
 
 @pytest.mark.parametrize(
@@ -258,7 +258,7 @@ def test_what_is_no_command_is_refused(command: Any) -> None:
 )
 def test_hostile_bytes_are_refused(payload: bytes) -> None:
     with pytest.raises(BadCommand):
-        commands.decode(payload)
+        command_checks.decode(payload)
 
 
 @pytest.mark.parametrize(
@@ -273,7 +273,7 @@ def test_a_hostile_command_takes_no_memory_to_speak_of(filling: bytes) -> None:
         tracemalloc.start()
         try:
             with pytest.raises(BadCommand):
-                commands.decode(payload)
+                command_checks.decode(payload)
             assert tracemalloc.get_traced_memory()[1] < 3 << 20
         finally:
             tracemalloc.stop()
@@ -281,16 +281,16 @@ def test_a_hostile_command_takes_no_memory_to_speak_of(filling: bytes) -> None:
 
 def test_a_command_as_long_as_can_be_is_read_and_one_longer_is_not() -> None:
     frame = len(commands.put(7, 5, 4, "k", bytes(70_000))) - 70_000
-    assert commands.decode(commands.put(7, 5, 4, "k", bytes(COMMAND_BYTES_MAX - frame)))
+    assert command_checks.decode(commands.put(7, 5, 4, "k", bytes(COMMAND_BYTES_MAX - frame)))
     with pytest.raises(BadCommand, match="more than any command has"):
-        commands.decode(commands.put(7, 5, 4, "k", bytes(COMMAND_BYTES_MAX - frame + 1)))
+        command_checks.decode(commands.put(7, 5, 4, "k", bytes(COMMAND_BYTES_MAX - frame + 1)))
 
 
 def test_the_largest_transaction_within_the_largest_limits_is_short_enough() -> None:
     share = (2 << 20) // commands.OPERATIONS_MAX
     compares = [commands.compare_revision("k" * 512, SIGNED_MAX)] * 96
     operations = [commands.put_operation(f"{n:04d}" * 128, bytes(share - 512), True, SIGNED_MAX) for n in range(128)]
-    assert commands.decode(commands.transaction(UNSIGNED_MAX, SIGNED_MAX, SIGNED_MAX - 1, compares, operations))
+    assert command_checks.decode(commands.transaction(UNSIGNED_MAX, SIGNED_MAX, SIGNED_MAX - 1, compares, operations))
 
 
 def test_a_refused_command_still_tells_who_waits() -> None:
@@ -346,7 +346,7 @@ def test_applying_any_bytes_never_raises_and_what_is_refused_changes_nothing() -
         payload = mutants(rng)
         index += 1
         try:
-            commands.decode(payload)
+            command_checks.decode(payload)
         except BadCommand:
             refused += 1
             before = everything(machine)
@@ -395,7 +395,7 @@ def test_a_bad_key_is_refused_in_the_callers_thread(key: Any, error: type[Except
 @pytest.mark.parametrize("key", ["k", "k" * 512, "é" * 256, "\0", "a/b c"])
 def test_a_good_key_is_taken(key: str) -> None:
     commands.check_key(key)
-    assert commands.decode(commands.delete(7, 1, 0, key))[4] == key
+    assert command_checks.decode(commands.delete(7, 1, 0, key))[4] == key
 
 
 @pytest.mark.parametrize("name", [field.name for field in fields(Limits)])

@@ -7,7 +7,7 @@ from itertools import permutations
 import msgpack
 import pytest
 
-from coord.machine import commands, replies
+from coord.machine import command_checks, commands, replies
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import MAGIC, DamagedState, read_state
 from coord.machine.transaction_table import TransactionTable
@@ -57,7 +57,7 @@ def test_not_before_version_2(payload):
 
 @pytest.mark.parametrize("number", range(len(COMMANDS)))
 def test_no_command_leaves_a_state_that_cannot_be_read_back(number):
-    for command in spoiled(commands.decode(COMMANDS[number])):
+    for command in spoiled(command_checks.decode(COMMANDS[number])):
         machine = machine_after(*COMMANDS[:number], msgpack.packb(command))
         assert read_state(machine.cut().chunks()).digest() == machine.state_hash
 

@@ -13,7 +13,7 @@ import msgpack
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coord.machine import commands
+from coord.machine import command_checks, commands
 from coord.machine.limits import Limits
 from coord.machine.state_machine import Machine
 from machine.histories import Historian
@@ -84,7 +84,7 @@ def test_what_is_no_command_changes_nothing_but_the_index(before: Entries, hosti
         twin.apply(*entry)
     index, term, time = machine.applied_index + 1, before[-1][1], machine.time
     try:
-        commands.decode(hostile)
+        command_checks.decode(hostile)
     except commands.BadCommand:
         machine.apply(index, term, time, hostile)
         twin.skip(index, time)

@@ -21,7 +21,7 @@ from coord.cli.recover import LEAP, begin_anew, found, next_epoch
 from coord.cli.snapshot import NOTES_SUFFIX, Notes, open_file, write_file
 from coord.control.errors import FAILED, NO_QUORUM, USAGE, CommandError
 from coord.control.state_export import Saved
-from coord.machine import commands
+from coord.machine import command_checks, commands
 from coord.machine.lock_table import EPOCH_SHIFT
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import read_state
@@ -395,7 +395,7 @@ def test_whoever_leads_first_gives_its_own_epoch(folder: Path) -> None:
         stopped = open_stopped(str(folder / name), mint=lambda: 77)
         [batch] = stopped.batches
         [payload] = batch.payloads()
-        _, epochs[name] = commands.decode(payload)
+        _, epochs[name] = command_checks.decode(payload)
         terms[name] = batch.term
         assert stopped.snapshot is not None
         assert stopped.commit == stopped.snapshot.index == batch.first - 1

@@ -18,7 +18,7 @@ import pytest
 import coord
 from cli.holding import Asker
 from coord.control.listener import address_in
-from coord.machine import commands
+from coord.machine import command_checks, commands
 from coord.member.clients.dead_owners import CLIENTS, DeadOwners
 from coord.member.promised_leases import Promises
 from coord.member.replica import member_of
@@ -157,7 +157,7 @@ def test_it_ends_the_session_that_the_dead_one_had(left: Path) -> None:
     witness = Witness()
     witness.sees_die(left)
     (entry,) = witness.proposed
-    assert commands.decode(entry[ENTRY_OVERHEAD_BYTES:])[:2] == (commands.CLOSE_SESSION, SESSION)
+    assert command_checks.decode(entry[ENTRY_OVERHEAD_BYTES:])[:2] == (commands.CLOSE_SESSION, SESSION)
 
 
 def test_the_session_of_its_next_process_goes_on(left: Path) -> None:
@@ -203,4 +203,4 @@ def test_it_looks_after_those_that_were_attached(left: Path) -> None:
     witness.sees_die(left)
     assert not witness.proposed
     witness.owners.bury(dead)
-    assert [commands.decode(entry[ENTRY_OVERHEAD_BYTES:])[1] for entry in witness.proposed] == [5]
+    assert [command_checks.decode(entry[ENTRY_OVERHEAD_BYTES:])[1] for entry in witness.proposed] == [5]

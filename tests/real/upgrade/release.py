@@ -25,14 +25,16 @@ def put_reversed(session: int, sequence: int, low_water: int, key: str, value: b
     return pack((PUT_REVERSED, session, sequence, low_water, key, value))
 
 
+SINCE[PUT_REVERSED] = {NEXT}
+'''
+_CHECK = f"""
 def _check_put_reversed(command: Command) -> None:
     _check_sender(command, 6)
     _check_put_fields(command[4], command[5], False, 0)
 
 
-_CHECKS[PUT_REVERSED] = _check_put_reversed
-SINCE[PUT_REVERSED] = {NEXT}
-'''
+_CHECKS[{OPERATION}] = _check_put_reversed
+"""
 _APPLY_BEFORE = """        if operation == commands.PUT:
             reply = self._put(index, session, command)
 """
@@ -51,6 +53,8 @@ def make_next(directory: Path) -> Path:
     _edit(directory / "coord/machine/state_machine.py", _APPLY_BEFORE, _APPLY)
     with (directory / "coord/machine/commands.py").open("a", encoding="utf-8") as file:
         file.write(_COMMAND)
+    with (directory / "coord/machine/command_checks.py").open("a", encoding="utf-8") as file:
+        file.write(_CHECK)
     return directory
 
 

@@ -1,0 +1,52 @@
+"""What renewing a key and deleting a prefix do, and when a key satisfies a compare.
+
+What must not live here: puts, deletes and transactions (`coord.machine.state_machine`).
+"""
+
+from __future__ import annotations
+
+from coord.machine import commands, replies
+from coord.machine.cluster_clock import TIME_MAX
+from coord.machine.commands import Command
+from coord.machine.records import Row
+from coord.machine.replies import Reply
+from coord.machine.sessions import Session
+from coord.machine.transaction_commands import State
+
+
+def satisfies(row: Row | None, compare: Command) -> bool:
+    """Whether what a key holds satisfies a compare of its revision, existence or value."""
+    if compare[0] == commands.COMPARE_REVISION:
+        return bool(compare[2] == (commands.ABSENT if row is None else row[1]))
+    return row is not None and (compare[0] == commands.COMPARE_EXISTS or row[0] == compare[2])
+
+
+def renew(state: State, session: Session, index: int, command: Command) -> Reply:
+    _, _, _, _, key, ttl, expected = command
+    if held := state.transactions.in_the_way((), [key]):
+        return replies.DENIED, *held
+    compares = [] if expected == commands.ANY else [commands.compare_revision(key, expected)]
+    conflict = state.plan(index, session, compares, ())
+    if not isinstance(conflict, list):
+        return conflict
+    row = state.store.row(key)
+    if row is None:
+        return replies.CONFLICT, key, None
+    if row[4] not in (0, session.id):
+        return replies.OWNED_BY_OTHER, key, row[4]
+    expires_at = min(state.time + ttl, TIME_MAX)
+    state.store.renew(key, row, expires_at)
+    return replies.OK, index, 0, row[1], expires_at
+
+
+def delete_prefix(state: State, session: Session, index: int, command: Command) -> Reply:
+    prefix = command[4]
+    keys, more = state.store.after("", prefix, commands.PREFIX_KEYS_MAX)
+    if len(keys) + more > commands.PREFIX_KEYS_MAX:
+        return replies.QUOTA, "prefix_keys", commands.PREFIX_KEYS_MAX
+    table = state.transactions
+    # An intent may also be about to make a key there, and its database may have committed already.
+    if table.intent_bytes and (held := table.in_the_way([commands.compare_empty(prefix)], keys)):
+        return replies.DENIED, *held
+    state.carry_out(index, session, [commands.delete_operation(key) for key in keys])
+    return replies.OK, index, len(keys)

@@ -9,13 +9,14 @@ from __future__ import annotations
 import os
 import random
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal
 
 from coord.api.coordinator import Coordinator
-from coord.errors import ClosedError, ConfigurationError, IdentityError, Unavailable
+from coord.errors import ClosedError, ConfigurationError, CoordError, IdentityError, Unavailable
 from coord.loading import await_parts, load_parts
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Unset
 from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
@@ -42,6 +43,7 @@ if TYPE_CHECKING:  # and at run time from `load_parts` on
         check_expect,
         check_exposure,
         check_members,
+        check_seeds,
         sort_peers,
         warn_of_even,
         warn_of_place,
@@ -70,6 +72,8 @@ if TYPE_CHECKING:  # and never at run time: it loads prometheus_client
     from coord.metrics.collector import Registry
 
 _ROLES = {FOLLOWER: "follower", PRE_CANDIDATE: "candidate", CANDIDATE: "candidate", LEADER: "leader"}
+#: The part of its remaining time in which `stop` tries to give up the vote.
+_LEAVING = 0.6
 
 
 class Node(Coordinator):
@@ -106,6 +110,8 @@ class Node(Coordinator):
         healthcheck: Callable[[], object] | None = None,
         expect: int | None = None,
         join: bool = False,
+        seeds: Sequence[str] | str | None = None,
+        leave_on_stop: bool = False,
         mode: Literal["thread", "process"] = "thread",
         stop_on_sigterm: bool = False,
     ) -> None:
@@ -126,29 +132,61 @@ class Node(Coordinator):
         healthcheck: a function that is called regularly, on a thread of its own. This process keeps its session, and
             all locks with it, only as long as the function returns something true in time. See also `session.beat()`.
         expect: how many of `peers` must be up at the very first start, to found the group. If that is all of them, no
-            wiped disk can ever lead to a second group. None: all, or after an election timeout a majority.
+            wiped disk can ever lead to a second group. None: all, or after an election timeout a majority. With
+            `seeds`: how many of them must answer that they have no data; more than half. None: all.
         join: never found a group: wait until one takes this member in (`cluster.add`, `cluster.replace`).
+        seeds: in place of `peers`: addresses of some members, in a list or with commas between. This member joins their
+            group, takes its old place in it, or founds it with them. While it hears nobody, it waits.
+        leave_on_stop: `stop` makes this member a learner if three voters are left. It votes again when it is back.
         mode: "process": the member has its own process, as always with gevent; for busy hosts. Needs `data_dir`.
         stop_on_sigterm: for scripts: SIGTERM ends them as `sys.exit` does, unless they have a handler of their own.
         """
         load_parts()
         shutdown.exit_on_sigterm(stop_on_sigterm)
+        where: dict[str, Any] = {"data_dir": data_dir, "bind": bind, "advertise": advertise, "peers": peers}
+        how: dict[str, Any] = {"seeds": seeds, "expect": expect, "join": join, "leave_on_stop": leave_on_stop}
+        how |= {"keys": keys, "insecure": insecure, "registry": registry, "metrics": metrics}
         if mode != "thread" or (type(self) is Node and data_dir is not None and instead_of_threads()):
-            where = {"data_dir": data_dir, "bind": bind, "advertise": advertise, "peers": peers, "group": group}
-            what = {"options": options, "keys": keys, "registry": registry, "metrics": metrics, "insecure": insecure}
-            how = {"healthcheck": healthcheck, "expect": expect, "join": join, "mode": mode}
-            self._apart = _make_apart(name, **where, **what, **how)
+            how |= {"group": group, "options": options, "mode": mode}
+            self._apart = _make_apart(name, healthcheck=healthcheck, **where, **how)
             super().__init__(caller_of(self._apart))
-            return
-        super().__init__(Caller(name or ALONE, group, check_member(options or Options()), self.status))
+        else:
+            super().__init__(Caller(name or ALONE, group, check_member(options or Options()), self.status))
+            self._configure(name, healthcheck=healthcheck, **where, **how)
+
+    def _configure(
+        self,
+        name: str | None,
+        *,
+        data_dir: str | os.PathLike[str] | None,
+        bind: str | None,
+        advertise: str | None,
+        peers: Mapping[str, str] | DnsName | str | None,
+        seeds: Sequence[str] | str | None,
+        expect: int | None,
+        join: bool,
+        leave_on_stop: bool,
+        keys: Keys | None,
+        insecure: bool,
+        registry: Registry | Unset | None,
+        metrics: int | str | None,
+        healthcheck: Callable[[], object] | None,
+    ) -> None:
+        """Check and keep the settings of a member that runs in this process."""
         self._data_dir = os.fspath(data_dir) if data_dir is not None else None
         self._bind, self._advertise, self._registry, self._healthcheck = bind, advertise, registry, healthcheck
         self._expect, self._join, self._site = expect, join, parse_site(metrics)
         self._unresolved, named = sort_peers(peer_list.read(peers) if isinstance(peers, str) else peers)
-        self._check = partial(check_members, name, bind, advertise, group)
+        self._check = partial(check_members, name, bind, advertise, self.group)
         self._addresses, self._keys = self._check(named), check_keys(keys, self.name)
         self._exposed = check_exposure(bind, insecure or keys is not None) and keys is None
-        check_expect(expect, None if self._unresolved else len(self._addresses))
+        self._leave_on_stop, self._seeds = leave_on_stop, None
+        if seeds is None:
+            check_expect(expect, None if self._unresolved else len(self._addresses))
+        elif peers or name is None or bind is None:
+            raise ConfigurationError("seeds: expected name and bind with them, and no peers")
+        else:
+            self._seeds, self._expect = check_seeds(seeds, self._addresses[name], expect, join), None
 
     # -- life
 
@@ -232,6 +270,8 @@ class Node(Coordinator):
         # So do programs of `coord lock run`. The wait for them leaves time to hand leadership over.
         left = deadline - min(1.0, timeout / 5) - loop.clock()
         stopped = self._control.gave_back(left) and stopped
+        if self._leave_on_stop:
+            _give_up_vote(loop, (deadline - loop.clock()) * _LEAVING)
         loop.stop(max(0.0, deadline - loop.clock()), end_session=stopped)
         if stopped and self._life is not None:
             self._life.release()
@@ -333,7 +373,7 @@ class Node(Coordinator):
 
     @property
     def _fingerprint(self) -> int:
-        return fingerprint(self.group, list(self._addresses))
+        return fingerprint(self.group, [] if self._seeds else list(self._addresses))
 
     def _make_loop(self, directory: DataDirectory | None) -> Loop:
         try:
@@ -397,6 +437,7 @@ class Node(Coordinator):
                 expect=self._expect or 0,
                 join=self._join,
                 volatile=directory is None,
+                seeds=self._seeds.kept_in(directory) if self._seeds and directory else self._seeds,
             )
         except BaseException:
             storage.close()
@@ -493,6 +534,15 @@ class Source:
         if node is None:
             raise ClosedError(f"member {self.name!r} has been stopped")
         return node._status(self._loop, 0)
+
+
+def _give_up_vote(loop: Loop, timeout: float) -> None:
+    """A member that cannot do so in time, or has ended already, stops as a voter."""
+    deadline = loop.clock() + timeout
+    with suppress(CoordError):
+        loop.call(lambda: member_of(loop).absence.leave(), max(0.0, timeout))
+        replica = member_of(loop)
+        loop.when(lambda: not (replica.absence.busy and replica.may_decide()) or None, deadline)
 
 
 def _stop_forgotten(loop: Loop, control: Control, unexpose: Callable[[], None] | None, life: LifeLock | None) -> None:

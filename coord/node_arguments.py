@@ -6,10 +6,11 @@ What must not live here: what follows from them (`coord.node`), keys and options
 from __future__ import annotations
 
 import resource
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from coord.errors import ConfigurationError
-from coord.peer_list import DnsName
+from coord.member.seeking import Seeds
+from coord.peer_list import MEMBERS_MAX, DnsName
 from coord.raft.membership import is_name
 from coord.system.logs import Log
 from coord.transports.address import is_lent, is_local, leads_to, parse_bind, parse_peer
@@ -78,6 +79,28 @@ def check_expect(expect: int | None, peers: int | None) -> None:
         raise ConfigurationError(
             f"expect={expect} of {peers} peers: expected a majority, {peers // 2 + 1}, up to all of them, {peers}"
         )
+
+
+def check_seeds(seeds: Sequence[str] | str, own: str, expect: int | None, join: bool) -> Seeds:
+    """own: the address at which the others dial this member."""
+    given = seeds.replace(",", " ").split() if isinstance(seeds, str) else seeds
+    if not isinstance(given, list | tuple) or not 0 < len(given) <= MEMBERS_MAX:
+        raise ConfigurationError(
+            f"seeds={seeds!r}: expected a list of 1 to {MEMBERS_MAX} addresses, as ['tcp://10.0.0.1:7400', ...]"
+        )
+    for address in given:
+        parse_peer(address, "seeds")
+    parse_peer(own, "advertise (or else bind)")
+    check_expect(expect, None)
+    addresses = tuple(dict.fromkeys(given))
+    if expect == len(addresses) + 1 and own not in addresses:
+        addresses += (own,)
+    if expect is not None and not join and expect <= len(addresses) // 2:
+        raise ConfigurationError(
+            f"expect={expect} of {len(addresses)} seeds: the others could found a second group; expected at least "
+            f"{len(addresses) // 2 + 1}, or fewer seeds"
+        )
+    return Seeds(addresses, 0 if join else expect or len(addresses))
 
 
 def warn_of_place(name: str, bind: str, dialled: str, clients: int, *, insecure: bool) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from coord.loading import await_parts, load_parts
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Unset
@@ -39,6 +39,8 @@ def open(
     healthcheck: Callable[[], object] | None = None,
     expect: int | None = None,
     join: bool = False,
+    seeds: Sequence[str] | str | None = None,
+    leave_on_stop: bool = False,
     cache: Sequence[str] = (),
     on_fork: Literal["raise", "attach"] = "raise",
     mode: Literal["auto", "thread", "process"] = "auto",
@@ -67,21 +69,11 @@ def open(
     Raises the errors of a `Node`; Unavailable if no process of this host serves the member within `timeout` seconds.
     """
     load_parts()
-    where = {"bind": bind, "advertise": advertise, "peers": peers, "group": group, "expect": expect, "join": join}
-    what = {"options": options, "registry": registry, "metrics": metrics, "insecure": insecure}
-    opened = Opened(
-        name,
-        data_dir=data_dir,
-        healthcheck=healthcheck,
-        cache=cache,
-        on_fork=on_fork,
-        mode=mode,
-        keys=keys,
-        stop_on_sigterm=stop_on_sigterm,
-        process=process,
-        **where,
-        **what,
-    )
+    member: dict[str, Any] = {"bind": bind, "advertise": advertise, "peers": peers, "group": group, "keys": keys}
+    member |= {"seeds": seeds, "expect": expect, "join": join, "leave_on_stop": leave_on_stop, "mode": mode}
+    member |= {"options": options, "registry": registry, "metrics": metrics, "insecure": insecure}
+    own: dict[str, Any] = {"healthcheck": healthcheck, "cache": cache, "on_fork": on_fork, "process": process}
+    opened = Opened(name, data_dir=data_dir, stop_on_sigterm=stop_on_sigterm, **own, **member)
     return opened.start_later() if lazy else opened.start(timeout)
 
 

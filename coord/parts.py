@@ -45,6 +45,7 @@ from coord.node_arguments import (
     check_expect,
     check_exposure,
     check_members,
+    check_seeds,
     sort_peers,
     warn_of_even,
     warn_of_place,

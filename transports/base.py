@@ -14,6 +14,9 @@ from typing import Protocol
 #: (route, frame): a frame that arrived, and the connection it came by. A route is only good for `reply` and `key_of`.
 Arrival = tuple[bytes, bytes]
 
+#: Begins the name of a peer of which only the address is known: any member may answer there.
+NAMELESS = "~"
+
 #: There is a connection to the peer.
 UP = "up"
 #: The connection to the peer ended.

@@ -16,7 +16,7 @@ from typing import Protocol
 import zmq
 
 from coord.errors import ConfigurationError
-from coord.transports.base import Arrival
+from coord.transports.base import NAMELESS, Arrival
 from coord.transports.poller import Poller
 
 KEY_BYTES = 32
@@ -104,6 +104,8 @@ class Door:
 
     def keys_of(self, peer: str | None) -> list[bytes]:
         """The keys that the member may have; None: those of all members. An empty key means no encryption."""
+        if peer is not None and peer.startswith(NAMELESS):
+            peer = None
         return [b""] if self._keys is None else self._keys.of_member(peer)
 
     def unlock(self, dealer: zmq.Socket[bytes], key: bytes) -> None:

@@ -14,7 +14,7 @@ from coord.api.config_map import ConfigMap
 from coord.api.status import LeaderChange
 from coord.errors import ConfigurationError
 from coord.machine.sessions import ending_key
-from coord.raft.membership import ADD, PROMOTE, REMOVE, REPLACE, is_name
+from coord.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, is_name
 from coord.transports.address import parse_peer
 
 if TYPE_CHECKING:
@@ -62,6 +62,14 @@ class Cluster:
         """Give a learner a vote as soon as it has caught up. Blocks until that is committed. Errors as for `add`."""
         _check(name)
         self._view().change(PROMOTE, name, "", False, False, timeout)
+
+    def demote(self, name: str, *, timeout: float | None = None) -> None:
+        """Make a voter a learner, until `promote`. Blocks until its vote counts no more. A leader then hands over.
+
+        MembershipError if fewer than three voters would be left, or too few of them answer. Errors as for `add`.
+        """
+        _check(name)
+        self._view().change(DEMOTE, name, "", True, False, timeout)
 
     def remove(self, name: str, *, force: bool = False, timeout: float | None = None) -> None:
         """Remove a member; it stops by itself when it hears of that. Blocks until it is no member any more. A leader

@@ -1,4 +1,4 @@
-"""`coord member add`, `promote`, `remove` and `replace`: change who the members of a running group are.
+"""`coord member add`, `promote`, `demote`, `remove` and `replace`: change who the members of a running group are.
 
 What must not live here: which changes are refused (`coord.raft.membership_changes`), how a node is asked
 (`coord.control.protocol`).
@@ -26,7 +26,7 @@ _FORCE = "even if too few voters that answer would be left; a majority has to ag
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = subparsers.add_parser("member", help="add, promote, remove or replace a member of a running group")
+    parser = subparsers.add_parser("member", help="add, promote, demote, remove or replace a member of a running group")
     changes = parser.add_subparsers(title="changes", metavar="CHANGE", required=True)
 
     add = _parser(changes, "add", "take in a new member", _ADD)
@@ -35,6 +35,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         "--learner", action="store_true", help="add it without a vote, for reading only, until you promote it"
     )
     _parser(changes, "promote", "let a learner vote, as soon as it has caught up")
+    _parser(changes, "demote", "make a voter a learner, if three voters are left")
     remove = _parser(changes, "remove", "let a member go", _REMOVE)
     remove.add_argument("--force", action="store_true", help=_FORCE)
     replace = _parser(changes, "replace", "give the place of a member whose disk is lost to a new one", _REPLACE)

@@ -76,6 +76,8 @@ def make(settings: NodeSettings, keys: Keys | None) -> Node:
         insecure=settings.insecure,
         expect=settings.expect,
         join=settings.join,
+        seeds=settings.seeds,
+        leave_on_stop=settings.leave_on_stop,
     )
 
 

@@ -23,6 +23,7 @@ TEXTS = {
     "name": "this member's name; default: a group of one",
     "bind": "where it listens for the others, tcp://ADDRESS:PORT or ipc://PATH",
     "advertise": "what the others dial, when that differs from --bind",
+    "seeds": "in place of --peers: addresses of some members, with commas between; join their group, or found it",
     "data_dir": "directory for its log and snapshots, its alone",
     "group": "name of the group; default: coord",
     "key": "file of this process's secret key, from coord keygen; default: no encryption",
@@ -34,8 +35,17 @@ TEXTS = {
 SWITCHES = {
     "insecure": "allow to listen beyond this machine, unencrypted and open to all",
     "join": "never found a group: wait to be taken into one, see coord member add",
+    "leave_on_stop": "give up the vote at a clean stop if three voters are left, until the next start",
 }
-_METAVARS = {"data_dir": "DIR", "name": "NAME", "group": "NAME", "key": "FILE", "allowed": "FILE", "metrics": "PORT"}
+_METAVARS = {
+    "data_dir": "DIR",
+    "name": "NAME",
+    "group": "NAME",
+    "key": "FILE",
+    "allowed": "FILE",
+    "metrics": "PORT",
+    "seeds": "LIST",
+}
 _NAMES = {*TEXTS, *SWITCHES, "expect", "peers", "options"}
 
 
@@ -56,6 +66,8 @@ class NodeSettings:
     control: str | None = None
     insecure: bool = False
     join: bool = False
+    seeds: list[str] | str | None = None
+    leave_on_stop: bool = False
     expect: int | None = None
 
 
@@ -84,12 +96,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     for name, text in SWITCHES.items():
         flag = {"action": "store_true", "default": None, "help": f"{text} (COORD_{name.upper()}=1)"}
-        parser.add_argument(f"--{name}", **flag)  # type: ignore[arg-type]
+        parser.add_argument(f"--{name.replace('_', '-')}", **flag)  # type: ignore[arg-type]
     parser.add_argument(
         "--expect",
         type=int,
         metavar="COUNT",
-        help="how many of the peers must be up for a group to be founded (COORD_EXPECT)",
+        help="how many of the peers or seeds must be up for a group to be founded (COORD_EXPECT)",
     )
     parser.add_argument(
         "--config", metavar="FILE", help="TOML with the same names, and tables [peers] and [options] (COORD_CONFIG)"
@@ -179,7 +191,7 @@ def _read_file(path: str) -> dict[str, Any]:
         wanted = bool if name in SWITCHES else int if name == "expect" else str if name in TEXTS else dict
         if name == "peers" and type(value) is str:
             found[name] = parse_peers(value, f"{path}: peers")
-        elif type(value) is not wanted:
+        elif type(value) is not wanted and (name, type(value)) != ("seeds", list):
             raise ConfigurationError(f"{path}: {name} is a {type(value).__name__}; expected {_KINDS[wanted]}")
     return found
 

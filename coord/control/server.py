@@ -380,6 +380,8 @@ class ControlServer:
             cluster.remove(name, force=force, timeout=timeout)
         elif change == "promote":
             cluster.promote(name, timeout=timeout)
+        elif change == "demote":
+            cluster.demote(name, timeout=timeout)
         else:
             raise CommandError(f"there is no change {change!r}", USAGE)
 

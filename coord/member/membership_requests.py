@@ -15,8 +15,19 @@ from typing import TYPE_CHECKING
 from coord.errors import ConfigurationError, CoordError, MembershipError, OutcomeUnknown
 from coord.member.context import MemberContext
 from coord.member.roster_changes import RosterChanges
-from coord.raft.membership import ADD, PROMOTE, REMOVE, REPLACE, Change, MemberRecord, Membership, ghost_of, is_name
-from coord.raft.membership_changes import Verdict, changed_by, objection
+from coord.raft.membership import (
+    ADD,
+    DEMOTE,
+    PROMOTE,
+    REMOVE,
+    REPLACE,
+    Change,
+    MemberRecord,
+    Membership,
+    ghost_of,
+    is_name,
+)
+from coord.raft.membership_changes import Verdict, changed_by, objection, too_new
 from coord.raft.messages import ChangeRequest, ChangeResponse
 from coord.raft.roles import LEADER
 from coord.transports.address import parse_peer
@@ -66,6 +77,8 @@ class Wish:
     index: int = 0
     #: Why the leader has not made it yet.
     reason: str = ""
+    #: It is asked for only while this is true of the committed membership; otherwise `done` gets None.
+    needed: Callable[[Membership], bool] | None = None
 
     @property
     def may_be_made(self) -> bool:
@@ -84,6 +97,8 @@ class Wish:
             return record.address == self.address
         if self.kind == PROMOTE:
             return record.voter or record.promote
+        if self.kind == DEMOTE:
+            return not (record.voter or record.promote) and record.away != self.learner
         if record.address != self.address:
             return False
         # A member that was never heard of has no incarnation to compare: its ghost tells that it was replaced.
@@ -151,7 +166,7 @@ class MembershipRequests:
         elif wrong := _wrong(message.change.kind, message.change.name, message.change.address):
             verdict = Verdict(0, wrong)
         else:
-            verdict = self._change(message.change)
+            verdict = self.attempt(message.change)
             if not verdict.index and not verdict.again:
                 self._refused[sender.incarnation] = message.number
         response = ChangeResponse(core.term, message.number, verdict.index, verdict.again, verdict.reason)
@@ -181,8 +196,13 @@ class MembershipRequests:
         # A snapshot skipped the entries that would tell. The change counts as made if the members are as wanted.
         wish.made = wish.made or (skipped and index > wish.since and wish.is_made(membership))
         if wish.made:
+            if wish.kind == DEMOTE and wish.name in membership.outgoing and wish.is_made(membership):
+                return  # its vote still counts
             if wish.kind != REMOVE or not membership.outgoing:
                 self._finish(wish, None)
+            return
+        if wish.needed is not None and not wish.needed(membership):
+            self._finish(wish, None)
             return
         if skipped:
             # A new request could make the change a second time.
@@ -193,6 +213,9 @@ class MembershipRequests:
         )
         if waiting or core.leader is None:
             return
+        if reason := too_new(membership, wish.kind, wish.name):
+            wish.reason = reason  # the leader may be unable to read the request
+            return
         self._number += 1
         if wish.kind == REMOVE:
             wish.before = membership.members.get(wish.name) or wish.before
@@ -202,12 +225,13 @@ class MembershipRequests:
         change = Change(wish.kind, wish.name, index, wish.address, wish.learner, wish.force)
         wish.asked[index] = change
         if core.role == LEADER:
-            self._take(wish, self._change(change))
+            self._take(wish, self.attempt(change))
         else:
             wish.sent, wish.answered = True, False
             replica.send(core.leader, ChangeRequest(core.term, wish.number, change))
 
-    def _change(self, change: Change) -> Verdict:
+    def attempt(self, change: Change) -> Verdict:
+        """Leader: begin the change now, or say why not."""
         reason = self._roster.objection(change)
         return (
             Verdict(0, reason, again=True) if reason else self._replica.core.change_members(self._replica.now, change)

@@ -26,6 +26,7 @@ from coord.engine.watches import Watches
 from coord.errors import CoordError, IdentityError, OutcomeUnknown, StorageError
 from coord.machine.state_machine import Machine
 from coord.member import joining
+from coord.member.absence import Absence
 from coord.member.clients.service import Service
 from coord.member.divergence import Comparison
 from coord.member.joining import Joining
@@ -35,6 +36,7 @@ from coord.member.membership_requests import MembershipRequests
 from coord.member.peer_news import PeerNews
 from coord.member.refusals import Refusals
 from coord.member.registers import Registers
+from coord.member.seeking import Seeds, Seeking
 from coord.member.short_turn import ShortTurn
 from coord.member.snapshots import Background, Snapshots
 from coord.options import Options
@@ -63,6 +65,7 @@ from coord.raft.messages import (
     Refused,
     RenewSnapshot,
     RoleChange,
+    SeedMessage,
     Send,
     SendSnapshot,
     SnapshotChunk,
@@ -110,6 +113,7 @@ class Replica(ShortTurn):
         expect: int = 0,
         join: bool = False,
         volatile: bool = False,
+        seeds: Seeds | None = None,
     ) -> None:
         """Recover from `storage`. Raises StorageError when it cannot be read. `epoch`: the group's, should this member
         found it. `alone`: an older process of this member is certainly dead. `keep_group_number` is given the
@@ -145,7 +149,7 @@ class Replica(ShortTurn):
             identity.incarnation,
             Settings.of(options),
             rng,
-            joining.start_of(recovered, identity, addresses, expect, join),
+            joining.start_of(recovered, identity, addresses, expect, join or seeds is not None),
             now,
         )
         protocol.check(self.core.membership.protocol, identity.speaks)
@@ -160,6 +164,7 @@ class Replica(ShortTurn):
         self.registers = Registers(self, recovered, background, volatile)
         self.membership_requests, self.service = MembershipRequests(self, self.registers.changes), Service(self, group)
         self.joining = Joining(self, group, addresses, volatile)
+        self.seeking, self.absence = Seeking(self, group, addresses.get(identity.name, ""), seeds), Absence(self)
         self.refusals, self.leaders, self.peer_news = Refusals(self, group), LeaderHistory(self), PeerNews(self)
         self.outbox = Outbox(lambda: rng.getrandbits(64), 4 * options.heartbeat, options.max_batch_bytes)
         self._outbox_term = 0
@@ -304,6 +309,7 @@ class Replica(ShortTurn):
             if self.leader_tasks is not None:
                 self.leader_tasks.when_due()
             self.joining.when_due()
+            self.seeking.when_due()
             self.own.when_due()
             if heartbeat and self.leader_tasks is not None:
                 self.leader_tasks.with_heartbeat()
@@ -356,7 +362,7 @@ class Replica(ShortTurn):
 
     def _deadline(self) -> float:
         self._core_due = self.core.deadline()
-        deadline = self.snapshots.due()
+        deadline = min(self.snapshots.due(), self.seeking.deadline())
         if len(self.numbering) or len(self.membership_requests) or self.service.is_busy():
             deadline = min(deadline, self._housekeeping_due)
         elif self.core.role == LEADER or self.service.clients:
@@ -378,6 +384,7 @@ class Replica(ShortTurn):
             if self.counters.dropped(error.reason):
                 _net_log.warning("%s: dropped a frame: %s (first of its kind)", self.identity.name, error)
             self.refusals.answer(error.stranger)
+            self.seeking.overhear(frame)
             return
         if type(message) is Unknown and is_for_one(frame) and same_cluster(sender, self.identity):
             self.core.refused_by(self.now, sender.name, sender.incarnation, message.reason)
@@ -399,6 +406,8 @@ class Replica(ShortTurn):
             self.own.on_response(sender.name, message)
         elif isinstance(message, Introduction):
             self.joining.introduced(sender, message)
+        elif isinstance(message, SeedMessage):
+            self.seeking.step(sender, message)
         elif isinstance(message, ChangeRequest):
             self.membership_requests.answer(sender, message)
         elif isinstance(message, ChangeResponse):
@@ -455,6 +464,7 @@ class Replica(ShortTurn):
             self.refusals.over()
             self.own.renew_now()
             self.membership_requests.look()
+            self.absence.look()
 
     def _on_membership(self, command: MembershipChange) -> None:
         self.connect()
@@ -465,6 +475,7 @@ class Replica(ShortTurn):
         if command.committed:
             self.keep_group(command.membership.group_number, self.identity.fingerprint)
             self.membership_requests.look()
+            self.absence.look()
 
     def keep_group(self, number: int, fingerprint: int) -> None:
         """From now on, also after a restart, this member belongs to that group."""
@@ -538,7 +549,7 @@ class Replica(ShortTurn):
         self.membership_requests.look()
 
     def connect(self) -> None:
-        self._set_peers(self.peers())
+        self._set_peers(self.peers() | self.seeking.dialled)
 
     def peers(self) -> dict[str, str]:
         """The other members' names, and the addresses at which this one reaches them."""

@@ -1,7 +1,7 @@
 """What a leader does so that the acceptors of the registers follow the voters.
 
-A new voter becomes an acceptor afterwards. One that is to be removed stops being an acceptor first: a removed member
-stops at once, and the change may need it for the old majority.
+A new voter becomes an acceptor afterwards. One that is to be removed or demoted stops being an acceptor first: it may
+stop at once, and the change may need it for the old majority.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from coord.machine.roster import Roster, Who
 from coord.member.context import MemberContext
 from coord.paxos.engine import Paxos
 from coord.raft.batch import encode_entry
-from coord.raft.membership import REMOVE, REPLACE, Change, ghost_name
+from coord.raft.membership import DEMOTE, REMOVE, REPLACE, Change, ghost_name
 from coord.raft.membership_changes import objection
 
-#: Seconds for which a member is kept out of the acceptors after its removal was last asked for.
+#: Seconds for which a member is kept out of the acceptors after its removal or demotion was last asked for.
 _LEAVING_SECONDS = 10.0
 
 
@@ -24,6 +24,7 @@ class RosterChanges:
     def __init__(self, member: MemberContext) -> None:
         self._member = member
         self._leaving, self._leaving_until = "", -math.inf
+        self._demoting = False
         #: Term and log index of the last step that was proposed.
         self._proposed = (0, 0)
 
@@ -33,7 +34,8 @@ class RosterChanges:
         core, roster = member.core, member.machine.roster
         if not self._is_settled() or not core.accepting:
             return False
-        if member.now > self._leaving_until or self._leaving not in core.membership.members:
+        staying = core.voters if self._demoting else core.membership.members
+        if member.now > self._leaving_until or self._leaving not in staying:
             self._leaving = ""
         step = self._step(self._leaving, bool(roster.incoming) and paxos.rescanned(roster.epoch))
         if step is roster:
@@ -48,12 +50,12 @@ class RosterChanges:
         in_use = roster.epoch or self._proposed[0] == core.term
         if (
             not in_use
-            or change.kind not in (REMOVE, REPLACE)
+            or change.kind not in (DEMOTE, REMOVE, REPLACE)
             or not core.leads_surely
             or objection(core.membership, change)
         ):
             return ""
-        leaving = change.name if change.kind == REMOVE else ""
+        leaving = change.name if change.kind != REPLACE else ""
         if self._is_settled() and not roster.incoming and not self._step(leaving).incoming:
             return ""
         present = [(seat.name, seat.incarnation) for seat in roster.seats if seat.number in roster.acceptors]
@@ -61,6 +63,7 @@ class RosterChanges:
             return "" if change.force else "too few acceptors of the registers answer; bring them back, or force it"
         if leaving and self._leaving in ("", leaving):
             self._leaving, self._leaving_until = leaving, member.now + _LEAVING_SECONDS
+            self._demoting = change.kind == DEMOTE
         return "the registers are being copied to their next acceptors"
 
     def _is_settled(self) -> bool:

@@ -25,8 +25,8 @@ FIRST_PROTOCOL = 1
 _PROTOCOL_LIMIT = 256
 
 #: What `Change` can ask for.
-ADD, PROMOTE, REMOVE, REPLACE = "add", "promote", "remove", "replace"
-CHANGES = (ADD, PROMOTE, REMOVE, REPLACE)
+ADD, PROMOTE, DEMOTE, REMOVE, REPLACE = "add", "promote", "demote", "remove", "replace"
+CHANGES = (ADD, PROMOTE, REMOVE, REPLACE, DEMOTE)
 
 
 @dataclass(slots=True, frozen=True)
@@ -41,6 +41,8 @@ class MemberRecord:
     leaving: bool = False
     #: The newest version of the protocol it is known to speak; 0: not yet known.
     protocol: int = 0
+    #: A learner that gave up its vote when it stopped, and asks for it again when it runs.
+    away: bool = field(default=False, repr=False)
 
     @property
     def has_vote(self) -> bool:
@@ -101,7 +103,7 @@ class Membership:
 
     def encode(self) -> bytes:
         rows = [
-            [name, m.address, m.incarnation, m.voter, m.promote, m.leaving, m.protocol]
+            [name, m.address, m.incarnation, m.voter, m.promote, m.leaving, m.protocol, *([True] if m.away else [])]
             for name, m in self.members.items()
         ]
         encoded: bytes = msgpack.packb([self.group_number, rows, self.outgoing, self.ghosts, self.protocol])
@@ -118,7 +120,7 @@ class Change:
     expected: int
     #: ADD, REPLACE: the address that the other members connect to.
     address: str = ""
-    #: ADD, REPLACE: it is to stay a learner.
+    #: ADD, DEMOTE, REPLACE: it is to stay a learner.
     learner: bool = False
     #: Make the change even if too few of the remaining voters have answered lately.
     force: bool = False
@@ -154,7 +156,7 @@ def read_membership(payload: bytes) -> Membership:
         membership = Membership(members, group_number, tuple(outgoing), tuple(ghosts), protocol)
     except (ValueError, TypeError, AttributeError, msgpack.UnpackException) as error:
         raise ValueError(f"not a membership: {error}") from error
-    whole = len(members) == len(rows) and all(len(row) == 7 for row in rows)
+    whole = len(members) == len(rows) and all(len(row) == 7 or (len(row) == 8 and row[7] is True) for row in rows)
     if not (whole and all(_is_record(*item) for item in members.items())):
         raise ValueError(f"not a membership: {rows!r}")
     if not _is_whole(membership):
@@ -171,6 +173,7 @@ def _is_record(name: object, record: MemberRecord) -> bool:
         and 0 <= record.incarnation < 1 << 64
         and {type(record.voter), type(record.promote), type(record.leaving)} == {bool}
         and not (record.promote and record.voter)
+        and not (record.away and (record.promote or record.has_vote))
         and type(record.protocol) is int
         and 0 <= record.protocol < _PROTOCOL_LIMIT
     )

@@ -16,6 +16,8 @@ from dataclasses import dataclass, replace
 from coord.raft import leadership_transfer
 from coord.raft.membership import (
     ADD,
+    DEMOTE,
+    FIRST_PROTOCOL,
     PROMOTE,
     REPLACE,
     Change,
@@ -31,6 +33,8 @@ from coord.raft.state import State
 
 #: Every membership is one entry, read and written whole, so its size is limited.
 MEMBERS_MAX = 99
+#: No demotion leaves fewer voters: two survive no failure.
+VOTERS_MIN = 3
 #: Bytes that a membership may have after ADD: a change may lengthen it for a time, and it must fit in a message.
 _MEMBERSHIP_BYTES_MAX = 12 << 10
 #: How many changes may wait for answers from the voters that must decide after them.
@@ -88,6 +92,8 @@ def objection(membership: Membership, change: Change) -> str:
     """Why `change` cannot be made to `membership`, no matter who is alive; "" if it can."""
     record = membership.members.get(change.name)
     names = ", ".join(membership.members)
+    if reason := too_new(membership, change.kind, change.name):
+        return reason
     if change.kind == ADD:
         if record is not None:
             return f"{change.name!r} is a member already; members are {names}"
@@ -103,6 +109,8 @@ def objection(membership: Membership, change: Change) -> str:
         return f"{change.name!r} is no member; members are {names}"
     if change.kind == PROMOTE and (record.voter or record.promote):
         return f"{change.name!r} is a voter already, or becomes one as soon as it has caught up"
+    if change.kind == DEMOTE and (reason := _keeps_vote(membership, change)):
+        return reason
     after = changed_by(membership, change)
     if after == membership:
         return f"{change.name!r} was never heard, so nothing of it is to be replaced: start it"
@@ -118,6 +126,26 @@ def objection(membership: Membership, change: Change) -> str:
     return ""
 
 
+def too_new(membership: Membership, kind: str, name: str) -> str:
+    """Why some member may be unable to read such a change; "" if all can."""
+    if membership.protocol > FIRST_PROTOCOL or kind != DEMOTE:
+        return ""
+    return "a demotion needs protocol version 2, which is in force once all members have run with a release that has it"
+
+
+def _keeps_vote(membership: Membership, change: Change) -> str:
+    name, record = change.name, membership.members[change.name]
+    if changed_by(membership, change) == membership or not (record.voter or record.promote or record.away):
+        return f"{name!r} is a learner already"
+    if name in map(ghost_name, membership.ghosts):
+        return f"{name!r} has yet to take the place of its lost predecessor; wait until it votes, or remove it"
+    if record.voter and sum(member.voter for member in membership.members.values()) <= VOTERS_MIN:
+        return f"without {name!r} fewer than {VOTERS_MIN} voters would be left; add another member first"
+    if record.voter and not record.incarnation:
+        return f"{name!r} was never heard; start it, or remove it"
+    return ""
+
+
 def changed_by(membership: Membership, change: Change) -> Membership:
     """The membership that begins `change`. Pure."""
     name, record = change.name, membership.members.get(change.name)
@@ -125,9 +153,12 @@ def changed_by(membership: Membership, change: Change) -> Membership:
         return membership.with_record(name, MemberRecord(change.address, voter=False, promote=not change.learner))
     assert record is not None
     if change.kind == PROMOTE:
-        return membership.with_record(name, replace(record, promote=True))
+        return membership.with_record(name, replace(record, promote=True, away=False))
+    if change.kind == DEMOTE:
+        demoted = membership.with_record(name, replace(record, voter=False, promote=False, away=not change.learner))
+        return replace(demoted, outgoing=membership.voters) if record.voter else demoted
     if change.kind == REPLACE:
-        becomes = (record.voter or record.promote) and not change.learner
+        becomes = (record.voter or record.promote or record.away) and not change.learner
         fresh = MemberRecord(change.address or record.address, voter=False, promote=becomes)
         ghosts = (*membership.ghosts, ghost_of(name, record.incarnation)) if record.voter else membership.ghosts
         return replace(membership, ghosts=ghosts).with_record(name, fresh)
@@ -160,7 +191,9 @@ def under_way(membership: Membership) -> str:
         return "its entry has not committed yet"
     leaving = [name for name, member in membership.members.items() if member.leaving]
     joining = [name for name, member in membership.members.items() if member.voter and name not in membership.outgoing]
-    return ", ".join([*(f"{name} leaves" for name in leaving), *(f"{name} becomes a voter" for name in joining)])
+    demoted = [name for name in membership.electorate() if not membership.members[name].has_vote]
+    steps = (leaving, "leaves"), (joining, "becomes a voter"), (demoted, "becomes a learner")
+    return ", ".join(f"{name} {step}" for names, step in steps for name in names)
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -222,8 +255,12 @@ def _caught_up(core: State) -> list[str]:
 
 
 def _resign(core: State) -> None:
-    """The change that removed this leader is complete, so it hands over to a member that stays (trap 28)."""
-    if leadership_transfer.begin(core, None):
+    """The change that removed or demoted this leader is complete, so it hands over to a voter (trap 28)."""
+    if not leadership_transfer.begin(core, None):
+        return
+    if core.name in core.membership.members:
+        core.become_follower(core.term, None, "demoted")
+    else:
         core.become_follower(core.term, None, "removed from the group")
 
 

@@ -7,8 +7,10 @@ them into bytes; `coord.raft.core` decides when and why a message is sent.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from enum import IntEnum
 
 from coord.raft.batch import Batch
+from coord.raft.founding import Pledge
 from coord.raft.membership import Change, Membership
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -233,6 +235,57 @@ class Introduction:
 
 
 @dataclass(slots=True)
+class Seek:
+    """To whichever member listens at a seed's address: is there a group, and has it a place for the sender?"""
+
+    #: Always 0, as in the two answers: they belong to no term.
+    term: int
+    #: As in Introduction.
+    group: int
+    #: The sender's number for that address. The response repeats it.
+    seed: int
+    #: The sender has no log.
+    empty: bool
+    #: Frames for this other incarnation of its name arrive at the sender; 0: none do.
+    succeeds: int
+    #: The log index of a committed membership that names the sender's data directory; 0: it knows of none.
+    belonged: int
+    address: str
+
+
+class Standing(IntEnum):
+    """What a seed says of itself."""
+
+    #: It has no data, and would found a group. The text is its address.
+    EMPTY = 1
+    #: It belongs to the group. The text is the address of the leader, if it knows of one other than itself.
+    MEMBER = 2
+    #: It leads the group, which has no place for the one that asked. The text says why, as with those below.
+    REFUSES = 3
+    #: It knows that the one that asked has lost its place.
+    REMOVED = 4
+    #: It neither belongs to the group nor would found it.
+    APART = 5
+
+
+@dataclass(slots=True)
+class SeekResponse:
+    term: int
+    seed: int
+    #: A `Standing`; any other number is ignored.
+    standing: int
+    text: str
+
+
+@dataclass(slots=True)
+class Founding:
+    """Follows the SeekResponse of a seed that has promised anything: see `coord.raft.founding`."""
+
+    term: int
+    pledge: Pledge
+
+
+@dataclass(slots=True)
 class PaxosMessages:
     """For the registers: see `coord.paxos.messages`."""
 
@@ -297,8 +350,11 @@ class KeepaliveResponses:
 
 
 SessionMessage = Keepalive | KeepaliveResponse | Keepalives | KeepaliveResponses
+SeedMessage = Seek | SeekResponse | Founding
 #: Every message between members.
-AnyMessage = Message | SessionMessage | Introduction | MemberAlive | PaxosMessages | ChangeRequest | ChangeResponse
+AnyMessage = (
+    Message | SessionMessage | SeedMessage | Introduction | MemberAlive | PaxosMessages | ChangeRequest | ChangeResponse
+)
 
 # ---------------------------------------------------------------------------------------------------------------------
 # What a member keeps on disk.

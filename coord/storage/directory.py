@@ -160,6 +160,10 @@ class DataDirectory:
             _write_anew(self.files, self.path, BOOT, boot)
         return bool(boot) and before == boot
 
+    def write(self, name: str, data: bytes) -> None:
+        """Replace a small file in one step, durably. Blocks on the disk; may raise OSError."""
+        _write_anew(self.files, self.path, name, data)
+
     def lost(self) -> bool:
         """Whether the lock's file is certainly not at its path any more: the directory was deleted or moved, so another
         process may take itself for this member."""
@@ -338,8 +342,8 @@ def compare(path: str, found: StoredIdentity, group: str, name: str, fingerprint
         # Once there is a group, its log says who the members are, and `peers` only where to find them.
         raise IdentityError(
             f"data_dir {path!r} was formatted for a group {group!r} founded with other members or addresses than those "
-            "given now; nothing was changed; give the same `peers` as at the first start, or empty the directory if "
-            "this really is a new group"
+            "given now; nothing was changed; give the same `peers` as at the first start, or `seeds` if it had those, "
+            "or empty the directory if this really is a new group"
         )
 
 

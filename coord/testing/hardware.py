@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from coord.member.seeking import Seeds
+
 
 @dataclass(slots=True)
 class Hardware:
@@ -28,6 +30,8 @@ class Start:
     peers: Mapping[str, str]
     expect: int = 0
     join: bool = False
+    #: With these, `peers` has only the member itself.
+    seeds: Seeds | None = None
 
 
 class Clock:

@@ -259,8 +259,8 @@ class Process:
             group=simulation.group,
             expect=self.start.expect,
             join=self.start.join,
+            seeds=self.start.seeds and self.start.seeds.kept_in(self._directory),
         )
-
         self.replica.service.reply, self.replica.peer_news.doubt = self._reply, self._doubt
 
     def _open(self) -> SimStorage:
@@ -278,7 +278,7 @@ class Process:
             DATA,
             group=simulation.group,
             name=self.member,
-            fingerprint=fingerprint(simulation.group, list(self.start.peers)),
+            fingerprint=fingerprint(simulation.group, [] if self.start.seeds else list(self.start.peers)),
             mint=format,
             files=self.disk,
         )

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from coord.raft.batch import DamagedBatch, read_batch
+from coord.raft.founding import Pledge, read_pledge
 from coord.raft.membership import ANY, CHANGES, NAME_BYTES_MAX, Change, Membership, read_membership
 from coord.raft.membership import is_name as is_name
 from coord.raft.messages import (
@@ -29,6 +30,7 @@ from coord.raft.messages import (
     AppendResponse,
     ChangeRequest,
     ChangeResponse,
+    Founding,
     Heartbeat,
     HeartbeatResponse,
     Introduction,
@@ -42,6 +44,8 @@ from coord.raft.messages import (
     ProposeResponse,
     ReadRequest,
     ReadResponse,
+    Seek,
+    SeekResponse,
     SnapshotChunk,
     SnapshotMeta,
     SnapshotOffer,
@@ -138,6 +142,14 @@ class _Change(_Tail):
         if not 0 <= row[2] < NUMBER_LIMIT or msgpack.packb(row) != encoded:
             raise BadFrame("field", f"a change that is not as it would be written: {row!r}")
         return Change(*row)
+
+
+class _Pledge(_Tail):
+    def write(self, value: Pledge) -> list[bytes]:
+        return [value.encode()]
+
+    def read(self, frame: bytes, offset: int, term: int, fixed: tuple[Any, ...]) -> Pledge:
+        return read_pledge(frame[offset:])
 
 
 class _Batches(_Tail):
@@ -289,6 +301,9 @@ _KINDS: dict[int, _Kind] = {
         _kind(24, ChangeResponse, "NN?", _Text()),
         _kind(25, MemberAlive, "QNN", _Text(), since=2),
         _kind(26, PaxosMessages, "", _Tail(), since=2),
+        _kind(27, Seek, "QN?QN", _Text(), since=2),
+        _kind(28, SeekResponse, "NB", _Text(), since=2),
+        _kind(29, Founding, "", _Pledge(), since=2),
     )
 }
 _KIND_OF: dict[Callable[..., AnyMessage], _Kind] = {kind.build: kind for kind in _KINDS.values()}
@@ -374,8 +389,10 @@ def _check_parties(
     """Check, before the body is read, that the frame is for us, and of our group or of a kind that any may send."""
     if not is_name(sender.name) or sender.incarnation == ANY:
         raise BadFrame("sender", f"{sender.name!r}, incarnation {sender.incarnation}")
+    if kind.build is Seek and not recipient and recipient_incarnation == ANY:
+        return  # its sender knows only an address
     if not same_cluster(sender, receiver):
-        if kind.build is Unknown:
+        if kind.build in (Unknown, SeekResponse, Founding):
             # The answer to a frame of ours: only its recipient knows our incarnation. It is not answered itself.
             admitted, stranger = recipient_incarnation == receiver.incarnation != ANY, None
         else:

@@ -14,6 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coord.raft.batch import COMMANDS, KINDS, NOOP, Batch, encode_entry, make_batch
+from coord.raft.founding import Pledge
 from coord.raft.membership import ADD, CHANGES, Change, MemberRecord, Membership, ghost_of, is_name, membership_of
 from coord.raft.messages import (
     AnyMessage,
@@ -21,6 +22,7 @@ from coord.raft.messages import (
     AppendResponse,
     ChangeRequest,
     ChangeResponse,
+    Founding,
     Heartbeat,
     HeartbeatResponse,
     Introduction,
@@ -35,6 +37,8 @@ from coord.raft.messages import (
     ProposeResponse,
     ReadRequest,
     ReadResponse,
+    Seek,
+    SeekResponse,
     SnapshotChunk,
     SnapshotMeta,
     SnapshotOffer,
@@ -47,7 +51,7 @@ from coord.raft.messages import (
 )
 from coord.wire import frame as frames
 from coord.wire import peer_codec
-from coord.wire.frame import BadFrame, Identity, fingerprint, is_for_one, same_cluster
+from coord.wire.frame import BadFrame, Identity, fingerprint, is_for_one, read_header, same_cluster
 from coord.wire.peer_codec import Envelope, decode, encode
 from coord.wire.version import NEWEST, OLDEST
 from work import events
@@ -110,6 +114,9 @@ SAMPLES: dict[str, AnyMessage] = {
     "member alive": MemberAlive(0, 0xABCD << 48, 4711, 241095, "f848228f-17be/4026531836 /srv/coord"),
     "change request": ChangeRequest(5, 9, Change(ADD, "d", 12, "tcp://10.0.0.4:7400", learner=True, force=True)),
     "change response": ChangeResponse(5, 9, 13, again=True, reason="später"),
+    "seek": Seek(0, 0xFEDC << 48, 2, True, 0xABCD << 48, 12, "tcp://10.0.0.4:7400"),
+    "seek response": SeekResponse(0, 2, 1, "tcp://10.0.0.1:7400"),
+    "founding": Founding(0, Pledge((2, 7), (1, 9), Membership({"a": MemberRecord("ipc://a", 9)}, 5, protocol=2))),
 }
 
 
@@ -226,6 +233,9 @@ MESSAGES: st.SearchStrategy[AnyMessage] = st.one_of(
     st.builds(KeepaliveResponses, term, number, st.lists(st.tuples(u64, number, st.booleans()), max_size=4)),
     st.builds(Introduction, term, u64, st.booleans(), texts),
     st.builds(PaxosMessages, term, st.binary(max_size=20)),
+    st.builds(Seek, term, u64, number, st.booleans(), u64, number, texts),
+    st.builds(SeekResponse, term, number, st.integers(0, 255), texts),
+    st.builds(Founding, term, st.builds(Pledge, st.tuples(st.integers(0, 1 << 62), u64))),
     st.builds(MemberAlive, term, u64, number, number, texts),
     st.builds(
         ChangeRequest,
@@ -333,7 +343,7 @@ def test_a_message_of_a_later_version_is_neither_said_nor_heard_before(monkeypat
 #: What has a tail of its own.
 MAY_BE_LONGER = (
     *(SnapshotOffer, TransferRefused, Unknown, Introduction, MemberAlive, PaxosMessages, ChangeRequest, ChangeResponse),
-    *(Keepalives, KeepaliveResponses),
+    *(Keepalives, KeepaliveResponses, Seek, SeekResponse, Founding),
 )
 
 
@@ -487,7 +497,8 @@ def believed_or_refused(frame: bytes) -> None:
     if isinstance(envelope, str):
         return
     (meant,) = struct.unpack_from("<Q", frame, 44)
-    assert encode(envelope.sender, "b", envelope.message, recipient_incarnation=meant, version=frame[3]) == frame
+    to = "" if type(envelope.message) is Seek and not read_header(frame, NEWEST).recipient else "b"
+    assert encode(envelope.sender, to, envelope.message, recipient_incarnation=meant, version=frame[3]) == frame
 
 
 @given(st.binary(max_size=300))

@@ -1,0 +1,91 @@
+"""What a member of a group answers to a process that seeks it, and which place the leader gives to that process.
+
+A free name is added. A name that is taken goes to a process without data only if the member is silent, and what is
+sent to its address arrives at that process. Silence alone proves nothing: the member may be cut off, or restart.
+
+Nothing is remembered here. The process asks until it hears a leader, and each question is judged by the present facts.
+
+What must not live here: the side that asks (`coord.member.seeking`).
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from coord.errors import ConfigurationError
+from coord.member.joining import Joinable, Joining
+from coord.raft.membership import ADD, REPLACE, Change
+from coord.raft.messages import Introduction, Seek, Standing
+from coord.system.logs import Log
+from coord.transports.address import parse_peer
+from coord.wire.frame import Identity
+
+_log = Log("coord.raft")
+
+#: Longest election timeouts of silence before a member is replaced. One that has moved says so within the first.
+_SILENCE = 2
+_WAIT = Standing.MEMBER, ""
+
+
+class Admitting(Joinable, Protocol):
+    @property
+    def joining(self) -> Joining: ...
+
+
+def answer(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Standing, str]:
+    """Act on `seek`; returns the standing and the text of the response."""
+    core, name = replica.core, sender.name
+    if not is_address(seek.address):
+        return Standing.REFUSES, f"nobody can dial {seek.address!r}"
+    index, committed = core.history.at(core.commit)
+    record = committed.members.get(name)
+    if 0 < seek.belonged < index and (record is None or record.incarnation != sender.incarnation):
+        return Standing.REMOVED, (
+            f"the group removed {name!r}, or gave its place to another data directory; to let it join again, give it "
+            "an empty data directory"
+        )
+    if sender.group_number and core.membership.has(name, sender.incarnation):
+        replica.joining.introduced(sender, Introduction(0, seek.group, False, seek.address))
+    if core.leads_surely and seek.empty:
+        return _give_place(replica, sender, seek)
+    return Standing.MEMBER, replica.joining.peers().get(core.leader or "", "")
+
+
+def is_address(text: str) -> bool:
+    try:
+        parse_peer(text)
+    except ConfigurationError:
+        return False
+    return True
+
+
+def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Standing, str]:
+    core, name = replica.core, sender.name
+    record = core.membership.members.get(name)
+    if record is not None and record.incarnation == sender.incarnation:
+        return _WAIT
+    if core.history.names(name, sender.incarnation):
+        return Standing.REFUSES, f"this data directory was {name!r} before, and lost its place; give it an empty one"
+    if record is None:
+        return _change(replica, ADD, name, seek.address)
+    address = replica.joining.address_of(name, record)
+    patience = _SILENCE * replica.options.election_timeout[1]
+    silent = name != core.name and replica.now - core.progress[name].contact > patience
+    if not record.incarnation and not record.has_vote and silent and address != seek.address:
+        return _change(replica, REPLACE, name, seek.address)  # nobody has ever taken that place
+    if address != seek.address:
+        return Standing.REFUSES, (
+            f"the name {name!r} is taken by the member at {address}; give this one another name, or if that member is "
+            "lost, replace or remove it"
+        )
+    if silent and record.incarnation and seek.succeeds == record.incarnation:
+        return _change(replica, REPLACE, name, address)
+    return _WAIT
+
+
+def _change(replica: Admitting, kind: str, name: str, address: str) -> tuple[Standing, str]:
+    core = replica.core
+    verdict = replica.membership_requests.attempt(Change(kind, name, core.history.latest_index, address))
+    if verdict.index:
+        _log.info("%s: %s %s, which asked for a place from %s", core.name, kind, name, address)
+    return _WAIT if verdict.index or verdict.again else (Standing.REFUSES, verdict.reason)

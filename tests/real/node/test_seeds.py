@@ -1,0 +1,147 @@
+"""Join or found, leaving the vote, and long names: through each way to run a member, with real sockets."""
+
+import shutil
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+
+import coord
+from coord.transports.curve import new_secret, public_of
+from node.group import PATIENCE, until
+from ports import free_addresses
+
+OPTIONS = coord.Options(heartbeat=0.05, election_timeout=(0.4, 0.8), default_timeout=PATIENCE)
+
+
+class Hosts:
+    """Five places. The first three are the seeds."""
+
+    def __init__(self, directory, stack):
+        self.directory, self.stack = directory, stack
+        self.addresses = dict(zip("abcde", free_addresses(), strict=False))
+        self.seeds = [self.addresses[place] for place in "abc"]
+        self.names = {place: place for place in "abcde"}
+        self.keys = {}
+
+    def start(self, place, way="thread", **more):
+        arguments = {"bind": self.addresses[place], "data_dir": f"{self.directory}/{place}", "seeds": self.seeds}
+        arguments |= {"options": OPTIONS, "registry": None, "keys": self.keys.get(place), **more}
+        if way == "open":
+            return self.stack.enter_context(coord.open(self.names[place], timeout=PATIENCE, **arguments))
+        return self.stack.enter_context(coord.Node(self.names[place], mode=way, **arguments).start(PATIENCE))
+
+    def lock(self):
+        secrets = {place: new_secret() for place in self.names}
+        members = {self.names[place]: public_of(secret).hex() for place, secret in secrets.items()}
+        self.keys = {place: coord.Keys(secret.hex(), members=members) for place, secret in secrets.items()}
+
+    def await_voters(self, node, places):
+        wanted = {self.names[place] for place in places}
+        node.config.get("k", linearizable=True)
+        until(lambda: {m.name for m in node.cluster.members() if m.voter} == wanted, f"the voters are {places}")
+
+
+@pytest.fixture
+def hosts(directory):
+    with ExitStack() as stack:
+        yield Hosts(directory, stack)
+
+
+@pytest.mark.parametrize(("way", "keys"), [("thread", False), ("process", True), ("open", False)])
+def test_one_call_founds_joins_returns_and_replaces(hosts, way, keys):
+    if keys:
+        hosts.lock()
+    c, a = hosts.start("c", way), hosts.start("a")
+    hosts.start("b")
+    c.config["k"] = 1
+    d = hosts.start("d", way, leave_on_stop=True)
+    hosts.await_voters(d, "abcd")
+    d.stop(PATIENCE)
+    hosts.await_voters(a, "abc")
+    hosts.start("d", way)
+    hosts.await_voters(a, "abcd")
+    c.stop()
+    shutil.rmtree(f"{hosts.directory}/c")
+    c = hosts.start("c", way)
+    assert c.config.get("k", linearizable=True) == 1
+    hosts.await_voters(c, "abcd")
+
+
+def test_seeds_know_themselves_under_another_spelling(hosts):
+    hosts.seeds = [address.replace("127.0.0.1", "localhost") for address in hosts.seeds]
+    nodes = [hosts.start(place, data_dir=None) for place in "abc"]
+    hosts.await_voters(nodes[0], "abc")
+
+
+def test_one_seed_leads_into_a_group_that_was_founded_with_peers(hosts):
+    peers = {place: hosts.addresses[place] for place in "abc"}
+    a, _, _ = (hosts.start(place, seeds=None, peers=peers) for place in "abc")
+    a.config["k"] = 1
+    follower = next(place for place in "abc" if place != a.cluster.leader())
+    hosts.await_voters(hosts.start("d", seeds=peers[follower]), "abcd")
+
+
+def test_a_duplicate_is_told_whose_name_it_has(hosts):
+    a, _, _ = (hosts.start(place) for place in "abc")
+    hosts.names["d"] = "b"
+    duplicate = hosts.start("d")
+
+    def refusal():
+        with pytest.raises((coord.IdentityError, coord.Unavailable)) as caught:
+            duplicate.config.put("k", 1, timeout=0.2)
+        return f"'b' is taken by the member at {hosts.addresses['b']}" in str(caught.value)
+
+    until(refusal, "it is refused")
+    hosts.await_voters(a, "abc")
+
+
+def test_registers_outlast_two_voters_that_leave_and_one_more_that_stops(hosts):
+    a, b, c, d, e = (hosts.start(place, leave_on_stop=True) for place in "abcde")
+    hosts.await_voters(a, "abcde")
+    a.register("r").set(7)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda node: node.stop(PATIENCE), (a, b)))
+    hosts.await_voters(c, "cde")
+    with pytest.raises(coord.MembershipError, match="fewer than 3 voters"):
+        d.cluster.demote("c")
+    c.stop(PATIENCE)
+    hosts.await_voters(d, "cde")
+    assert e.register("r").get() == 7
+
+
+def test_the_command_joins_is_demoted_and_leaves(hosts):
+    a, _, _ = (hosts.start(place) for place in "abc")
+    program, data = [sys.executable, "-m", "coord"], ["-d", f"{hosts.directory}/d"]
+    flags = ["--name", "d", "--bind", hosts.addresses["d"], "--seeds", ",".join(hosts.seeds), "--leave-on-stop"]
+    process = hosts.stack.enter_context(subprocess.Popen([*program, "node", *data, *flags]))
+    hosts.stack.callback(process.kill)
+    hosts.await_voters(a, "abcd")
+    subprocess.run([*program, "member", "demote", "d", *data, "--timeout", "60"], check=True)
+    hosts.await_voters(a, "abc")
+    subprocess.run([*program, "member", "promote", "d", *data, "--timeout", "60"], check=True)
+    hosts.await_voters(a, "abcd")
+    process.terminate()
+    assert process.wait(PATIENCE) == 0
+    hosts.await_voters(a, "abc")
+
+
+@pytest.mark.parametrize(
+    ("wrong", "said"),
+    [
+        ({"seeds": []}, "1 to 99 addresses"),
+        ({"seeds": {"a": "ipc://a"}}, "expected a list"),
+        ({"seeds": [5]}, "seeds"),
+        ({"seeds": "somewhere"}, "seeds"),
+        ({"expect": 1}, "second group"),
+        ({"expect": True}, "expect=True"),
+        ({"peers": {"a": "ipc://a"}}, "no peers"),
+        ({"bind": None}, "name and bind"),
+        ({"bind": "tcp://127.0.0.1:0"}, "advertise"),
+    ],
+)
+def test_wrong_settings_are_refused(wrong, said):
+    with pytest.raises(coord.ConfigurationError, match=said):
+        coord.Node("a", **{"bind": "ipc://a", "seeds": ["ipc://a", "ipc://b"], **wrong})

@@ -356,8 +356,8 @@ async def _confirm_reads(caller: Caller, timeout: float | None) -> None:
 class Lock:
     """As `coord.Lock`. `async with lock as hold:` is cancelled, and raises `LockLost`, when the lock is lost.
 
-    Of a hold's methods only `release` and `downgrade` block: await `Lock.release` instead, and use `Coordinator.call`
-    for `downgrade`.
+    Of a hold's methods only `release`, `renew` and `downgrade` block: await `Lock.release` instead, and use
+    `Coordinator.call` for the others.
     """
 
     def __init__(self, coordinator: Coordinator, lock: locks.Lock) -> None:

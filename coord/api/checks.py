@@ -26,6 +26,12 @@ def check_number(name: str, value: object, low: int, high: int) -> None:
         raise ConfigurationError(f"{name}={value!r}: expected a whole number from {low} to {high}")
 
 
+def check_ttl(ttl: object) -> None:
+    """Of a lock or a leadership."""
+    if ttl is not None and (not isinstance(ttl, int | float) or isinstance(ttl, bool) or not 0.1 <= ttl < 1e9):
+        raise ConfigurationError(f"ttl={ttl!r}: expected seconds, at least 0.1 and less than a billion, or None")
+
+
 def patience(timeout: object, default: float) -> float:
     """The timeout in seconds: infinite for -1, `default` for None."""
     if timeout is None:

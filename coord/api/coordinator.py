@@ -175,6 +175,7 @@ class Coordinator:
         fenced: bool = False,
         reclaim: bool = False,
         timeout: float | None = -1,
+        ttl: float | None = None,
     ) -> Lock:
         """A handle on the lock `name`, which sends nothing to the group before `acquire`. A handle holds the lock once
         at a time; two handles exclude each other, also within one process.
@@ -184,10 +185,12 @@ class Coordinator:
             lock must give the same number.
         priority: higher ones are granted first; -1000 to 1000.
         lock_delay: seconds for which the lock stays closed if its holder was lost before it released it; 0 to 60. None:
-            `session_ttl`, or 0 if `fenced`.
+            `session_ttl`, or `ttl` if that is less; 0 if `fenced`.
         fenced: every resource that the lock protects compares tokens, so there is no need for a delay.
         reclaim: this member, recognised by its name, need not wait for a delay that its own loss has caused.
         timeout: seconds for which `with` waits for the lock, then LockTimeout; -1: for ever; None: `default_timeout`.
+        ttl: seconds, at least 0.1, after which a hold is lost unless you call `hold.renew()`. It also ends with the
+            session, as every hold does.
 
         ConfigurationError for an invalid name or number.
         """
@@ -201,6 +204,7 @@ class Coordinator:
             fenced=fenced,
             reclaim=reclaim,
             timeout=timeout,
+            ttl=ttl,
         )
 
     def locked(
@@ -215,6 +219,7 @@ class Coordinator:
         lock_delay: float | None = None,
         fenced: bool = False,
         reclaim: bool = False,
+        ttl: float | None = None,
     ) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
         """Decorator: each call of the function holds the lock. A parameter named `hold` is given the `Hold`.
 
@@ -235,6 +240,7 @@ class Coordinator:
             lock_delay=lock_delay,
             fenced=fenced,
             reclaim=reclaim,
+            ttl=ttl,
         )
 
     def once(
@@ -295,6 +301,7 @@ class Coordinator:
         stop_timeout: float = 20.0,
         on_stuck: Literal["log", "abort"] | Callable[..., object] = "log",
         lock_delay: float | None = None,
+        ttl: float | None = None,
     ) -> Election:
         """A candidate for the election `name`; it does not stand before `volunteer`, `run` or `lead`.
 
@@ -303,7 +310,7 @@ class Coordinator:
         stop_timeout: seconds that a leader's work has to stop in, once it is told to.
         on_stuck: what to do if the work goes on for longer after the leadership was lost: "log" an error, "abort" the
             process, or a function to call.
-        lock_delay: as for `lock`.
+        lock_delay, ttl: as for `lock`. A leader that fails to call `leadership.renew()` within `ttl` stands again.
         """
         return Election(
             self._caller,
@@ -313,6 +320,7 @@ class Coordinator:
             stop_timeout=stop_timeout,
             on_stuck=on_stuck,
             lock_delay=lock_delay,
+            ttl=ttl,
         )
 
     def leader_only(

@@ -16,7 +16,7 @@ from functools import partial, wraps
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
-from coord.api.checks import check_name, check_number, patience
+from coord.api.checks import check_name, check_number, check_ttl, patience
 from coord.api.election_term import (
     CLOSED,
     FOR_EVER,
@@ -72,11 +72,13 @@ class Election(Candidate):
         stop_timeout: float = 20.0,
         on_stuck: Literal["log", "abort"] | Callable[[Leadership], object] = "log",
         lock_delay: float | None = None,
+        ttl: float | None = None,
     ) -> None:
         """See `Coordinator.election`."""
         check_name(name, "election", LOCK_NAME_BYTES_MAX - len(ELECTION))
         check_number("priority", priority, -_PRIORITY_MAX, _PRIORITY_MAX)
         check_delay(lock_delay)
+        check_ttl(ttl)
         _check_stopping(stop_timeout, on_stuck)
         super().__init__(
             coordinator,
@@ -86,6 +88,7 @@ class Election(Candidate):
             stop_timeout=float(stop_timeout),
             on_stuck=on_stuck,
             lock_delay=lock_delay,
+            ttl=ttl,
         )
         #: A thread is in `run` or `lead`.
         self._occupied = False
@@ -350,6 +353,7 @@ class Election(Candidate):
             stop_timeout=self._stop_timeout,
             on_stuck=self._on_stuck,
             lock_delay=self._lock_delay,
+            ttl=self._ttl,
         )
         self._elected_hooks, self._revoked_hooks, self._jeopardy_hooks = hooks
         self._occupied = False

@@ -94,6 +94,7 @@ class Candidate:
         stop_timeout: float,
         on_stuck: Literal["log", "abort"] | Callable[[Leadership], object],
         lock_delay: float | None,
+        ttl: float | None,
     ) -> None:
         self.name = name
         self.priority = priority
@@ -104,6 +105,7 @@ class Candidate:
         self._stop_timeout = stop_timeout
         self._on_stuck = on_stuck
         self._lock_delay = lock_delay
+        self._ttl = ttl
         self._elected_hooks: list[ElectedHook] = []
         self._revoked_hooks: list[RevokedHook] = []
         self._jeopardy_hooks: list[ElectedHook] = []
@@ -227,7 +229,8 @@ class Candidate:
             self._release,
             name=ELECTION + self.name,
             priority=self.priority,
-            delay=lock_delay(self._lock_delay, False, loop),
+            delay=lock_delay(self._lock_delay, False, loop, self._ttl),
+            ttl=self._ttl,
             value=self._value,
         )
         return term
@@ -350,6 +353,7 @@ class Candidate:
             if term.leadership.held():
                 self._end_term(term, FAILED)
             else:
+                self._the_loop.engine.requests.end_if_run_out(request_of(term.leadership), self._the_loop.clock())
                 self._over(term, SUSPENDED)
 
     def _over(self, term: Term, reason: str) -> None:

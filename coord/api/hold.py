@@ -1,7 +1,7 @@
 """A hold, which is what `acquire` returns: whether it stands, and how it ends. A leadership is a hold, too.
 
-A hold stands as long as its session's lease. The thread that asks compares the lease with the clock, so a hold ends in
-time even if no message arrives and no other thread runs.
+A hold stands as long as its session's lease, and its own if it has a ttl. The thread that asks compares them with the
+clock, so a hold ends in time even if no message arrives and no other thread runs.
 
 What must not live here: acquiring a hold (`coord.api.lock`), sending its release (`coord.engine.lock_requests`).
 """
@@ -18,8 +18,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from coord.api.caller import Caller, HandleMaker, caller_of
+from coord.api.checks import FOR_EVER, check_ttl
 from coord.engine.engine import Submission
-from coord.engine.lock_requests import OVER, Request
+from coord.engine.lease import TTL, HoldLease
+from coord.engine.lock_requests import OVER, Request, refusal
 from coord.errors import (
     AlreadyHeld,
     ConfigurationError,
@@ -31,7 +33,7 @@ from coord.errors import (
 )
 from coord.machine import commands, replies
 from coord.system.logs import Log
-from coord.system.threads import fresh, is_awaited
+from coord.system.threads import BRIEFLY, fresh, is_awaited
 
 if TYPE_CHECKING:
     from coord.engine.lease import Lease
@@ -51,7 +53,10 @@ _WHY = {
     "lapsed": "the group has not answered for the whole grace, and its session was given up",
     "gone": "the group holds it for this process no more",
     "suspended": "its lease ran out, because the group acknowledged no renewal",
+    TTL: "its ttl ran out before a call of renew() was acknowledged",
 }
+#: The longest timer for a ttl, in seconds. A timer cannot be cancelled, and keeps a released hold in memory.
+_TIMER_SECONDS = 5.0
 
 
 class Hold:
@@ -72,13 +77,19 @@ class Hold:
         loop: Loop,
         notify: Callable[[Request], None],
         name: str,
+        ttl: float | None = None,
         **arguments: Any,
     ) -> None:
-        """Make a hold that is not requested yet. The other arguments are those of `Request`."""
+        """Make a hold that is not requested yet. `ttl`: seconds. The other arguments are those of `Request`."""
         self._caller = caller_of(coordinator)
         self._loop = loop
         self._pid = os.getpid()
         self._request = Request(name, notify=notify, lost=self._was_lost, **arguments)
+        if ttl is not None:
+            self._request.own_lease = HoldLease(ttl, loop.clock(), loop.engine.options)
+            self._request.notify = partial(self._notify_with_ttl, notify)
+        #: When the timer is due that looks at its ttl; those that were set for another time do nothing.
+        self._look_at = FOR_EVER
         #: How it has ended, once it has. The end comes only once, so the first `setdefault` decides; a lock would keep
         #: the loop's thread waiting while a signal handler has interrupted a caller that holds it.
         self._end: dict[str, list[str]] = {}
@@ -119,12 +130,48 @@ class Hold:
 
     def held(self) -> bool:
         """Whether it is held now, by the clock. Never blocks."""
-        lease = self._request.lease
-        return not self._ended and lease is not None and lease.stands(self._loop.clock()) and os.getpid() == self._pid
+        lease, now = self._request.lease, self._loop.clock()
+        stands = not self._ended and lease is not None and lease.stands(now) and now < self._request.until
+        return stands and os.getpid() == self._pid
 
     def remaining(self) -> float:
         """Seconds for which it stays held even if the group does not answer any more; 0 if it is not held."""
-        return self._lease().remaining(self._loop.clock()) if self.held() else 0.0
+        now = self._loop.clock()
+        return max(0.0, min(self._lease().remaining(now), self._request.until - now)) if self.held() else 0.0
+
+    def renew(self, ttl: float | None = None) -> None:
+        """Let the hold last for `ttl` seconds from now, while its session stands; None: for the ttl that it has. The
+        token stays. A shorter ttl counts at once, a longer one when the group has acknowledged it.
+
+        Blocks for `default_timeout` at most, and not beyond the end of the ttl. LockLost if it is not held, or ends
+        meanwhile. OutcomeUnknown if no answer came in time: `held()` and `remaining()` are still right, and the call
+        may be repeated. ConfigurationError for an invalid ttl, or if there is none.
+        """
+        self._check_process()
+        check_ttl(ttl)
+        request, loop = self._request, self._loop
+        seconds = ttl or (FOR_EVER if request.own_lease is None else request.own_lease.ttl)
+        if seconds == FOR_EVER:
+            raise ConfigurationError(
+                f"{self._kind} {self.name!r} has no ttl, and lasts as long as its session; give one"
+            )
+        self.check()
+        waiter = loop.waiter()
+        loop.post(partial(self._renew, seconds, waiter.done))
+        waiter.wait(min(self._caller.default_timeout, seconds, request.until - loop.clock()))
+        answer = waiter.answer
+        self.check()
+        if answer is None:
+            raise OutcomeUnknown(
+                f"no answer came in time to the renewal of {self._kind} {self.name!r}, which is certain for "
+                f"{self.remaining():.2f} s more; try again"
+            )
+        if isinstance(answer, CoordError):
+            raise fresh(answer)
+        if answer[0] == replies.NOT_HELD:
+            raise self._lost_error(f"{self._kind} {self.name!r} was lost before it was renewed")
+        if answer[0] != replies.OK:
+            raise refusal(request, answer)
 
     def check(self, min_remaining: float = 0.0) -> None:
         """Raise LockLost unless it is held, and certain for at least `min_remaining` seconds more. Never blocks."""
@@ -140,7 +187,7 @@ class Hold:
         """Call `fn(reason)` when the hold is lost, or at once if it already is; never if it is released first.
 
         `fn` runs on the thread for callbacks, and its exceptions are logged. Returns `fn`. Reasons: "expired",
-        "superseded", "lapsed", "closed", "stopped", "gone"; for a leadership also "suspended".
+        "superseded", "lapsed", "closed", "stopped", "gone", "ttl"; for a leadership also "suspended".
         """
         self._callbacks.append(fn)
         if self._ended == LOST:
@@ -161,7 +208,7 @@ class Hold:
         waiter = self._loop.waiter()
         release = partial(self._loop.engine.requests.release, self._request)
         try:
-            stood = not self._ended and self._lease().stands(self._loop.clock())
+            stood = self.held()
             if not self._has_now(RELEASED):
                 raise NotHeld(f"{self._kind} {self.name!r} cannot be released: {self._what_became_of_it()}")
             self._loop.post(Submission(release, waiter.done))
@@ -231,6 +278,27 @@ class Hold:
             raise fresh(waiter.answer)
         return waiter.answer
 
+    def _notify_with_ttl(self, notify: Callable[[Request], None], request: Request) -> None:
+        notify(request)
+        self._set_timer()
+
+    def _renew(self, ttl: float, done: Callable[[Any], None]) -> None:
+        self._loop.engine.requests.renew(self._request, ttl, self._loop.clock(), done)
+        self._set_timer()
+
+    def _set_timer(self) -> None:
+        """On the loop's thread: see to it that the holder is told when its ttl runs out."""
+        now, request = self._loop.clock(), self._request
+        if request.state != OVER and not self._ended and request.until < self._look_at:
+            self._look_at = min(request.until, now + _TIMER_SECONDS)
+            self._loop.later(max(BRIEFLY, self._look_at - now), partial(self._look, self._look_at))
+
+    def _look(self, due: float) -> None:
+        if due == self._look_at:
+            self._look_at = FOR_EVER
+            self._loop.engine.requests.end_if_run_out(self._request, self._loop.clock())
+            self._set_timer()
+
     def _was_lost(self, request: Request, reason: str) -> None:
         """On the loop's thread."""
         if self._ended:
@@ -287,6 +355,8 @@ class Hold:
             return "it was released before"
         if self._ended == GIVEN_UP or self._request.lease is None:
             return "it was never granted, or given up"
+        if self._loop.clock() >= self._request.until:
+            return f"{_WHY[TTL]}. Somebody else may hold it"
         return "its lease has run out, because the group has acknowledged no renewal. Somebody else may hold it"
 
 

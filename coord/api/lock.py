@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 from weakref import ref
 
 from coord.api.caller import Caller, HandleMaker, caller_of
-from coord.api.checks import FOR_EVER, check_name, check_number, patience
+from coord.api.checks import FOR_EVER, check_name, check_number, check_ttl, patience
 from coord.api.hold import GIVEN_UP, blocks_inside, end_of, enter, give_up, lease_of, leave, request_of
 from coord.api.hold import Hold as Hold
 from coord.engine.engine import Submission
@@ -122,6 +122,7 @@ class Lock:
         fenced: bool = False,
         reclaim: bool = False,
         timeout: float | None = -1,
+        ttl: float | None = None,
     ) -> None:
         """See `Coordinator.lock`."""
         check_name(name, "lock", commands.LOCK_NAME_BYTES_MAX)
@@ -132,6 +133,7 @@ class Lock:
         if shared and permits != 1:
             raise ConfigurationError(f"shared=True and permits={permits}: a lock is shared, or has permits; use one")
         check_delay(lock_delay)
+        check_ttl(ttl)
         patience(timeout, 0.0)
         self.name = name
         self.shared = bool(shared)
@@ -141,6 +143,7 @@ class Lock:
         #: Seconds for which a `with` statement waits for the lock; see `Coordinator.lock`.
         self.timeout = timeout
         self._lock_delay = lock_delay
+        self._ttl = ttl
         self._reclaim = bool(reclaim)
         self._caller = caller_of(coordinator)
         self._mutex = threading.RLock()
@@ -255,7 +258,8 @@ class Lock:
             permits=self.permits,
             priority=self.priority,
             wait=wait,
-            delay=lock_delay(self._lock_delay, self.fenced, loop),
+            delay=lock_delay(self._lock_delay, self.fenced, loop, self._ttl),
+            ttl=self._ttl,
             reclaim=self._reclaim,
         )
 
@@ -458,10 +462,10 @@ def check_delay(lock_delay: object) -> None:
         )
 
 
-def lock_delay(given: float | None, fenced: bool, loop: Loop) -> int:
+def lock_delay(given: float | None, fenced: bool, loop: Loop, ttl: float | None = None) -> int:
     """The lock-delay in nanoseconds: as given, or the default if that is None."""
     if given is None:
-        given = 0.0 if fenced else min(loop.engine.options.session_ttl, DELAY_SECONDS_MAX)
+        given = 0.0 if fenced else min(loop.engine.options.session_ttl, ttl or FOR_EVER, DELAY_SECONDS_MAX)
     return int(given * _NANOSECONDS)
 
 

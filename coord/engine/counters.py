@@ -25,7 +25,7 @@ LONG_BOUNDS = tuple(0.001 * 4**k for k in range(11))
 TRANSACTION_OUTCOMES = ("committed", "aborted", "in_doubt", "mixed", "recovered")
 JOB_OUTCOMES = ("ran", "done", "busy", "resting", "given_up", "not_now", "failed")
 #: Why a lock was lost: see `coord.Hold.on_lost`.
-LOSSES = ("expired", "superseded", "lapsed", "closed", "stopped", "gone")
+LOSSES = ("expired", "superseded", "lapsed", "closed", "stopped", "gone", "ttl")
 
 
 class Note(NamedTuple):

@@ -12,6 +12,8 @@ What must not live here: sending renewals (`coord.engine.session`), ending sessi
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from coord.options import Options
 
 #: States of a session. VALID: all is well. JEOPARDY: no renewal was acknowledged for long; nobody else can be granted
@@ -21,6 +23,11 @@ VALID, JEOPARDY, SUSPENDED, EXPIRED = "VALID", "JEOPARDY", "SUSPENDED", "EXPIRED
 
 #: Why a lease is over although its session may still be open: the owner gave it up.
 LAPSED = "lapsed"
+#: Why a hold is lost although its session stands: its own lease ran out.
+TTL = "ttl"
+
+#: The share of its ttl that a hold has left at least when its caller gets it, unless it had to be renewed for that.
+_FRESH = 0.75
 
 
 class Lease:
@@ -83,3 +90,62 @@ class Lease:
         if at <= now:
             at = self._heard_at + self._length + self._grace
         return at if at > now else float("inf")
+
+
+class Renewal(NamedTuple):
+    """What the acquire of a hold, or a renewal, asks for."""
+
+    number: int
+    #: Seconds.
+    ttl: float
+    #: Until when the holder may rely on it.
+    until: float
+
+
+class HoldLease:
+    """The lease of one hold with a ttl, beside that of its session. The loop's thread writes, any thread reads.
+
+    The group counts a ttl in cluster time, from the log entry of the grant or the renewal. The holder counts from
+    before it sent the command, so it stops first.
+
+    Invariant: `until` is not after the end of the newest acknowledged renewal, nor of any later one, since the group
+    may have applied that. So a shorter ttl counts before it is sent, and a longer one once it is acknowledged.
+    """
+
+    __slots__ = ("_acknowledged", "_count", "_drift", "unanswered", "until")
+
+    def __init__(self, ttl: float, now: float, options: Options) -> None:
+        """ttl: of the acquire, which is not sent before `now`; infinite: it has none."""
+        self._drift, self._count = options.clock_drift, 0
+        self._acknowledged = self._next(ttl, now)
+        self.unanswered: list[Renewal] = []
+        self.until = self._acknowledged.until
+
+    @property
+    def ttl(self) -> float:
+        return self._acknowledged.ttl
+
+    def is_fresh(self, now: float) -> bool:
+        return self.until - now >= _FRESH * self.ttl
+
+    def send(self, ttl: float, now: float) -> Renewal:
+        """A renewal is about to be sent, not before `now`."""
+        renewal = self._next(ttl, now)
+        self.unanswered.append(renewal)
+        self.until = min(self.until, renewal.until)
+        return renewal
+
+    def answered(self, renewal: Renewal, acknowledged: bool) -> None:
+        """Not `acknowledged`: it certainly had no effect."""
+        if renewal not in self.unanswered:
+            return
+        self.unanswered.remove(renewal)
+        if acknowledged:
+            self._acknowledged = renewal
+            self.unanswered = [later for later in self.unanswered if later.number > renewal.number]
+        self.until = min(one.until for one in (self._acknowledged, *self.unanswered))
+
+    def _next(self, ttl: float, now: float) -> Renewal:
+        self._count += 1
+        # With the margins of `Options.lease`.
+        return Renewal(self._count, ttl, now + ttl * (1 - 2 * self._drift) - min(0.25, ttl / 40))

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from coord.engine.lease import LAPSED, Lease
+from coord.engine.lease import LAPSED, TTL, HoldLease, Lease, Renewal
 from coord.errors import ConfigurationError, CoordError, OutcomeUnknown, QueueFull, QuotaExceeded
 from coord.machine import commands, replies
 from coord.machine.lock_table import LockEvent
@@ -34,6 +34,7 @@ GRANTED, DENIED, REFUSED = "granted", "denied", "refused"
 #: Called with a reply of the machine, or with an exception.
 Done = Callable[[Any], None]
 
+_NANOSECONDS = 1_000_000_000
 _NOT_HELD: replies.Reply = (replies.NOT_HELD,)
 
 
@@ -58,6 +59,7 @@ class Request:
         "name",
         "notify",
         "outcome",
+        "own_lease",
         "permits",
         "priority",
         "reclaim",
@@ -114,6 +116,8 @@ class Request:
         self.token = 0
         self.slot = 0
         self.lease: Lease | None = None
+        #: None: it has no ttl.
+        self.own_lease: HoldLease | None = None
         #: The caller was told of the outcome.
         self.told = False
         #: When the caller first asked, and when it was told of the grant.
@@ -136,7 +140,13 @@ class Request:
             self.delay,
             self.reclaim,
             self.value,
+            0 if self.own_lease is None else int(self.own_lease.ttl * _NANOSECONDS),
         )
+
+    @property
+    def until(self) -> float:
+        """When its ttl runs out, by this process's clock."""
+        return float("inf") if self.own_lease is None else self.own_lease.until
 
     def give_up(self) -> bool:
         """The caller stops waiting; from any thread. True: `notify` will not be called, and the caller must call
@@ -221,6 +231,23 @@ class Requests:
     def set_value(self, request: Request, value: bytes, done: Done) -> None:
         """Replace the value kept with the hold. `done` is called with (OK, ...), (NOT_HELD,), or an exception."""
         self._while_held(request, commands.set_value, (request.name, request.id, request.token, value), done)
+
+    def renew(self, request: Request, ttl: float, now: float, done: Done) -> None:
+        """Let the hold last for `ttl` seconds from `now`. `done` is called with the reply, or an exception."""
+        lease = request.own_lease = request.own_lease or HoldLease(float("inf"), now, self._context.options)
+        renewed = partial(self._renewed, request, lease, lease.send(ttl, now), done)
+        self._while_held(request, commands.renew_hold, (request.name, request.id, int(ttl * _NANOSECONDS)), renewed)
+
+    def _renewed(self, request: Request, lease: HoldLease, renewal: Renewal, done: Done, reply: Any) -> None:
+        self.end_if_run_out(request, self._context.now)
+        if not isinstance(reply, CoordError) and reply[0] != replies.NOT_HELD:
+            lease.answered(renewal, reply[0] == replies.OK)
+        done(reply)
+
+    def end_if_run_out(self, request: Request, now: float) -> None:
+        """A hold whose ttl has run out is lost for good, whatever is acknowledged later."""
+        if request.state == HELD and request.told and now >= request.until:
+            self._lose(request, TTL)
 
     def _while_held(self, request: Request, maker: Maker, arguments: tuple[Any, ...], done: Done) -> None:
         if request.state != HELD:
@@ -378,7 +405,7 @@ class Requests:
                 request.lease = self._context.lease
                 tell(request)
         elif request.state == HELD and request.told:
-            self._lose(request, "gone")
+            self._lose(request, TTL if self._context.now >= request.until else "gone")
         elif request.state == HELD or locks.waiting(request.session, request.id) is None:
             self._forget(request)
             self._context.defer(self._ask_again, request)
@@ -387,7 +414,7 @@ class Requests:
         """Tell the caller at the end of the turn: by then it is known whether the lease stands."""
         self._context.defer(self._tell, request)
 
-    def _tell(self, request: Request) -> None:
+    def _tell(self, request: Request, renewed: bool = False) -> None:
         """Tell the caller of the grant if the lease stands; if not, `lease_state` tries again when it does."""
         if request.state != HELD or request.told or request.lease is None:
             return
@@ -395,7 +422,21 @@ class Requests:
             # The session may have another lease than when it was granted.
             request.lease = self._context.lease
         if request.lease.stands(self._context.now):
-            self._announce(request, GRANTED)
+            own, now = request.own_lease, self._context.now
+            if own is None or own.is_fresh(now) or (renewed and now < own.until):
+                self._announce(request, GRANTED)
+            elif not own.unanswered:
+                # Its ttl has run since the grant, and all that is known here is that this came after the acquire.
+                self.renew(request, own.ttl, now, partial(self._freshened, request))
+
+    def _freshened(self, request: Request, reply: Any) -> None:
+        if isinstance(reply, CoordError) or reply[0] == replies.NOT_HELD:
+            return  # the end of the hold, or of its session, has it asked for again
+        if reply[0] == replies.OK:
+            self._tell(request, renewed=True)
+        elif request.state == HELD and not request.told:
+            self._over(request)
+            self._refuse(request, refusal(request, reply))
 
     def _refuse(self, request: Request, error: CoordError) -> None:
         request.state = OVER
@@ -458,6 +499,10 @@ class Requests:
         if reason == LAPSED:
             # This process no longer holds the lock, but the group may think so, since the session may still be open.
             self._cancel(request)
+        elif reason == TTL and request.own_lease is not None and request.own_lease.unanswered:
+            # A late renewal would keep the lock for nobody. A cancel would skip the lock-delay.
+            self._leave(request)
+            self._submit(request, commands.renew_hold, (request.name, request.id, 1), partial(self._cancelled, request))
         else:
             self._over(request)
         request.lost(request, reason)
@@ -474,6 +519,8 @@ class Requests:
         request.session = request.id = 0
         request.lease = None
         request.outcome = ""
+        if request.own_lease is not None:
+            request.own_lease.unanswered.clear()
 
     def _over(self, request: Request) -> Done | None:
         """The request is over. Returns the function that waits for the end of its release, if any."""
@@ -519,4 +566,6 @@ def refusal(request: Request, reply: replies.Reply) -> CoordError:
         return QuotaExceeded(f"lock {name!r} would exceed the limit {reply[1]}={reply[2]}; nothing was changed")
     if status == replies.NOT_ALLOWED:
         return not_allowed(reply[1])
+    if replies.is_too_new(reply):
+        return CoordError(f"{name!r} can have a ttl once all members run a release that knows it; nothing was changed")
     return CoordError(f"the group refused to be asked for lock {name!r}: {reply}; nothing was changed")

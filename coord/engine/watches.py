@@ -169,7 +169,9 @@ class Watch:
         if self._closed or self._error is not None:
             return
         for change in changes:
-            if change.revision < self.first_revision or (self._exact and change.key != self.prefix):
+            if change.revision < self.first_revision:
+                continue
+            if self._exact and change.key != self.prefix:
                 continue
             if self._conflate:
                 # Moved to the end, so that revisions never fall.

@@ -15,6 +15,7 @@ from coord.machine.commands import (
     ABSENT,
     ACKNOWLEDGE,
     ACQUIRE,
+    ACQUIRE_FOR,
     ANY,
     ANY_VERSION,
     BRANCH,
@@ -45,6 +46,7 @@ from coord.machine.commands import (
     PRIORITY_MAX,
     PUT,
     RELEASE,
+    RENEW_HOLD,
     RENEW_KEY,
     REPORT_HASH,
     RESOLVE,
@@ -336,6 +338,16 @@ def _check_cancel(command: Command) -> None:
     _need(is_text(command[4], LOCK_NAME_BYTES_MAX) and _is_number(command[5], 1), "lock name or request")
 
 
+def _check_acquire_for(command: Command) -> None:
+    _check_acquire(command[:-1])
+    _need(_is_number(command[-1], 1), "ttl")
+
+
+def _check_renew_hold(command: Command) -> None:
+    _check_cancel(command[:-1])
+    _need(_is_number(command[-1], 1), "ttl")
+
+
 def _check_set_value(command: Command) -> None:
     _check_hold(command, 8)
     _need(is_lock_value(command[7]), "lock value")
@@ -367,4 +379,6 @@ _CHECKS: dict[int, Callable[[Command], None]] = {
     CANCEL: _check_cancel,
     SET_VALUE: _check_set_value,
     DOWNGRADE: _check_downgrade,
+    ACQUIRE_FOR: _check_acquire_for,
+    RENEW_HOLD: _check_renew_hold,
 }

@@ -23,12 +23,15 @@ PUT, DELETE, TRANSACTION = 32, 33, 34
 COMMIT, RESOLVE, ACKNOWLEDGE = 35, 36, 37
 RENEW_KEY, DELETE_PREFIX = 38, 39
 ACQUIRE, RELEASE, CANCEL, SET_VALUE, DOWNGRADE = 48, 49, 50, 51, 52
+ACQUIRE_FOR, RENEW_HOLD = 53, 54
 
 FIRST_VERSION = 1
 #: For `decode`: whatever this software knows.
 ANY_VERSION = 255
 #: Commands that the first version of the protocol did not have, and the version that added each.
-SINCE: dict[int, int] = dict.fromkeys((COMMIT, RESOLVE, ACKNOWLEDGE, SET_ROSTER, RENEW_KEY, DELETE_PREFIX), 2)
+SINCE: dict[int, int] = dict.fromkeys(
+    (COMMIT, RESOLVE, ACKNOWLEDGE, SET_ROSTER, RENEW_KEY, DELETE_PREFIX, ACQUIRE_FOR, RENEW_HOLD), 2
+)
 
 #: Kinds of compare in a transaction; those above the second are new in version 2.
 COMPARE_REVISION, COMPARE_HOLD, COMPARE_EXISTS, COMPARE_EMPTY, COMPARE_VALUE = 1, 2, 3, 4, 5
@@ -95,7 +98,7 @@ def expire_session(session: int, proposer_term: int) -> bytes:
 
 
 def tick() -> bytes:
-    """Delete expired keys and end lock-delays that are due. Every command moves the clock; only this one acts on it."""
+    """End the keys, holds and lock-delays that are due. Every command moves the clock; only this one acts on it."""
     return pack((TICK,))
 
 
@@ -244,6 +247,7 @@ def acquire(
     delay: int = 0,
     reclaim: bool = False,
     value: bytes = b"",
+    ttl: int = 0,
 ) -> bytes:
     """Ask for the lock `name`; `sequence` becomes the number of the request.
 
@@ -251,8 +255,17 @@ def acquire(
     with 1 permit) hold it together. Higher priorities are served first. Without `wait`, the lock is granted at once or
     not at all. If the session is lost while it holds the lock, the lock stays closed for `delay`; a request of the same
     owner with `reclaim` gets it all the same, ahead of all waiters. `value` is for others to see.
+
+    With a `ttl` above 0, which is since version 2, the hold is also lost once that has passed after its grant.
     """
-    return pack((ACQUIRE, session, sequence, low_water, name, shared, permits, priority, wait, delay, reclaim, value))
+    fields = session, sequence, low_water, name, shared, permits, priority, wait, delay, reclaim, value
+    return pack((ACQUIRE_FOR, *fields, ttl) if ttl else (ACQUIRE, *fields))
+
+
+def renew_hold(session: int, sequence: int, low_water: int, name: str, request: int, ttl: int) -> bytes:
+    """Let the hold that `request` of this session has on `name` end `ttl` from now, unless a renewal with a higher
+    sequence came first. Since version 2."""
+    return pack((RENEW_HOLD, session, sequence, low_water, name, request, ttl))
 
 
 def release(

@@ -192,7 +192,7 @@ class ConfigStore:
     def __init__(self, revision: int = 0, records: Iterable[tuple[str, Row]] | Mapping[str, Row] = ()) -> None:
         """Start with `records` at `revision`: a mapping, or pairs in order of their keys."""
         self._rows: dict[str, bytes] = {}
-        self._expiry = Expiry()
+        self._expiry: Expiry[str] = Expiry()
         self._digest = 0
         #: Bytes that count towards the limit `state_bytes`.
         self.state_bytes = 0

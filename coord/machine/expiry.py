@@ -1,12 +1,15 @@
-"""When config keys expire and lock-delays end: a heap of times, cleaned as it is read."""
+"""When config keys and holds expire and lock-delays end: a heap of times, cleaned as it is read."""
 
 from __future__ import annotations
 
 from heapq import heapify, heappop, heappush
+from typing import Generic, TypeVar
+
+Key = TypeVar("Key", str, tuple[int, int])
 
 
-class Expiry:
-    """The cluster time at which each key expires, or the next delay of each lock ends.
+class Expiry(Generic[Key]):
+    """The cluster time at which each key or hold expires, or the next delay of each lock ends.
 
     Invariant: every (time, key) of `_times` is in `_heap`, and the heap is never much more than twice as long.
     """
@@ -14,10 +17,10 @@ class Expiry:
     __slots__ = ("_heap", "_times")
 
     def __init__(self) -> None:
-        self._times: dict[str, int] = {}
-        self._heap: list[tuple[int, str]] = []
+        self._times: dict[Key, int] = {}
+        self._heap: list[tuple[int, Key]] = []
 
-    def set(self, key: str, time: int) -> None:
+    def set(self, key: Key, time: int) -> None:
         """Set the time at which `key` ends, in place of the one before; 0: never."""
         if time == 0:
             self._times.pop(key, None)
@@ -37,9 +40,9 @@ class Expiry:
             heappop(heap)
         return heap[0][0] if heap else None
 
-    def take_due(self, now: int, most: int) -> list[str]:
+    def take_due(self, now: int, most: int) -> list[Key]:
         """Forget and return up to `most` keys whose time has come, the earliest first, then by name."""
-        taken: list[str] = []
+        taken: list[Key] = []
         while len(taken) < most:
             due = self.next()
             if due is None or due > now:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from coord.machine import commands, replies
 from coord.machine.commands import Command
+from coord.machine.hold_ttls import Ttl
 from coord.machine.limits import Limits
 from coord.machine.lock_table import EPOCH_SHIFT, Hold, LockTable, Waiting
 from coord.machine.replies import Reply
@@ -18,13 +19,13 @@ from coord.machine.sessions import Session
 
 def apply(table: LockTable, session: Session, limits: Limits, index: int, now: int, command: Command) -> Reply:
     """Apply a lock's command of `session`, from the entry at `index`, at cluster time `now`; return the reply."""
-    if command[0] == commands.ACQUIRE:
+    if command[0] in (commands.ACQUIRE, commands.ACQUIRE_FOR):
         return _acquire(table, session, limits, index, now, command)
     return _OF_A_REQUEST[command[0]](table, session, index, now, command)
 
 
 def _acquire(table: LockTable, session: Session, limits: Limits, index: int, now: int, command: Command) -> Reply:
-    _, id, request, _, name, shared, permits, priority, wait, delay, reclaim, value = command
+    _, id, request, _, name, shared, permits, priority, wait, delay, reclaim, value = command[:12]
     lock = table.record(name)
     slot, reclaimed = -1, False
     if lock is None:
@@ -50,6 +51,8 @@ def _acquire(table: LockTable, session: Session, limits: Limits, index: int, now
         Waiting, (name, id, request, session.owner, shared, priority, delay, value, now, index)
     )
     session.requests[request] = name
+    if command[0] == commands.ACQUIRE_FOR:
+        table.ttls.put((id, request), Ttl(command[12], request))
     if slot >= 0:
         if reclaimed:
             table.lift_delay(lock, slot)
@@ -109,6 +112,15 @@ def _set_value(table: LockTable, session: Session, index: int, now: int, command
     return replies.OK, index, 1
 
 
+def _renew(table: LockTable, session: Session, index: int, now: int, command: Command) -> Reply:
+    _, id, sequence, _, name, request, ttl = command
+    hold = table.hold(id, request)
+    if hold is None or hold.name != name:
+        return replies.NOT_HELD_REPLY
+    table.ttls.renew((id, request), ttl, sequence, now)
+    return replies.OK, index, 1
+
+
 def _downgrade(table: LockTable, session: Session, index: int, now: int, command: Command) -> Reply:
     """Make an exclusive hold a shared one. It gets a new token, as if just granted, but keeps the time of its grant."""
     _, id, _, _, name, request, token = command
@@ -128,4 +140,5 @@ _OF_A_REQUEST: dict[int, Callable[[LockTable, Session, int, int, Command], Reply
     commands.CANCEL: _cancel,
     commands.SET_VALUE: _set_value,
     commands.DOWNGRADE: _downgrade,
+    commands.RENEW_HOLD: _renew,
 }

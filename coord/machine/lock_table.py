@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from coord.machine.cluster_clock import TIME_MAX
 from coord.machine.digests import MASK, lock_digest
 from coord.machine.expiry import Expiry
+from coord.machine.hold_ttls import HoldTtls, RequestId
 
 #: A fencing token is the epoch, then this many bits for the log index of the grant: less than 2**63 together.
 EPOCH_SHIFT = 39
@@ -23,8 +24,6 @@ EPOCH_SHIFT = 39
 #: What happened to a request. GONE: it held or waited, and no longer does. CHANGED: its hold has another value or mode.
 GRANTED, GONE, CHANGED = "granted", "gone", "changed"
 
-#: (session, request): the session, and the sequence of the command that asked for the lock.
-RequestId = tuple[int, int]
 #: (not before, not before for shared requests, owner whose loss caused it, "" if there were several); cluster time,
 #: nanoseconds.
 Delay = tuple[int, int, str]
@@ -180,16 +179,17 @@ class LockTable:
     those of each lock in the order in which they were granted.
     """
 
-    __slots__ = ("_events", "_expiry", "_holds", "_locks", "_sum", "_touched", "_waits", "epoch")
+    __slots__ = ("_events", "_expiry", "_holds", "_locks", "_sum", "_touched", "_waits", "epoch", "ttls")
 
     def __init__(self, epoch: int = 0) -> None:
         #: Every fencing token begins with it. Nothing is granted while it is 0.
         self.epoch = epoch
+        self.ttls = HoldTtls()
         self._locks: dict[str, LockRecord] = {}
         self._holds: dict[RequestId, Hold] = {}
         self._waits: dict[RequestId, Waiting] = {}
         #: For each lock under delay, when its next delay ends.
-        self._expiry = Expiry()
+        self._expiry: Expiry[str] = Expiry()
         #: Sum of the digests of all locks. For those in `_touched` it still has the old digests.
         self._sum = 0
         self._touched: dict[str, LockRecord] = {}
@@ -256,8 +256,11 @@ class LockTable:
         return self._locks.get(name)
 
     def next_due(self) -> int | None:
-        """The earliest cluster time at which a delay passes, or None."""
-        return self._expiry.next()
+        """The earliest cluster time at which a delay or the ttl of a hold passes, or None."""
+        delay = self._expiry.next()
+        if not self.ttls.records or (hold := self.ttls.expiry.next()) is None:
+            return delay
+        return hold if delay is None else min(delay, hold)
 
     def digest(self) -> int:
         """Digest of the table. As with sessions, the digests of changed locks are made only for this call."""
@@ -266,7 +269,7 @@ class LockTable:
             self._sum += lock.digest - before
         self._touched.clear()
         self._sum &= MASK
-        return self._sum
+        return (self._sum + self.ttls.digest) & MASK
 
     def copy(self) -> TableCopy:
         """Copy all of it, about 150 ns for each lock."""
@@ -313,6 +316,7 @@ class LockTable:
         id = (session, request)
         self._holds[id] = lock.holders[id] = hold
         lock.taken |= 1 << slot
+        self.ttls.granted(id, now)
         self._touched[name] = lock
         self._events.append((GRANTED, name, session, request))
         return hold
@@ -347,6 +351,7 @@ class LockTable:
         id = (hold.session, hold.request)
         del self._holds[id]
         del lock.holders[id]
+        self.ttls.remove(id)
         if lock.permits > 1 or not lock.holders:
             lock.taken &= ~(1 << hold.slot)
         self._touched[lock.name] = lock
@@ -360,6 +365,7 @@ class LockTable:
 
     def _forget_waiting(self, lock: LockRecord, waiting: Waiting) -> None:
         del self._waits[waiting.session, waiting.request]
+        self.ttls.remove((waiting.session, waiting.request))
         self._touched[lock.name] = lock
         self._events.append((GONE, lock.name, waiting.session, waiting.request))
 
@@ -447,6 +453,19 @@ class LockTable:
             self._delays_changed(lock)
             self.pump(lock, index, now)
 
+    def expire(self, index: int, now: int, most: int) -> list[RequestId]:
+        """End up to `most` holds whose ttl has passed, and return them. Their holders may still be at work, so their
+        slots are put under delay."""
+        due = self.ttls.expiry.take_due(now, most)
+        for id in due:
+            hold = self._holds[id]
+            lock = self._locks[hold.name]
+            self.remove_hold(lock, hold)
+            if hold.delay:
+                self._close(lock, hold, now)
+            self.pump(lock, index, now)
+        return due
+
     # -- snapshots
 
     def restore(
@@ -468,6 +487,7 @@ class LockTable:
         self._events.extend(self._differences(other))
         self._locks, self._expiry, self._sum, self._touched = other._locks, other._expiry, other._sum, other._touched
         self.epoch = other.epoch
+        self.ttls = other.ttls
         self._holds = other._holds
         self._waits = other._waits
 

@@ -27,7 +27,7 @@ from coord.machine.transaction_table import TransactionTable
 
 #: The most keys that one tick removes, so that none holds up the driver; `next_due` then asks for another at once.
 TICK_KEYS_MAX = 1000
-#: The same for locks whose delay has passed.
+#: The same for locks whose delay has passed, and for holds whose ttl has.
 TICK_LOCKS_MAX = 1000
 
 #: For how many log indexes hash reports are kept.
@@ -358,6 +358,8 @@ class Machine:
         writes: list[Write] = [(key, self.store.row(key), None) for key in due]
         self._commit(index, writes, self.store.sizes_after(writes)[0])
         self.locks.tick(index, self._clock.now, TICK_LOCKS_MAX)
+        for session, request in self.locks.expire(index, self._clock.now, TICK_LOCKS_MAX):
+            del self._sessions.live[session].requests[request]
 
     def _set_epoch(self, index: int, command: Command) -> None:
         _, epoch = command

@@ -22,6 +22,7 @@ of protocol version 1 never meet format 3::
     closed       opened, ceiling, exceptions                          by opened
     decision     the fields of `Decision`, but the number of its operations, which follow as rows      by id
     roster       the fields of `Roster`
+    ttl          session, request, the fields of `Ttl`                by session and request
 
 The order is fixed and the history of changes is left out, so members that cut a snapshot at one log index make equal
 bytes, whatever each went through. Reading trusts nothing: it checks every field and then the state hash.
@@ -41,6 +42,7 @@ from coord.machine import command_checks, commands, limits
 from coord.machine.cluster_clock import TIME_MAX
 from coord.machine.config_store import STRIDE, ConfigStore, unpack
 from coord.machine.digests import record_digest, state_digest
+from coord.machine.hold_ttls import Ttl
 from coord.machine.lock_table import EPOCH_SHIFT, Delay, Hold, LockTable, Waiting
 from coord.machine.records import Row
 from coord.machine.replies import is_reply
@@ -86,7 +88,7 @@ class State:
     @property
     def is_plain(self) -> bool:
         """Whether format 2 holds all of it."""
-        return not (self.transactions or self.roster.epoch)
+        return not (self.transactions or self.roster.epoch or self.locks.ttls.records)
 
     def digest(self) -> int:
         """The 64-bit hash of all of it."""
@@ -121,6 +123,7 @@ class Cut:
         self._more = list(_transaction_rows(state.transactions))
         if state.roster.epoch:
             self._more.append(("roster", *state.roster))
+        self._more += [("ttl", *id, *ttl) for id, ttl in sorted(state.locks.ttls.records.items())]
         counts = (
             len(self._sessions),
             sum(len(replies) for _, replies in self._sessions),
@@ -494,8 +497,18 @@ def _read_roster(state: State, row: _Row, rows: Iterator[Any]) -> None:
         raise DamagedState(str(error)) from error
 
 
+def _read_ttl(state: State, row: _Row, rows: Iterator[Any]) -> None:
+    _check(len(row) == 5 and _is_number(row[0], 1, commands.UNSIGNED_MAX), "session of a ttl")
+    _check(all(_is_number(number, 1) for number in row[1:4]) and _is_number(row[4], 0, TIME_MAX), "ttl")
+    id, ttl, locks = (row[0], row[1]), Ttl(*row[2:]), state.locks
+    request = locks.hold(*id) if ttl.ends_at else locks.waiting(*id)
+    _check(request is not None and id not in locks.ttls.records, "request of a ttl")
+    locks.ttls.put(id, ttl)
+
+
 _KINDS: dict[str, Callable[[State, _Row, Iterator[Any]], None]] = {
     "closed": _read_closed,
     "decision": _read_decision,
     "roster": _read_roster,
+    "ttl": _read_ttl,
 }

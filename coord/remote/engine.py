@@ -442,7 +442,7 @@ class Remote(HomeConnection):
             if self.own.is_open:
                 self._attach_at = min(self._attach_at, self.now)
             return
-        if proposal.kind == commands.ACQUIRE:
+        if proposal.kind in (commands.ACQUIRE, commands.ACQUIRE_FOR):
             if reply[0] == replies.WAITING and not sure:
                 locks.waits(sequence)
             elif reply[0] == replies.GRANTED and not sure and not locks.is_known(sequence):

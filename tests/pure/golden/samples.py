@@ -164,6 +164,13 @@ COMMANDS_OF[2] = [
         (34, ONE, 9, 0, ((5, "team/é1", b"\x02"),), ((32, "t", b"\x03", False, 0),)),
     ),
     ("delete prefix", make.delete_prefix(*own(ONE, 10), "team/"), (39, ONE, 10, 0, "team/")),
+    ("set epoch", make.set_epoch(1), (6, 1)),
+    (
+        "acquire with a ttl",
+        make.acquire(*own(ONE, 11), "l", ttl=9),
+        (53, ONE, 11, 0, "l", False, 1, 0, True, 0, False, b"", 9),
+    ),
+    ("renew hold", make.renew_hold(*own(ONE, 12), "l", 11, SECOND), (54, ONE, 12, 0, "l", 11, SECOND)),
 ]
 
 

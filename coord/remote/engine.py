@@ -324,6 +324,8 @@ class Remote(HomeConnection):
             self.selector.stay(self.now)
         response = KeepaliveResponse(self.core.term, message.session, message.number, message.time, message.alive)
         self.own.on_response(self.core.leader or "", response)
+        # It may fall: a leader that has just started goes on from the last entry of its log.
+        self.core.clock_base = message.time
         if message.session == self.machine.session and (message.news > self.machine.news or not message.alive):
             self._attach()
 

@@ -180,3 +180,11 @@ def test_a_task_is_cancelled_when_its_ttl_runs_out(here, leads):
 
     with pytest.raises(coord.LeadershipLost if leads else coord.LockLost, match="ttl"):
         asyncio.run(asyncio.wait_for(main(), PATIENCE))
+
+
+def test_expires_is_right_on_a_client_that_heard_a_later_time_from_an_earlier_leader(alone):
+    alone.config.put("k", 1, ttl=1000)
+    loop = alone._caller.running_loop()
+    loop.engine.core.clock_base += 86_400 * 10**9
+    loop.post(loop.engine.own.renew_now)
+    assert until(lambda: alone.config.entry("k").expires, "it has the present leader's time") > 800

@@ -50,7 +50,8 @@ CONFIG = {
     "delete_async": "(self, key, *, revision=None, timeout=None)",
     "update": "(self, key, fn, *, default=None, timeout=None)",
     "transaction": "(self, *, timeout=None)",
-    "watch": "(self, prefix='', *, from_revision=None, initial=True, conflate=True, timeout=None, callback=None)",
+    "watch": "(self, prefix='', *, from_revision=None, initial=True, conflate=True, timeout=None, callback=None, "
+    "exact=False, on_end=None)",
     "snapshot": "(self)",
     "age": "(self)",
     "pop": "(self, key, *default)",

@@ -1,0 +1,106 @@
+"""Kills the primary's machine again and again, with coord, etcd and Patroni's raft option side by side. Then moves the
+other two clusters to coord, as README.md tells. Fails if coord has two primaries, or a longer median than etcd."""
+
+import argparse
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from statistics import median
+
+import sandbox
+from judge import of_second_primaries
+from machines import LOOP_WAIT, Cluster, until
+
+STORES = ["coord", "etcd", "raft"]
+
+
+def fail_over(store, kills):
+    """The cluster, and the seconds from each kill to the first write that another machine took."""
+    cluster, seconds = Cluster(store), []
+    for number in range(kills):
+        primary = cluster.await_whole()
+        for _ in range(3):  # until the machine that came back has told the others of itself
+            primary.await_renewal()
+        # The age of the leader key decides most, so all stores get the same ages.
+        time.sleep(LOOP_WAIT * number / kills)
+        killed = time.monotonic()
+        primary.kill()
+        write = cluster.await_write(time.monotonic())
+        seconds.append(write.ended - killed)
+        print(f"{primary.name} killed, {write.machine} writes after {seconds[-1]:.2f} s")
+        primary.start(store, cluster.machines)
+    cluster.await_whole()
+    return cluster, seconds
+
+
+def move_to_coord(cluster):
+    primary = cluster.await_whole()
+
+    def patronictl(*words):
+        command = [sys.executable, "-c", "from patroni.ctl import ctl; ctl()", "-c", primary.file, *words]
+        return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, timeout=120).stdout
+
+    def state():
+        started = primary.ask("SELECT pg_postmaster_start_time()")
+        return started, cluster.await_write(time.monotonic()).timeline, patronictl("show-config")
+
+    patronictl("edit-config", "--force", "--set", "maximum_lag_on_failover=7654321")
+    before = state()
+    patronictl("pause", "--wait")
+    for machine in cluster.machines:
+        machine.patroni.terminate()
+    until("the Patronis to end", lambda: not any(machine.patroni.is_running() for machine in cluster.machines))
+    for machine in cluster.machines:
+        machine.start("coord", cluster.machines)
+    for _ in range(2):
+        primary.await_renewal()
+    patronictl("resume", "--wait")
+    primary.await_renewal()
+    assert cluster.await_whole() is primary and state() == before and not of_second_primaries(cluster.writes)
+    print(f"{primary.name} moved to coord: still primary, not restarted, with the same configuration")
+
+
+def compare(stores, kills):
+    subprocess.run([sys.executable, "-m", "coord", "keygen", "patroni.key"], check=True, stdout=subprocess.DEVNULL)
+    with ThreadPoolExecutor() as pool:
+        runs = {store: pool.submit(fail_over, store, kills) for store in stores}
+    print("| store | kills | shortest | median | longest | writes | by a second primary |\n|---|" + "---:|" * 6)
+    clusters, medians = {}, {}
+    for store, run in runs.items():
+        clusters[store], seconds = run.result()
+        medians[store], writes = median(seconds), clusters[store].writes
+        times = " | ".join(f"{of(seconds):.2f} s" for of in (min, median, max))
+        print(f"| {store} | {kills} | {times} | {len(writes):,} | {len(of_second_primaries(writes))} |")
+    assert not of_second_primaries(clusters.pop("coord").writes), "two primaries"
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(move_to_coord, clusters.values()))
+    assert "etcd" not in medians or medians["coord"] <= medians["etcd"], "slower than with etcd"
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--checkout", type=Path, help="Patroni's sources; by default the Patroni from PyPI")
+    parser.add_argument("--kills", type=int, default=10)
+    parser.add_argument("--beside", nargs="*", choices=STORES[1:], default=STORES[1:], help="the other stores")
+    given = parser.parse_args()
+    if given.kills < 1:
+        parser.error("--kills: at least 1")
+    if "etcd" in given.beside and not shutil.which("etcd"):
+        parser.error("etcd is missing: apt-get install etcd-server")
+    folder = Path(tempfile.mkdtemp(prefix="patroni-"))
+    shutil.copytree(Path(__file__).parent, folder, dirs_exist_ok=True)
+    sandbox.add_patroni(folder, given.checkout)
+    print(f"logs are in {folder}, and stay if the run fails", flush=True)
+    program = f"import failover; failover.compare({['coord', *given.beside]}, {given.kills})"
+    status = sandbox.run(["-c", program], folder, timeout=600 + 180 * given.kills)
+    if status == 0:
+        shutil.rmtree(folder)
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,79 @@
+"""Runs Patroni's own features/ against coord, each in a copy and a network of its own."""
+
+import argparse
+import json
+import shutil
+import sys
+import tempfile
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import sandbox
+
+LEFT_OUT = {"citus": "needs the extension", "bootstrap_labels": "needs Kubernetes"}
+#: The suite starts every program by `python -m coverage run ... -p PROGRAM`. This starts it without measuring.
+NO_COVERAGE = """import os, sys
+if "-p" in sys.argv:
+    os.execv(sys.executable, [sys.executable, *sys.argv[sys.argv.index("-p") + 1 :]])
+"""
+
+
+def prepare(folder, given):
+    shutil.copytree(given.checkout / "features", folder / "features")
+    for file in [*given.checkout.glob("patroni*.py"), *given.checkout.glob("postgres*.yml")]:
+        shutil.copy(file, folder)
+    sandbox.add_patroni(folder, None if given.installed else given.checkout)
+    shutil.copy(Path(__file__).with_name("controller.py"), folder)
+    (folder / "coverage.py").write_text(NO_COVERAGE)
+    with open(folder / "features/environment.py", "a") as hooks:
+        hooks.write("\nimport controller\nCoord = controller.install(AbstractDcsController, PatroniController)\n")
+
+
+def run(feature, given):
+    """Print the feature's row of the table; returns whether all its scenarios passed."""
+    if feature in LEFT_OUT:
+        print(f"| {feature} | left out: {LEFT_OUT[feature]} | |", flush=True)
+        return True
+    folder, began = Path(tempfile.mkdtemp(prefix="patroni-")), time.monotonic()
+    prepare(folder, given)
+    behave = ["-m", "behave", "-f", "json", "-o", "result.json", "-f", "plain", f"features/{feature}.feature"]
+    variables = {"DCS": given.store, **({"BUILD_NUMBER": "1"} if given.patient else {})}
+    with open(folder / "behave.log", "w") as log:
+        status = sandbox.run(behave, folder, timeout=1800, variables=variables, output=log)
+    try:
+        (result,) = json.loads((folder / "result.json").read_text())
+        counts = Counter(each["status"] for each in result["elements"] if each["type"] == "scenario")
+    except (OSError, ValueError, KeyError):
+        counts = Counter()
+    passed = status == 0 and bool(counts)
+    told = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())
+    if passed:
+        shutil.rmtree(folder)
+    else:
+        told += f" FAILED: see {folder}/behave.log"
+    print(f"| {feature} | {told} | {time.monotonic() - began:.0f} |", flush=True)
+    return passed
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("checkout", type=Path, help="Patroni's sources, with features/, which PyPI's files lack")
+    parser.add_argument("features", nargs="*", help="as basic_replication; all by default")
+    parser.add_argument("--installed", action="store_true", help="test the Patroni from PyPI, not the checkout's")
+    parser.add_argument("--jobs", type=int, default=2, help="features side by side")
+    parser.add_argument("--patient", action="store_true", help="the five times longer waits that the suite has for CI")
+    parser.add_argument("--store", choices=["coord", "etcd3", "raft"], default="coord", help="to compare a failure")
+    given = parser.parse_intermixed_args()
+    there = sorted(file.stem for file in given.checkout.glob("features/*.feature"))
+    if not there or set(given.features) - set(there):
+        parser.error(f"{given.checkout}/features has {', '.join(there) or 'no features'}")
+    print("| feature | scenarios | seconds |\n|---|---|---:|", flush=True)
+    with ThreadPoolExecutor(given.jobs) as pool:
+        passed = list(pool.map(lambda feature: run(feature, given), given.features or there))
+    return 0 if all(passed) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

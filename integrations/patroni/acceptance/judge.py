@@ -1,0 +1,17 @@
+"""Finds two primaries in the writes that PostgreSQL servers took. Each promotion begins a new timeline."""
+
+from collections import namedtuple
+
+Write = namedtuple("Write", "began ended machine timeline")
+
+
+def of_second_primaries(writes):
+    """The writes on another machine's timeline, and those that began after a later timeline had taken one."""
+    writes = sorted(writes, key=lambda write: write.ended)
+    firsts = {write.timeline: write for write in reversed(writes)}
+    return [
+        write
+        for write in writes
+        if write.machine != firsts[write.timeline].machine
+        or any(first.timeline > write.timeline and first.ended < write.began for first in firsts.values())
+    ]

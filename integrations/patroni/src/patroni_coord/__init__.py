@@ -1,0 +1,1 @@
+"""Patroni without etcd: its store, on a coord group whose members the Patronis run themselves."""

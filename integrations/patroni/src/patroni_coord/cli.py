@@ -1,0 +1,105 @@
+"""The command `patroni-coord`."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import yaml
+from patroni import dcs, validator
+from patroni.config import Config
+from patroni.exceptions import PatroniException
+
+import coord
+from patroni_coord import settings
+from patroni_coord.releases import store_class
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the command; returns its exit status."""
+    parser = argparse.ArgumentParser(prog="patroni-coord", description="Patroni without etcd.")
+    commands = parser.add_subparsers(dest="command", required=True)
+    validate = commands.add_parser("validate", help="check Patroni's configuration, with its section coord")
+    validate.add_argument("file", nargs="?", default="", help="file or folder; without it, the environment alone")
+    validate.add_argument("--only-coord", action="store_true", help="leave out Patroni's check of the other sections")
+    link = commands.add_parser("link", help="let a Patroni that came from Debian find coord")
+    link.add_argument("--remove", action="store_true", help="take the link away again")
+    given = parser.parse_args(arguments)
+    try:
+        print(_link(given.remove) if given.command == "link" else _validate(given.file, given.only_coord))
+    except (coord.CoordError, PatroniException, ImportError, OSError, yaml.YAMLError) as error:
+        print(error, file=sys.stderr)
+        return 1
+    return 0
+
+
+def _validate(file: str, only_coord: bool) -> str:
+    store_class()
+    config = _load(file)
+    if not isinstance(config.get("coord"), dict):
+        raise coord.ConfigurationError("there is no section coord: add it, or set PATRONI_COORD_GROUP=patroni")
+    stores = {module.rpartition(".")[2] for module in dcs.dcs_modules()}
+    others = sorted(stores.intersection(config) - {"coord"})
+    mistakes = [f"{name} is configured beside coord, and Patroni uses one store: remove it" for name in others]
+    if "coord" not in stores:
+        mistakes.append("Patroni does not find coord: run patroni-coord link")
+    try:
+        chosen = settings.read({**config["coord"], "name": config.get("name", "unnamed")})
+        chosen.check()
+        _check_place(chosen.data_dir, (config.get("postgresql") or {}).get("data_dir"))
+    except coord.ConfigurationError as error:
+        mistakes.append(str(error))
+    if not only_coord:
+        mistakes += _found_by_patroni({name: value for name, value in config.items() if name not in {"coord", *stores}})
+    if mistakes:
+        raise coord.ConfigurationError("\n".join(mistakes))
+    return f"ok: {chosen.name} is a {'member' if chosen.bind else 'client'} of group {chosen.group}"
+
+
+def _load(file: str) -> dict[str, Any]:
+    """The file and the environment, as Patroni hands them to its own check."""
+    if file:
+        os.stat(file)  # Patroni passes over a file that is not there
+    config: dict[str, Any] = {}
+    try:
+        Config(file, validator=config.update)
+    except (AttributeError, TypeError, ValueError) as error:
+        raise coord.ConfigurationError(f"Patroni cannot read this as sections with settings: {error}") from error
+    return config
+
+
+def _check_place(own: str | None, postgres: object) -> None:
+    if own and isinstance(postgres, str) and Path(own).resolve().is_relative_to(Path(postgres).resolve()):
+        raise coord.ConfigurationError(
+            "coord.data_dir is inside postgresql.data_dir, which Patroni copies and deletes: put it beside that"
+        )
+
+
+def _found_by_patroni(config: dict[str, Any]) -> list[str]:
+    if hasattr(validator, "populate_validate_params"):
+        validator.populate_validate_params(ignore_listen_port=True)  # so that a running Patroni can be checked
+    # Its check insists on a store that it knows. For this one it dials nobody.
+    return list(validator.schema({**config, "kubernetes": {"labels": {}}}) or ())
+
+
+def _link(remove: bool) -> str:
+    own = Path(__file__).resolve().parents[1] / "patroni" / "dcs" / "coord.py"
+    place = Path(dcs.__file__).resolve().with_name("coord.py")
+    if place == own:
+        return (
+            f"the Patroni in {place.parents[1]} needs no link; for the system's Patroni, install patroni-coord in a "
+            "venv made by /usr/bin/python3 -m venv --system-site-packages"
+        )
+    if place.exists() and not place.is_symlink():
+        raise FileExistsError(f"{place} is a file and no link; nothing was changed; uninstall what it belongs to")
+    if remove:
+        place.unlink(missing_ok=True)
+        return f"removed {place}"
+    store_class()
+    place.unlink(missing_ok=True)
+    place.symlink_to(own)
+    return f"linked {place} to {own}"

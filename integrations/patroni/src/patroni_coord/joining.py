@@ -1,0 +1,101 @@
+"""How a Patroni that starts gets into the group: as a member, or as a client."""
+
+from __future__ import annotations
+
+import logging
+import os
+import tempfile
+import time
+from pathlib import Path
+
+import coord
+from patroni_coord.settings import Settings
+
+_log = logging.getLogger(__name__)
+#: Seconds for a look at the group before the own member starts. When all start together, nobody answers it, so the
+#: first look is short.
+_FIRST_LOOK, _LATER_LOOK = 2.0, 10.0
+#: Seconds of one attempt to get in.
+_ATTEMPT = 60.0
+#: A file in the data directory with the id of the group, to tell a dismissal from seeds of another group.
+_GROUP_ID = "patroni-group"
+
+
+def connect(settings: Settings, timeout: float) -> coord.Client:
+    """A client without a member. Errors as for `coord.connect`."""
+    own = settings.advertise or settings.bind
+    addresses = [*settings.seeds, own] if own and own not in settings.seeds else settings.seeds
+    return coord.connect(addresses, timeout=timeout, **settings.for_client())
+
+
+def enter(settings: Settings) -> coord.Client:
+    """Get into the group. Blocks until it answers, as Patroni does with every store; raises what waiting cannot
+    mend."""
+    look = _FIRST_LOOK
+    while True:
+        try:
+            return _as_member(settings, look) if settings.bind else connect(settings, _ATTEMPT)
+        except (coord.Unavailable, coord.OutcomeUnknown) as error:
+            _log.warning("waiting on coord: %s", error)
+            time.sleep(1)
+        except coord.IdentityError:
+            if look == _LATER_LOOK:  # else the look may have missed a dismissal or a duplicate
+                raise
+        look = _LATER_LOOK
+
+
+def _as_member(settings: Settings, look: float) -> coord.Client:
+    assert settings.data_dir is not None, "bind needs it"
+    directory = Path(settings.data_dir).resolve()
+    arguments = settings.for_member()
+    if (group := _look(settings, look)) is not None:
+        listed = next((member for member in group.members if member.name == settings.name), None)
+        if listed is None:
+            _set_aside(directory, group.cluster_id)
+        elif _runs_elsewhere(settings, listed, look):
+            # As a client Patroni gets to its own check of the name, which ends a duplicate.
+            _log.error("member %r runs at %s already; this Patroni runs no member", listed.name, listed.address)
+            return connect(settings, _ATTEMPT)
+    handle = coord.open(**arguments, process=settings.name, timeout=_ATTEMPT)
+    try:
+        group = _current(handle, _ATTEMPT)
+        if all(member.name != settings.name for member in group.members):
+            raise coord.Unavailable(f"the group answers, but has no member {settings.name!r}")
+        (directory / _GROUP_ID).write_text(group.cluster_id)
+    except BaseException:
+        handle.stop()
+        raise
+    return handle
+
+
+def _current(handle: coord.Client, timeout: float) -> coord.Status:
+    """The status, with every change of members that was committed before the call."""
+    handle.config.get("/", linearizable=True, timeout=timeout)
+    return handle.status()
+
+
+def _look(settings: Settings, timeout: float) -> coord.Status | None:
+    try:
+        with connect(settings, timeout) as client:
+            return _current(client, timeout)
+    except coord.Unavailable:
+        return None
+
+
+def _runs_elsewhere(settings: Settings, listed: coord.Member, timeout: float) -> bool:
+    if listed.address == (settings.advertise or settings.bind):
+        return False
+    try:
+        with coord.connect(listed.address, timeout=timeout, **settings.for_client()) as client:
+            return client.home == listed.name
+    except (coord.Unavailable, coord.AuthenticationError, coord.IdentityError):
+        return False
+
+
+def _set_aside(directory: Path, group_id: str) -> None:
+    """Make room for a new member, if `directory` is that of one which this very group has dismissed."""
+    mark = directory / _GROUP_ID
+    if mark.exists() and mark.read_text() == group_id:
+        aside = tempfile.mkdtemp(prefix=f"{directory.name}.dismissed-", dir=directory.parent)
+        os.replace(directory, aside)
+        _log.warning("this member was dismissed, and joins anew; its old data is in %s, and may be deleted", aside)

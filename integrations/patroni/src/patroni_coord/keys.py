@@ -1,0 +1,54 @@
+"""What the keys of one PostgreSQL cluster mean to Patroni. They have the names and values that they have in etcd."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from patroni.dcs import ClusterConfig, Failover, Leader, Member, SyncState, TimelineHistory
+
+import coord
+
+#: Entries by the part of their key that follows the cluster's prefix.
+Entries = Mapping[str, coord.Entry]
+
+
+def cluster_fields(entries: Entries) -> dict[str, Any]:
+    """The fields that Patroni's `Cluster` has in all releases."""
+
+    def parsed(kind: Any, key: str) -> Any:
+        return kind.from_node(entries[key].revision, entries[key].value) if key in entries else None
+
+    members = {}
+    for key, entry in entries.items():
+        folder, _, name = key.rpartition("/")
+        if folder == "members":
+            members[name] = Member.from_node(entry.revision, name, None, entry.value)
+    leader = None
+    if (held := entries.get("leader")) is not None:
+        leader = Leader(held.revision, None, members.get(held.value, Member(-1, held.value, None, {})))
+    return {
+        "initialize": value_of(entries, "initialize"),
+        "config": parsed(ClusterConfig, "config"),
+        "leader": leader,
+        "members": list(members.values()),
+        "failover": parsed(Failover, "failover"),
+        "sync": parsed(SyncState, "sync") or SyncState.from_node(None, None),
+        "history": parsed(TimelineHistory, "history"),
+        "failsafe": object_in(entries, "failsafe"),
+    }
+
+
+def value_of(entries: Entries, key: str) -> Any:
+    """None if the key is absent."""
+    return entries[key].value if key in entries else None
+
+
+def object_in(entries: Entries, key: str) -> dict[str, Any] | None:
+    """None if the key is absent, or has no JSON object."""
+    try:
+        found = json.loads(value_of(entries, key))
+    except (TypeError, ValueError):
+        return None
+    return found if isinstance(found, dict) else None

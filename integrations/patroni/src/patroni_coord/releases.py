@@ -1,0 +1,46 @@
+"""The releases of Patroni that are served: 4, and 3.0.2, which Debian 12 has."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from patroni import dcs
+from patroni.version import __version__
+
+from patroni_coord.keys import Entries, cluster_fields, object_in
+from patroni_coord.store import Store
+
+
+class Store302(Store):
+    """Patroni 3.0.2 says `index` for `version`, and has the status in the `Cluster` itself."""
+
+    _cluster_loader = Store._postgresql_cluster_loader
+    _citus_cluster_loader = Store._mpp_cluster_loader
+
+    def _cluster_of(self, entries: Entries) -> Any:
+        status = object_in(entries, "status") or {}
+        return dcs.Cluster(last_lsn=status.get("optime", 0), slots=status.get("slots"), **cluster_fields(entries))
+
+    def _update_leader(self, leader: Any = None) -> bool:
+        return super()._update_leader(getattr(self.cluster, "leader", None))
+
+    def set_config_value(self, value: str, index: int | None = None) -> bool:
+        return super().set_config_value(value, index)
+
+    def set_failover_value(self, value: str, index: int | None = None) -> bool:
+        return super().set_failover_value(value, index)
+
+    def set_sync_state_value(self, value: str, index: int | None = None) -> bool:
+        return bool(super().set_sync_state_value(value, index))
+
+    def delete_sync_state(self, index: int | None = None) -> bool:
+        return super().delete_sync_state(index)
+
+
+def store_class(release: str = __version__) -> type[Store]:
+    """The store for that release of Patroni; ImportError if there is none."""
+    if release.startswith("4."):
+        return Store
+    if release == "3.0.2":
+        return Store302
+    raise ImportError(f"patroni-coord works with Patroni 4 and 3.0.2, and this is {release}: install one of those")

@@ -1,0 +1,160 @@
+"""The section `coord` of Patroni's configuration, and the variables PATRONI_COORD_*."""
+
+from __future__ import annotations
+
+import difflib
+import math
+import os
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+import yaml
+
+import coord
+
+_PREFIX = "PATRONI_COORD_"
+#: What Patroni copies into the section of every store.
+_FROM_PATRONI = {"namespace", "name", "scope", "loop_wait", "patronictl", "ttl", "retry_timeout"}
+
+
+@dataclass(frozen=True)
+class Settings:
+    """Checked settings; README.md explains each."""
+
+    name: str
+    seeds: list[str]
+    bind: str | None = None
+    advertise: str | None = None
+    data_dir: str | None = None
+    expect: int | None = None
+    group: str = "patroni"
+    key: str | None = None
+    allowed: str | None = None
+    insecure: bool = False
+    mode: Literal["process", "thread"] = "process"
+    leave_on_stop: bool = True
+    dismiss_after: float = 3600.0
+    metrics: str | None = None
+    options: coord.Options = field(default_factory=coord.Options)
+
+    def for_client(self) -> dict[str, Any]:
+        """Arguments of `coord.connect`, but for the addresses. Reads the key files."""
+        keys = coord.Keys.load(self.key, self.allowed) if self.key else None
+        return {"name": self.name, "group": self.group, "options": self.options, "keys": keys}
+
+    def for_member(self) -> dict[str, Any]:
+        """Arguments of `coord.open` and `coord.Node`. Reads the key files."""
+        same = ("seeds", "bind", "advertise", "data_dir", "insecure", "mode", "leave_on_stop", "metrics")
+        expect = self.expect or len(self.seeds)
+        return {**self.for_client(), **{name: getattr(self, name) for name in same}, "expect": expect}
+
+    def check(self) -> None:
+        """Raise the ConfigurationError that coord would raise at the start. Starts nothing."""
+        coord.Client(self.seeds, **self.for_client())
+        if self.bind:
+            coord.Node(**{**self.for_member(), "mode": "thread"})
+
+
+def read(section: Mapping[str, Any], environment: Mapping[str, str] = os.environ) -> Settings:
+    """The settings of `section`, which has Patroni's `name` too; the environment wins. Raises ConfigurationError with
+    a line for each mistake."""
+    given = {str(name): value for name, value in section.items() if name not in _FROM_PATRONI and value is not None}
+    given |= {name[len(_PREFIX) :].lower(): text for name, text in environment.items() if name.startswith(_PREFIX)}
+    values, mistakes = {}, []
+    for name, value in given.items():
+        if name not in _READERS:
+            near = difflib.get_close_matches(name, _READERS, 1) or _READERS
+            mistakes.append(f"coord.{name} is no setting; did you mean {', '.join(near)}?")
+            continue
+        try:
+            values[name] = _READERS[name](value)
+        except (TypeError, ValueError, yaml.YAMLError) as error:
+            mistakes.append(f"coord.{name}={value!r}: {error}")
+    if "seeds" not in given:
+        mistakes.append("coord.seeds is missing: list the addresses of the members, as [10.0.0.1:7400, ...]")
+    mistakes += [f"coord.{a} needs coord.{b}, which is missing" for a, b in _NEEDS if a in given and b not in given]
+    if mistakes:
+        raise coord.ConfigurationError("\n".join(mistakes))
+    return Settings(name=str(section["name"]), **values)
+
+
+def _text(value: object) -> str:
+    if not isinstance(value, str) or not value.strip():
+        raise ValueError("expected text")
+    return value.strip()
+
+
+def _address(value: object) -> str:
+    if not isinstance(value, str) or ":" not in value:
+        raise ValueError("expected host and port, as 10.0.0.1:7400")
+    address = value.strip(" '\"")  # Patroni's own lists in the environment have quotes
+    return address if "://" in address else f"tcp://{address}"
+
+
+def _addresses(value: object) -> list[str]:
+    listed = value.split(",") if isinstance(value, str) else value
+    if not isinstance(listed, list) or not listed:
+        raise ValueError("expected a list of addresses, as [10.0.0.1:7400, 10.0.0.2:7400, 10.0.0.3:7400]")
+    addresses = [_address(each) for each in listed]
+    if len(set(addresses)) < len(addresses):
+        raise ValueError("expected each address once")
+    return addresses
+
+
+def _parsed(value: object) -> object:
+    """The environment has only text; it means what it would mean in the file."""
+    return yaml.safe_load(value) if isinstance(value, str) else value
+
+
+def _flag(value: object) -> bool:
+    if (flag := _parsed(value)) not in (True, False):
+        raise ValueError("expected true or false")
+    return bool(flag)
+
+
+def _count(value: object) -> int:
+    count = _parsed(value)
+    if type(count) is not int or count < 1:
+        raise ValueError("expected how many members found the group, as 3")
+    return count
+
+
+def _seconds(value: object) -> float:
+    seconds = math.inf if value == "never" else _parsed(value)
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not seconds >= 1:
+        raise ValueError("expected seconds, at least 1, or never")
+    return seconds
+
+
+def _mode(value: object) -> object:
+    if value not in ("process", "thread"):
+        raise ValueError("expected process or thread")
+    return value
+
+
+def _options(value: object) -> coord.Options:
+    given = _parsed(value)
+    if not isinstance(given, dict):
+        raise ValueError("expected fields of coord.Options, as {election_timeout: [1, 2]}")
+    fields: dict[str, Any] = {name: tuple(each) if isinstance(each, list) else each for name, each in given.items()}
+    return coord.Options(**fields)
+
+
+_READERS: dict[str, Callable[[object], Any]] = {
+    "seeds": _addresses,
+    "bind": _address,
+    "advertise": _address,
+    "data_dir": _text,
+    "expect": _count,
+    "group": _text,
+    "key": _text,
+    "allowed": _text,
+    "insecure": _flag,
+    "mode": _mode,
+    "leave_on_stop": _flag,
+    "dismiss_after": _seconds,
+    "metrics": str,
+    "options": _options,
+}
+_NEEDS = (("bind", "data_dir"), ("data_dir", "bind"), ("advertise", "bind"), ("metrics", "bind"), ("allowed", "key"))

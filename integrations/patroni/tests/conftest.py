@@ -1,0 +1,62 @@
+"""Real groups on loopback, reached as Patroni reaches them: through its own loader."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from patroni.dcs import get_dcs
+
+from ports import free_port
+
+
+class Group:
+    """Three Patronis, a, b and c, without PostgreSQL."""
+
+    def __init__(self, folder, **settings):
+        self.folder, self.settings, self.opened = folder, settings, []
+        self.addresses = {name: f"127.0.0.1:{free_port()}" for name in ("a", "b", "c", "d", "spare")}
+        self.seeds = [self.addresses[name] for name in "abc"]
+
+    def found(self, names="abc"):
+        with ThreadPoolExecutor() as pool:
+            return list(pool.map(self.member, names))
+
+    def member(self, name, place=None):
+        own = {"bind": self.addresses[place or name], "data_dir": str(self.folder / (place or name))}
+        return self.client(name, section={**own, **self.settings})
+
+    def client(self, name, section=(), **more):
+        config = {"name": name, "scope": "orders", "ttl": 600, "retry_timeout": 60, **more}
+        store = get_dcs({**config, "coord": {"seeds": self.seeds, **dict(section)}})
+        self.opened.append(store)
+        return store
+
+    def close(self):
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda store: store.close(), reversed(self.opened)))
+
+
+@pytest.fixture
+def group(tmp_path):
+    made = Group(tmp_path)
+    yield made
+    made.close()
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory):
+    made = Group(tmp_path_factory.mktemp("group"))
+    made.found()
+    yield made
+    made.close()
+
+
+@pytest.fixture
+def until():
+    def wait(condition):
+        deadline = time.monotonic() + 90
+        while not condition():
+            assert time.monotonic() < deadline, "waited in vain"
+            time.sleep(0.05)
+
+    return wait

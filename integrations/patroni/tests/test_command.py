@@ -1,0 +1,115 @@
+"""`patroni-coord`, and through it the settings."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import patroni
+import pytest
+import yaml
+
+from patroni_coord import settings
+from patroni_coord.cli import main
+from patroni_coord.releases import store_class
+
+GUIDE = (Path(__file__).parents[1] / "README.md").read_text()
+MEMBER = {"seeds": ["127.0.0.1:7400"], "bind": "127.0.0.1:7400", "data_dir": "member"}
+
+
+@pytest.fixture
+def validate(tmp_path, capsys, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+    def run(config, flags=("--only-coord",)):
+        Path("patroni.yml").write_text(yaml.safe_dump(config))
+        return main(["validate", "patroni.yml", *flags]), "".join(capsys.readouterr())
+
+    return run
+
+
+def test_the_guide_has_a_valid_file_and_all_settings(validate):
+    config = yaml.safe_load(re.search(r"```yaml\n(.*?)```", GUIDE, re.S)[1])
+    subprocess.run([sys.executable, "-m", "coord", "keygen", "key"], check=True)
+    config["coord"]["key"] = "key"
+    assert validate(config) == (0, "ok: db1 is a member of group patroni\n")
+    assert re.findall(r"^\| `(\w+)` \|", GUIDE, re.M) == list(settings._READERS)
+
+
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        ({"seed": 1}, "did you mean seeds?"),
+        ({"seeds": None}, "seeds is missing"),
+        ({"seeds": []}, "a list of addresses"),
+        ({"seeds": "127.0.0.1:1,127.0.0.1:1"}, "each address once"),
+        ({"seeds": ["127.0.0.1:99999"]}, "99999"),
+        ({"bind": 7400}, "host and port"),
+        ({"bind": "192.0.2.1:7400"}, "no keys"),
+        ({"data_dir": None}, "bind needs coord.data_dir"),
+        ({"data_dir": "pg/coord"}, "inside postgresql.data_dir"),
+        ({"expect": True}, "how many"),
+        ({"insecure": "perhaps"}, "true or false"),
+        ({"dismiss_after": float("nan")}, "at least 1"),
+        ({"mode": "auto"}, "process or thread"),
+        ({"options": {"heartbeat": -1}}, "heartbeat"),
+        ({"options": {"heart": 1}}, "heart"),
+        ({"key": "missing.key"}, "missing.key"),
+    ],
+)
+def test_a_mistake_is_named(validate, change, words):
+    status, said = validate({"name": "a", "coord": MEMBER | change, "postgresql": {"data_dir": "pg"}})
+    assert status == 1 and words in said and not Path("member").exists()
+
+
+@pytest.mark.parametrize("config", [{"name": "a"}, {"coord": "yes"}, ["coord"], {"coord": MEMBER, "postgresql": 1}])
+def test_what_is_no_configuration_is_refused(validate, config):
+    assert validate(config)[0] == 1
+
+
+def test_the_other_sections_are_checked_too(validate):
+    status, said = validate({"name": "a", "coord": MEMBER, "raft": {}}, flags=())
+    assert status == 1 and "raft is configured beside coord" in said and re.search("scope +is not defined", said)
+
+
+def test_the_environment_wins():
+    variables = {"SEEDS": "'x:1', y:2", "LEAVE_ON_STOP": "off", "OPTIONS": "{election_timeout: [1, 2]}"}
+    found = settings.read({"name": "a", **MEMBER}, {f"PATRONI_COORD_{name}": text for name, text in variables.items()})
+    assert (found.seeds, found.leave_on_stop, found.mode) == (["tcp://x:1", "tcp://y:2"], False, "process")
+    assert found.options.election_timeout == (1, 2)
+
+
+def test_the_environment_is_enough(monkeypatch, capsys):
+    for name, text in {"NAME": "a", "COORD_GROUP": "orders", "COORD_SEEDS": "127.0.0.1:7400"}.items():
+        monkeypatch.setenv(f"PATRONI_{name}", text)
+    assert main(["validate", "--only-coord"]) == 0
+    assert capsys.readouterr().out == "ok: a is a client of group orders\n"
+
+
+def test_a_release_with_another_interface_is_refused():
+    with pytest.raises(ImportError, match=r"this is 3\.1\.0"):
+        store_class("3.1.0")
+
+
+def test_a_link_lets_a_patroni_outside_the_venv_find_coord(tmp_path):
+    site = Path(patroni.__file__).parents[1]
+    shutil.copytree(site / "patroni", tmp_path / "patroni", ignore=shutil.ignore_patterns("coord.*"))
+    for package in site.iterdir():
+        if not package.name.startswith(("patroni", "coord", "zmq", "msgpack")):
+            (tmp_path / package.name).symlink_to(package)
+    system = {"env": {**os.environ, "PYTHONPATH": str(tmp_path)}, "cwd": tmp_path}
+
+    def link(*flags):
+        return subprocess.run([Path(sys.executable).with_name("patroni-coord"), "link", *flags], **system).returncode
+
+    def found():
+        program = "from patroni.dcs import iter_dcs_classes as each; print(*dict(each({'coord': {}})))"
+        return subprocess.check_output([sys.executable, "-S", "-c", program], text=True, **system).split()
+
+    assert found() == []
+    assert link() == link() == 0 and found() == ["coord"]
+    assert link("--remove") == 0 and found() == []
+    (tmp_path / "patroni/dcs/coord.py").write_text("somebody's")
+    assert link() == link("--remove") == 1

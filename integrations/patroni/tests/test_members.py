@@ -1,0 +1,65 @@
+"""The group follows the Patronis as they come and go."""
+
+import shutil
+import subprocess
+import sys
+
+
+def voters(store):
+    return {member.name: member.incarnation for member in store.handle.cluster.members() if member.voter}
+
+
+def names(store):
+    return {member.name for member in store.handle.cluster.members()}
+
+
+def test_a_fourth_gets_a_vote_leaves_it_and_gets_it_again(group, until):
+    a, _, _ = group.found()
+    for _ in range(2):
+        d = group.member("d")
+        until(lambda: "d" in voters(a))
+        d.close()
+        until(lambda: "d" not in voters(a))
+
+
+def test_a_duplicate_costs_no_vote_and_a_lost_disk_is_replaced(group, until, tmp_path):
+    a, _, c = group.found()
+    until(lambda: voters(a).get("c"))
+    before = voters(a)["c"]
+    c.touch_member({"state": "running"})
+    duplicate = group.member("c", "spare")
+    assert duplicate.get_cluster().has_member("c"), "by which Patroni finds out"
+    duplicate.close()
+    assert voters(a)["c"] == before
+
+    c.close()
+    shutil.rmtree(tmp_path / "c")
+    assert group.member("c").get_cluster().has_member("c")
+    until(lambda: voters(a).get("c") not in (None, 0, before))
+
+
+def test_who_is_gone_is_dismissed_once_three_others_vote_and_may_come_back(group, until, tmp_path):
+    group.settings["dismiss_after"] = 5
+    a, _, c = group.found()
+    c.close()
+    group.member("d")
+    until(lambda: names(a) == {*"abd"})
+    group.member("c")
+    until(lambda: "c" in voters(a))
+
+
+def test_two_patronis_and_a_witness_are_led_by_the_replica(group, until, tmp_path):
+    seeds = [f"tcp://{seed}" for seed in group.seeds]
+    node = f"-m coord node --name witness --group patroni --bind {seeds[2]} --seeds {','.join(seeds)} --expect 3"
+    with subprocess.Popen([sys.executable, *node.split(), "--data-dir", tmp_path / "witness"]) as witness:
+        try:
+            a, b = group.found("ab")
+            assert a.touch_member({}) and b.touch_member({})
+            a.take_leader()
+            until(lambda: a.handle.cluster.leader() == "b")
+            b.take_leader()
+            until(lambda: a.handle.cluster.leader() == "a")
+            a.close()
+            assert b.update_leader(b.get_cluster(), 1)
+        finally:
+            witness.kill()

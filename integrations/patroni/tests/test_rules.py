@@ -1,0 +1,42 @@
+"""Whom the steward dismisses, and what the judge of failovers finds."""
+
+import math
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+import coord
+from judge import Write, of_second_primaries
+from patroni_coord import steward
+from patroni_coord.settings import Settings
+
+
+@pytest.mark.parametrize(
+    ("alive", "later", "term", "last_contact", "dismissed"),
+    [
+        ("abc", 3600, 1, math.inf, True),
+        ("abc", 3599, 1, math.inf, False),
+        ("ab", 3600, 1, math.inf, False),
+        ("abc", 3600, 2, math.inf, False),
+        ("abc", 3600, 1, 10, False),
+    ],
+    ids=["gone", "too early", "too few left", "another led meanwhile", "heard between two looks"],
+)
+def test_who_is_dismissed(monkeypatch, alive, later, term, last_contact, dismissed):
+    members = [coord.Member(name, "", True, name in alive, 0, 0, last_contact, 1) for name in alive + "z"]
+    handle, clock = Mock(home="a"), Mock()
+    monkeypatch.setattr(steward, "time", clock)
+    looking = steward.Steward(handle, Settings("a", []))
+    for now, its_term in ((0, 1), (later, term)):
+        clock.monotonic.return_value = now
+        handle.status.return_value = SimpleNamespace(role="leader", term=its_term, members=members)
+        looking.look()
+    assert [call.args for call in handle.cluster.remove.call_args_list] == [("z",)] * dismissed
+
+
+def test_the_judge_finds_a_second_primary():
+    orderly = [Write(0, 1, "a", 1), Write(2, 3, "b", 2), Write(6, 7, "a", 3)]
+    assert not of_second_primaries(orderly)
+    for wrong in (Write(4, 5, "a", 1), Write(4, 5, "c", 2)):
+        assert of_second_primaries([*orderly, wrong]) == [wrong]

@@ -13,11 +13,11 @@ import warnings
 import weakref
 from collections.abc import Mapping, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from coord.api.coordinator import Coordinator
 from coord.errors import ConfigurationError
-from coord.loading import await_parts, load_parts
+from coord.loading import await_parts, load_etcd, load_parts
 
 if TYPE_CHECKING:  # and at run time from `load_parts` on
     from coord.api.caller import Caller
@@ -25,7 +25,7 @@ if TYPE_CHECKING:  # and at run time from `load_parts` on
     from coord.api.remote_view import RemoteView
     from coord.api.status import Member, Status
     from coord.engine.loop import Loop
-    from coord.health import ClientHealth
+    from coord.health import ClientHealth, Health
     from coord.options import KEY_BYTES_MAX, Options
     from coord.raft.membership import is_name
     from coord.remote.engine import Remote
@@ -89,7 +89,7 @@ class Client(Coordinator):
     ) -> None:
         """addresses: addresses of members, as this client dials them. One is enough, because the client learns the
             others from it. It draws one of these at random as its own, and uses other members only until that one
-            serves again.
+            serves again. Or one text that names an etcd cluster, as "etcd://10.0.0.5:2379,10.0.0.6:2379".
         group: the group's name.
         name: the name under which others see this client: 1 to 54 visible ASCII characters without space or "~".
             Several clients may share it. None: the host's name and the process id.
@@ -104,6 +104,9 @@ class Client(Coordinator):
         Raises ConfigurationError for an invalid argument.
         """
         load_parts()
+        if type(self) is Client and isinstance(addresses, str) and addresses.startswith(("etcd://", "etcds://")):
+            # Not by `__new__`, whose signature editors and `inspect` would show in place of this one.
+            self.__class__ = load_etcd()
         own = check_name(name)
         self._instance = random.SystemRandom().getrandbits(32)
         options = options if options is not None else Options()
@@ -113,9 +116,9 @@ class Client(Coordinator):
         self._keys = check_keys(keys, None)
         if home not in ("any", "leader"):
             raise ConfigurationError(f'home={home!r}: expected "any" or "leader"')
-        self._addresses = _check_addresses(addresses)
         self._cache = _check_cache(cache)
         self._home = home
+        self._aim_at(addresses)
 
     # -- life
 
@@ -131,17 +134,14 @@ class Client(Coordinator):
             raise ConfigurationError(f"client {self.name!r} is started already; a second one takes a second Client")
         self._caller.pid = os.getpid()
         loop = self._make_loop()
-        view = RemoteView(self._caller, loop, self._cache)
-        self._caller.view = view
+        self._caller.view = self._make_view(loop)
         self._caller.loop = loop
         forks.mind(self)
         shutdown.mind(self)
         deadline = loop.clock() + timeout
         try:
             loop.start(timeout)
-            loop.post(view.begin)
-            attached = loop.when(lambda: view.remote.core.leader or ("" if view.is_hopeless else None), deadline)
-            if not attached:
+            if not self._await_home(loop, deadline):
                 raise self._caller.no_answer(True, timeout)
             self._caller.started()
         except BaseException:
@@ -217,6 +217,17 @@ class Client(Coordinator):
     def _make_caller(self, name: str, group: str, options: Options) -> Caller:
         return Caller(name, group, options, self.status, owner_of(name, self._instance))
 
+    def _aim_at(self, addresses: object) -> None:
+        self._addresses = _check_addresses(addresses)
+
+    def _make_view(self, loop: Loop) -> Any:
+        return RemoteView(self._caller, loop, self._cache)
+
+    def _await_home(self, loop: Loop, deadline: float) -> bool:
+        view = self._view
+        loop.post(view.begin)
+        return bool(loop.when(lambda: view.remote.core.leader or ("" if view.is_hopeless else None), deadline))
+
     @property
     def _view(self) -> RemoteView:
         view = self._caller.view
@@ -226,7 +237,7 @@ class Client(Coordinator):
     def _let_go_in_child(self) -> None:
         self._caller.let_go_in_child()
 
-    def health(self) -> ClientHealth:
+    def health(self) -> Health:
         return ClientHealth(self._caller, self.group, lambda: self._view, self._member_name)
 
     def _make_loop(self) -> Loop:

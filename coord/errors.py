@@ -177,6 +177,20 @@ class ClosedError(CoordError, RuntimeError):
     """
 
 
+class Unsupported(CoordError):
+    """The group is kept in etcd, which has no counterpart for this call. Nothing was done; the message says what to use
+    instead."""
+
+
+class Moved(CoordError):
+    """The group was closed by `coord move`, and the call had no effect. Connect to the address `to`."""
+
+    def __init__(self, *args: object, to: str = "") -> None:
+        super().__init__(*args)
+        #: The group's new address, for `coord.connect`.
+        self.to = to
+
+
 class TransactionAborted(CoordError):
     """Nothing of the transaction happened, or ever will. Run it again if it is `retryable`."""
 
@@ -268,6 +282,8 @@ ERRORS: tuple[type[CoordError], ...] = (
     AuthenticationError,
     ForkedError,
     ClosedError,
+    Unsupported,
+    Moved,
     TransactionAborted,
     HeuristicMixed,
 )

@@ -50,7 +50,7 @@ class Health(ABC):
         try:
             loop.call(_nothing, _PATIENCE)
         except Unavailable as error:
-            return str(error) if loop.clock() - member_of(loop).now > _STUCK_SECONDS else ""
+            return str(error) if loop.clock() - loop.engine.now > _STUCK_SECONDS else ""
         except CoordError as error:
             return str(error)
         return ""

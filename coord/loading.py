@@ -18,6 +18,7 @@ from importlib.util import find_spec, module_from_spec
 from typing import Any
 
 import coord._version as version
+from coord.errors import ConfigurationError
 from coord.system import forks
 
 #: The modules that wait for their parts.
@@ -47,6 +48,17 @@ def load_parts() -> None:
                 waiting.update({each: part for each, part in parts.items() if each not in waiting})
                 waiting["__builtins__"] = vars(builtins)
             _loaded = True
+
+
+def load_etcd() -> Any:
+    """Load `coord.etcd`, and return the class of its clients. ConfigurationError without the extra that it needs."""
+    load_parts()
+    with _guard.lock:
+        if "coord.etcd.client" not in sys.modules:
+            if find_spec("urllib3") is None or not hasattr(import_module("urllib3").HTTPResponse, "read1"):
+                raise ConfigurationError("a group in etcd needs urllib3 2.2 or later: pip install 'coord[etcd]'")
+            _check_release()
+        return import_module("coord.etcd.client").EtcdClient
 
 
 class _Awaited(dict[str, Any]):

@@ -40,6 +40,7 @@ from coord.errors import (
     LockLost,
     LockTimeout,
     MembershipError,
+    Moved,
     NotHeld,
     OutcomeUnknown,
     QueueFull,
@@ -53,6 +54,7 @@ from coord.errors import (
     TransactionInDoubt,
     Unavailable,
     UnstorableValue,
+    Unsupported,
 )
 from coord.node import Node
 from coord.opening import open
@@ -98,6 +100,7 @@ __all__ = [
     "MarkableParticipant",
     "Member",
     "MembershipError",
+    "Moved",
     "Node",
     "NotHeld",
     "Observation",
@@ -124,6 +127,7 @@ __all__ = [
     "Transactions",
     "Unavailable",
     "UnstorableValue",
+    "Unsupported",
     "WaiterInfo",
     "Watch",
     "Xid",

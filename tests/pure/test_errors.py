@@ -33,6 +33,8 @@ TREE: dict[str, tuple[type[BaseException], ...]] = {
     "AuthenticationError": (),
     "ForkedError": (RuntimeError,),
     "ClosedError": (RuntimeError,),
+    "Unsupported": (),
+    "Moved": (),
     "TransactionAborted": (),
     "HeuristicMixed": (),
 }

@@ -107,9 +107,11 @@ WALL_CLOCK_USERS = {
     "metrics/multiprocess.py": "which process wrote last, as prometheus_client compares it",
     "coord/api/job_records.py": "when a job began and ended, shown to people",
     "coord/api/cluster.py": "when somebody began to lead, shown to people",
+    "coord/etcd/locks.py": "when a lock was asked for and granted, shown to people",
+    "coord/etcd/view.py": "the same",
 }
 #: The only doors to these libraries.
-DOORS = {"zmq": ("coord.transports",), "prometheus_client": ("coord.metrics",)}
+DOORS = {"zmq": ("coord.transports",), "prometheus_client": ("coord.metrics",), "urllib3": ("coord.etcd.gateway",)}
 FORBIDDEN_IMPORTS = {"pickle", "cPickle", "marshal", "shelve", "dill", "yaml", "imp"}
 FORBIDDEN_CALLS = {"eval", "exec", "compile", "__import__"}
 

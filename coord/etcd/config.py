@@ -1,0 +1,207 @@
+"""The writes of the config map, carried out in etcd. On the thread that writes.
+
+A write is judged here, by what was read; etcd then requires that the reasons for that judgement still hold.
+
+What must not live here: that a write happens once (`coord.etcd.session`), reads (`coord.etcd.view`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from coord.errors import Compacted, CoordError, Unsupported
+from coord.etcd import kv
+from coord.etcd.gateway import Json
+from coord.etcd.layout import ONE_KEY, from_etcd, new_lease, purpose_of, record_of, session_of, to_etcd
+from coord.etcd.lock_state import TAKEN, LockState
+from coord.etcd.locks import still_there
+from coord.etcd.session import NEVER, EtcdSession
+from coord.machine import commands, replies
+from coord.machine.commands import Command
+from coord.machine.replies import Reply
+from coord.system.clock import clock
+
+_NANOSECONDS = 1_000_000_000
+#: Seconds spent on revoking leases that are of no use any more. They also expire by themselves.
+_TIDY_SECONDS = 0.5
+
+#: What was read: for each key, or compare that is not about one key, the pairs that were found.
+Seen = dict[str | Command, list[kv.Pair]]
+
+
+def _changes_in(command: Command) -> tuple[Sequence[Command], Sequence[Command]]:
+    """A put, delete or transaction as the compares and operations of a transaction."""
+    if command[0] == commands.TRANSACTION:
+        return command[4], command[5]
+    expected = [] if command[-1] == commands.ANY else [commands.compare_revision(command[4], command[-1])]
+    return expected, [(command[0], *command[4:-1])]
+
+
+class Write:
+    """One put, delete or transaction."""
+
+    def __init__(self, session: EtcdSession, command: Command) -> None:
+        self._session, self._layout = session, session.layout
+        self._compares, self._operations = _changes_in(command)
+        self._puts = [operation for operation in self._operations if operation[0] == commands.PUT]
+        self._is_transaction = command[0] == commands.TRANSACTION
+
+    def run(self) -> Reply:
+        if (refusal := self._over_quota()) is not None:
+            return refusal
+        # Most keys have no lease, and to try that spares a read.
+        is_plain = not self._compares and len(self._puts) == len(self._operations)
+        seen = {} if is_plain and not any(put[4] for put in self._puts) else self._read()
+        while isinstance(guards := self._judge(seen), list):
+            leases = {key: self._lease(key, ephemeral, ttl, seen) for _, key, _, ephemeral, ttl in self._puts}
+            deleted = [key for kind, key, *_ in self._operations if kind == commands.DELETE and seen[key]]
+            writes = [kv.put(self._layout.key(key), to_etcd(value), leases[key]) for _, key, value, _, _ in self._puts]
+            writes += [kv.delete(kv.one(self._layout.key(key))) for key in deleted]
+            if revision := self._session.commit(guards, writes):
+                _tidy(self._session, [pair.lease for key in (*leases, *deleted) for pair in seen.get(key, ())])
+                return replies.OK, revision, len(writes)
+            _tidy(self._session, list(leases.values()))
+            seen = self._read()
+        return guards
+
+    def _over_quota(self) -> Reply | None:
+        options, sizes = self._session.options, [len(put[2]) for put in self._puts]
+        size = sum(sizes) + sum(len(operation[1].encode()) for operation in self._operations)
+        if self._is_transaction and size > options.max_transaction_bytes:
+            return replies.QUOTA, "transaction_bytes", options.max_transaction_bytes
+        if max(sizes, default=0) > options.max_value_bytes:
+            return replies.QUOTA, "value_bytes", options.max_value_bytes
+        return None
+
+    def _read(self) -> Seen:
+        layout = self._layout
+        # Of a key that is only written, the value does not matter.
+        spans = {key: {**kv.one(layout.key(key)), "keys_only": True} for _, key, *_ in self._operations}
+        for compare in self._compares:
+            if compare[0] == commands.COMPARE_HOLD:
+                spans[compare] = kv.under(layout.lock(compare[1]) + TAKEN)
+            elif compare[0] == commands.COMPARE_EMPTY:
+                spans[compare] = {**kv.under(layout.key(compare[1])), "limit": 1}
+            else:
+                spans[compare[1]] = kv.one(layout.key(compare[1]))
+        return dict(zip(spans, self._session.read(*spans.values())[1], strict=True))
+
+    def _judge(self, seen: Seen) -> Reply | list[Json]:
+        """The reply that refuses the write; or what etcd has to require, one compare for each key."""
+        layout = self._layout
+        guards: dict[str | Command, Json] = {}
+        for compare in self._compares:
+            kind, name = compare[:2]
+            if kind == commands.COMPARE_HOLD:
+                hold = LockState(layout.lock(name), 0, seen[compare]).holders.get((compare[2], compare[3]))
+                if hold is None or hold.token != compare[4]:
+                    return replies.HOLD_GONE, name
+                guards[compare] = still_there(hold)
+            elif kind == commands.COMPARE_EMPTY:
+                if seen[compare]:
+                    return _conflict(layout.name(seen[compare][0].key), seen[compare])
+                guards[compare] = kv.compare(kv.under(layout.key(name)), "VERSION", 0)
+            elif _holds(compare, seen[name]):
+                guards[name] = kv.compare(kv.one(layout.key(name)), "MOD", _pair(seen[name]).revision)
+            else:
+                return _conflict(name, seen[name])
+        for kind, key, *_ in self._operations:
+            before, span = _pair(seen.get(key, [])), kv.one(layout.key(key))
+            if kind == commands.DELETE:
+                guards.setdefault(key, kv.compare(span, "CREATE", before.created))
+            elif session_of(before) in (0, self._session.id):
+                guards.setdefault(key, kv.compare(span, "LEASE", before.lease))
+            else:
+                return replies.OWNED_BY_OTHER, key, before.lease
+        return list(guards.values())
+
+    def _lease(self, key: str, ephemeral: bool, ttl: int, seen: Seen) -> int:
+        """A plain put leaves an ephemeral key to its session."""
+        session = self._session.id if ephemeral else session_of(_pair(seen.get(key, [])))
+        if session and ttl:
+            raise Unsupported(
+                f"{key!r} cannot be ephemeral and have a ttl, as a key has one lease in etcd; nothing was changed; "
+                "use one of the two"
+            )
+        return _grant(self._session, ttl) if ttl else session
+
+
+def delete_prefix(session: EtcdSession, prefix: str) -> Reply:
+    span = kv.under(session.layout.key(prefix))
+
+    def count(revision: int) -> int:
+        request = {**span, "count_only": True, "revision": str(revision)}
+        return int(session.gateway.ask("kv/range", request, NEVER).get("count", 0))
+
+    while (found := count(0)) <= commands.PREFIX_KEYS_MAX:
+        if revision := session.commit((), [kv.delete(span)]):
+            # Not from the write's answer, which may have been lost.
+            with suppress(Compacted):
+                found = count(revision - 1)
+            return replies.OK, revision, found
+    return replies.QUOTA, "prefix_keys", commands.PREFIX_KEYS_MAX
+
+
+def renew(session: EtcdSession, key: str, ttl: int, expected: int) -> Reply:
+    """Renew the key's lease. A lease keeps its length, and only a write would give the key another lease."""
+    where = session.layout.key(key)
+    while True:
+        revision, (found,) = session.read(kv.one(where))
+        if not found or expected not in (commands.ANY, found[0].revision):
+            return _conflict(key, found)
+        (pair,) = found
+        if session_of(pair) not in (0, session.id):
+            return replies.OWNED_BY_OTHER, key, pair.lease
+        if not pair.lease or session_of(pair) or not _has_length(session, pair.lease, ttl):
+            raise Unsupported(
+                f"etcd can renew {key!r} only for the ttl that it was written with; nothing was changed; give it "
+                "another one by compare_and_set(..., ttl=)"
+            )
+        session.claim()
+        if kv.keep_alive(session.gateway, [pair.lease], where, NEVER) == pair:
+            return replies.OK, revision, 0
+
+
+def _has_length(session: EtcdSession, lease: int, ttl: int) -> bool:
+    """Whether a lease for `ttl` would be as long as this one, or this one is gone."""
+    granted = kv.lifetime(session.gateway, lease, NEVER)[1]
+    if granted in (0, _seconds(ttl)):
+        return True
+    # Only a grant tells etcd's minimum.
+    trial = session.gateway.ask("lease/grant", {"TTL": 1}, NEVER)
+    return granted == max(_seconds(ttl), int(trial["TTL"]))
+
+
+def _seconds(ttl: int) -> int:
+    return -(-ttl // _NANOSECONDS)
+
+
+def _grant(session: EtcdSession, ttl: int) -> int:
+    return kv.grant(session.gateway, new_lease(ONE_KEY), _seconds(ttl), NEVER)
+
+
+def _tidy(session: EtcdSession, leases: list[int]) -> None:
+    deadline = clock() + _TIDY_SECONDS
+    with suppress(CoordError):
+        for lease in leases:
+            if purpose_of(lease) == ONE_KEY:
+                kv.revoke(session.gateway, lease, deadline)
+
+
+def _holds(compare: Command, found: list[kv.Pair]) -> bool:
+    if compare[0] == commands.COMPARE_EXISTS:
+        return bool(found)
+    if compare[0] == commands.COMPARE_VALUE:
+        return bool(found and from_etcd(found[0].value) == compare[2])
+    assert compare[0] == commands.COMPARE_REVISION, f"compare {compare[0]} is decoded but not judged"
+    return bool(_pair(found).revision == compare[2])
+
+
+def _pair(found: list[kv.Pair]) -> kv.Pair:
+    """An absent key has zeros, as in etcd's compares."""
+    return found[0] if found else kv.Pair(b"", b"", 0, 0, 0, 0)
+
+
+def _conflict(key: str, found: list[kv.Pair]) -> Reply:
+    return replies.CONFLICT, key, record_of(found[0])[:6] if found else None

@@ -1,0 +1,401 @@
+"""A client of etcd, turn by turn: the counterpart of `coord.remote.engine`. Everything here is on the loop's thread.
+
+One worker carries commands out, one at a time and in order. Another renews the session, so that no write delays that.
+
+What must not live here: what a command does in etcd (`coord.etcd.config`, `coord.etcd.locks`), reads
+(`coord.etcd.view`).
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from coord.engine.counters import Counters
+from coord.engine.lock_requests import Requests
+from coord.engine.loop import Loop
+from coord.engine.proposals import EXPIRED, WITHDRAWN, Maker, Numbering, Proposal
+from coord.engine.reads import Read
+from coord.engine.session import OwnSession
+from coord.engine.turn import Turn
+from coord.errors import CoordError, OutcomeUnknown, Unavailable, Unsupported
+from coord.etcd import config, kv
+from coord.etcd.feed import Changed, Feed
+from coord.etcd.gateway import Gateway, Json
+from coord.etcd.layout import SESSION, Layout, new_lease
+from coord.etcd.lock_state import LockState
+from coord.etcd.locks import SessionLocks, Standing
+from coord.etcd.pulse import Pulse, take_pulse
+from coord.etcd.session import Ended, EtcdSession, GivenUp
+from coord.etcd.workers import Worker
+from coord.machine import command_checks, commands, replies
+from coord.options import Options
+from coord.remote.session_state import Attachment, SessionState
+from coord.system.logs import Log
+from coord.transports.base import Arrival, PeerEvent
+from coord.wire.client_messages import GONE, HELD, WAITING
+from coord.wire.frame import Identity
+
+_log = Log("coord.net")
+
+#: Seconds for which the end waits for its threads. Only one that is connecting takes any time.
+_JOIN_SECONDS = 0.5
+_WRITES = (commands.PUT, commands.DELETE, commands.TRANSACTION)
+_OF_LOCKS = {
+    commands.ACQUIRE: SessionLocks.acquire,
+    commands.RELEASE: SessionLocks.release,
+    commands.CANCEL: SessionLocks.cancel,
+    commands.SET_VALUE: SessionLocks.set_value,
+    commands.DOWNGRADE: SessionLocks.downgrade,
+}
+
+
+class _SessionIds(random.Random):
+    """What `OwnSession` draws ids from: they are those of leases, too."""
+
+    def getrandbits(self, k: int, /) -> int:
+        return new_lease(SESSION)
+
+
+class EtcdEngine(Turn):
+    """Implements `coord.engine.engine.Engine`. Invariant: the session changes only while the writer is idle, so every
+    unanswered command is then known to have had no effect."""
+
+    #: Every read asks etcd, and is linearizable by that.
+    reads_until = math.inf
+
+    def __init__(self, loop: Loop, gateway: Gateway, layout: Layout, options: Options, owner: str) -> None:
+        self._loop, self.gateway, self.layout, self.options = loop, gateway, layout, options
+        self._owner = owner
+        self.now = loop.clock()
+        self.failure = None
+        self.counters = Counters()
+        self.core = Attachment()
+        self.core.leader = gateway.address.shown
+        self.machine = SessionState()
+        self.numbering = Numbering(new_lease(SESSION))
+        self.own = OwnSession(self, _SessionIds(), alone=False)
+        self.requests = Requests(self)
+        #: When the last request began that has shown etcd to have a quorum.
+        self.heard_at = -math.inf
+        self._answers = []
+        self._writer, self._pulse = Worker(loop, "writes"), Worker(loop, "renewals")
+        self._feeds: list[Feed] = []
+        self._queue: deque[Proposal] = deque()
+        self._standing: dict[int, Standing] = {}
+        #: For each lock that a request waits for: its feed, and what that has told last.
+        self._awaited: dict[str, Feed] = {}
+        self._states: dict[str, LockState] = {}
+        #: Locks for which the writer has something to do.
+        self._to_serve: dict[str, None] = {}
+        self._renewal = 0
+        self._open_at = self._housekeeping_due = self.now
+        self._pulse_due = math.inf
+        self._session = EtcdSession(gateway, layout, options, owner, 0)
+        self.restart_outbox()
+
+    @property
+    def identity(self) -> Identity:
+        return Identity(self._owner, 1, self.layout.fingerprint, self.gateway.cluster_id)
+
+    @property
+    def under_way(self) -> int:
+        return self.unanswered if self.may_decide() else 0
+
+    def turn(
+        self,
+        now: float,
+        frames: Sequence[Arrival] = (),
+        events: Sequence[PeerEvent] = (),
+        proposals: Sequence[Proposal] = (),
+        reads: Sequence[Read] = (),
+    ) -> float:
+        self.now = now
+        self.counters.turns += 1
+        self.enqueue(proposals)
+        self.own.give_up_if_lapsed()
+        self.own.tell()
+        if self._session.over and not self._writer.busy:
+            self.machine.ended()
+            self.own.applied()
+        if now >= self._housekeeping_due:
+            self._housekeep()
+        self.own.when_due()
+        self.own.tell()
+        self._answer()
+        if not self._writer.busy:
+            self._write_next()
+        if not self._pulse.busy and (self._renewal or now >= self._pulse_due):
+            self._take_pulse()
+        return min(self.own.deadline(), self._housekeeping_due if self.unanswered else math.inf)
+
+    def enqueue(self, proposals: Sequence[Proposal]) -> None:
+        for proposal in proposals:
+            if proposal.session != self.numbering.session:
+                self.numbering.encode_again(proposal)
+            proposal.queued = True
+            self._queue.append(proposal)
+
+    def submit(self, maker: Maker, arguments: tuple[Any, ...], done: Callable[[Any], None]) -> bool:
+        if self.failure is not None:
+            return False
+        limit = self.options.max_batch_bytes
+        proposal = self.numbering.begin(
+            maker, arguments, done, most=1 << 30, max_bytes=limit, patience=0.0, expires_at=math.inf
+        )
+        if proposal is not None:
+            self.enqueue([proposal])
+        return proposal is not None
+
+    def restart_outbox(self) -> None:
+        """Another session begins."""
+        epoch = self._session.epoch
+        self._session = EtcdSession(self.gateway, self.layout, self.options, self._owner, self.numbering.session)
+        self._session.epoch = epoch
+        self._locks = SessionLocks(self._session)
+        self.machine.begin(self._session.id)
+        self._queue = deque(self.numbering.unanswered())
+        self._standing, self._to_serve, self._renewal = {}, {}, 0
+        self._follow_awaited()
+
+    def send_renewal(self, session: int, number: int) -> None:
+        self._renewal = number
+
+    def may_decide(self) -> bool:
+        return self.failure is None and not self.gateway.all_failed
+
+    def disk_progressed(self) -> bool:
+        return False
+
+    def hand_over(self) -> bool:
+        return False
+
+    def handed_over(self) -> str | None:
+        return ""
+
+    def end(self, error: CoordError) -> None:
+        if self.failure is not None:
+            return
+        self.failure = error
+        self._writer.close()
+        self._pulse.close()
+        for proposal in self.numbering.unanswered():
+            unknown = OutcomeUnknown(f"on its way when this happened: {error}; read before repeating it")
+            self._settle(proposal, error if proposal.give_up() else unknown)
+        self.own.stop(error)
+        for feed in self._feeds:
+            feed.end(error)
+        self._answer()
+
+    def close(self, patience: float = 0.0) -> None:
+        deadline = self._loop.clock() + _JOIN_SECONDS
+        for thread in (self._writer.thread, self._pulse.thread, *(feed.thread for feed in self._feeds)):
+            if thread.is_alive():
+                thread.join(max(0.0, deadline - self._loop.clock()))
+
+    # -- following keys
+
+    def start_feed(self, feed: Feed) -> None:
+        if self.failure is not None:
+            feed.end(self.failure)
+        else:
+            self._feeds.append(feed)
+            feed.start()
+
+    def follow(self, span: Json, changed: Changed, ended: Callable[[CoordError], None]) -> Feed:
+        feed = Feed(self.gateway, self._loop, span, changed, ended)
+        self.start_feed(feed)
+        return feed
+
+    def follow_lock(
+        self, name: str, part: bytes, news: Callable[[LockState], None], ended: Callable[[CoordError], None]
+    ) -> Feed:
+        """Call `news` with that `part` of a lock's keys, as they are and after each change."""
+        prefix = self.layout.lock(name)
+        pairs: dict[bytes, kv.Pair] = {}
+
+        def changed(changes: list[kv.Pair], revision: int) -> None:
+            for pair in changes:
+                pairs[pair.key] = pair
+                if not pair.version:
+                    del pairs[pair.key]
+            try:
+                state = LockState(prefix, revision, pairs.values())
+            except CoordError as error:
+                feed.end(error)
+            else:
+                news(state)
+
+        feed = self.follow(kv.under(prefix + part), changed, ended)
+        return feed
+
+    def _follow_awaited(self) -> None:
+        names = {standing.name for standing in self._standing.values() if not standing.token}
+        for name in self._awaited.keys() - names:
+            self._awaited.pop(name).close()
+            self._states.pop(name, None)
+        for name in names - self._awaited.keys():
+            self._awaited[name] = self.follow_lock(name, b"", partial(self._look, name), partial(self._complain, name))
+
+    def _look(self, name: str, state: LockState) -> None:
+        self._states[name] = state
+        waiting = (request for request, one in self._standing.items() if one.name == name and not one.token)
+        if any(state.has_news_for((self._session.id, request)) for request in waiting):
+            self._to_serve[name] = None
+
+    def _complain(self, name: str, error: CoordError) -> None:
+        if self.failure is None:
+            _log.warning("%s: lock %r: %s; trying again", self._loop.name, name, error)
+
+    # -- the writer
+
+    def _write_next(self) -> None:
+        session, locks = self._session, self._locks
+        if not self.own.is_open:
+            if self.now >= self._open_at and self.own.opening():
+                self._writer.begin(session.open, partial(self._opened, self.now))
+            return
+        session.proposal = None
+        if self._to_serve and not self.own.leaving:
+            name = next(iter(self._to_serve))
+            del self._to_serve[name]
+            self._writer.begin(partial(locks.serve, name), partial(self._served, name))
+            return
+        while self._queue:
+            proposal = session.proposal = self._queue.popleft()
+            if not proposal.abandoned:
+                command = proposal.maker(session.id, proposal.sequence, proposal.sequence - 1, *proposal.arguments)
+                self._writer.begin(partial(_carry_out, session, locks, command), partial(self._done, proposal))
+                return
+
+    def _opened(self, began: float, error: Exception | None) -> None:
+        self.now = self._loop.clock()
+        if error is None:
+            self.heard_at = max(self.heard_at, began)
+            self.machine.opened(self._session.revision)
+            self.own.applied()
+            return
+        if isinstance(error, CoordError) and not isinstance(error, OutcomeUnknown):
+            if self.heard_at == -math.inf:
+                self.end(error)
+                return
+            _log.warning("%s: no session can be opened: %s; trying again", self._loop.name, error)
+            self._open_at = self.now + self.options.keepalive
+        elif not isinstance(error, Ended | OutcomeUnknown):
+            raise error
+        self.own.opened((replies.SESSION_ID_IN_USE,))
+
+    def _served(self, name: str, error: Exception | None) -> None:
+        self._take_news(error)
+        if isinstance(error, CoordError):
+            self._complain(name, error)
+
+    def _done(self, proposal: Proposal, reply: Any) -> None:
+        self._take_news(reply)
+        # A key that cannot be deleted would keep its lock closed for as long as the session is renewed.
+        stays = proposal.kind in (commands.RELEASE, commands.CANCEL) and isinstance(reply, CoordError)
+        if stays or proposal.kind == commands.CLOSE_SESSION:
+            self._give_session_up()
+        if not isinstance(reply, Ended | GivenUp):
+            self._settle(proposal, reply)
+
+    def _take_news(self, result: Any) -> None:
+        """What the writer's last task did to the session and its requests."""
+        self.now = self._loop.clock()
+        if isinstance(result, Ended | OutcomeUnknown):
+            self._give_session_up()
+        elif isinstance(result, Exception) and not isinstance(result, CoordError | GivenUp):
+            raise result
+        known, events = self.machine.locks, []
+        for request, standing in self._locks.take_news().items():
+            if standing is None:
+                self._standing.pop(request, None)
+                events += known.change([(request, GONE, 0, 0, False)])
+                known.answered(request)
+                continue
+            name, claim, token = self._standing[request] = standing
+            events += known.change([(request, HELD if token else WAITING, token, claim.slot, claim.shared)])
+            if not token and name in self._states:
+                self._look(name, self._states[name])  # the feed may have been quicker than the writer
+        if events:
+            self._follow_awaited()
+        self.requests.publish(events)
+
+    def _settle(self, proposal: Proposal, reply: Any) -> None:
+        if self.numbering.end(proposal.sequence) is not None:
+            self._answers.append((proposal.done, reply))
+
+    def _give_session_up(self) -> None:
+        self._session.over = True
+        self.lease.ended = self.lease.ended or "expired"
+
+    # -- from time to time
+
+    def _take_pulse(self) -> None:
+        """Also when nothing is to be renewed: only requests find out that a server hangs, and move watches on."""
+        number, self._renewal = self._renewal, 0
+        self._pulse_due = self.now + 2 * self.options.keepalive
+        holds = [standing for standing in self._standing.values() if standing.token]
+        task = partial(take_pulse, self._session, holds, renews=bool(number))
+        self._pulse.begin(task, partial(self._pulse_taken, self._session, number, self.now))
+
+    def _pulse_taken(self, session: EtcdSession, number: int, began: float, pulse: Pulse | Exception) -> None:
+        self.now = self._loop.clock()
+        if isinstance(pulse, Unavailable):
+            return
+        if isinstance(pulse, CoordError):
+            _log.error("%s: stopped: %s", self._loop.name, pulse)
+            self.end(pulse)
+            return
+        if isinstance(pulse, Exception):
+            raise pulse
+        self.heard_at = max(self.heard_at, began)
+        if session is not self._session:
+            return
+        if pulse.ended:
+            self._give_session_up()
+            return
+        missing = {self._standing[request].name: None for request in pulse.missing if request in self._standing}
+        self._to_serve.update(missing)
+        if not session.over:
+            self.own.answered(session.id, number, True)
+        # Try again what has failed.
+        self._awaited = {name: feed for name, feed in self._awaited.items() if not feed.closed}
+        self._states = {name: state for name, state in self._states.items() if name in self._awaited}
+        self._follow_awaited()
+        for name, state in self._states.items():
+            self._look(name, state)
+
+    def _housekeep(self) -> None:
+        self._housekeeping_due = self.now + self.options.heartbeat
+        for proposal in self.numbering.unanswered():
+            if self.now >= proposal.expires_at:
+                self._settle(proposal, WITHDRAWN if proposal.give_up() else EXPIRED)
+        self._queue = deque(proposal for proposal in self._queue if not proposal.abandoned)
+        self._feeds = [feed for feed in self._feeds if not feed.closed or feed.thread.is_alive()]
+        self.requests.housekeep()
+
+
+def _carry_out(session: EtcdSession, locks: SessionLocks, payload: bytes) -> replies.Reply:
+    """On the writer's thread."""
+    try:
+        command = command_checks.decode(payload)
+    except commands.BadCommand as error:
+        return replies.BAD_COMMAND, str(error)
+    kind = command[0]
+    if kind in _WRITES:
+        return config.Write(session, command).run()
+    if kind == commands.RENEW_KEY:
+        return config.renew(session, *command[4:])
+    if kind == commands.DELETE_PREFIX:
+        return config.delete_prefix(session, command[4])
+    if kind in _OF_LOCKS:
+        return _OF_LOCKS[kind](locks, command)
+    if kind == commands.CLOSE_SESSION:
+        session.close()
+        return replies.OK, session.revision, 0
+    raise Unsupported(f"etcd has no counterpart for this call (command {kind}); nothing was changed")

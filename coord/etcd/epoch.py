@@ -1,0 +1,50 @@
+"""The epoch of a group in etcd, with which its fencing tokens begin.
+
+Its key also names the cluster in which it was set. A restored backup has older revisions and another cluster id, so
+whoever finds another id there raises the epoch before anything is granted.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from typing import NamedTuple
+
+from coord.errors import IdentityError, QuotaExceeded
+from coord.etcd import kv
+from coord.etcd.gateway import Gateway
+from coord.etcd.layout import Layout, to_json
+from coord.machine.commands import EPOCH_MAX
+from coord.member.epoch import founding_epoch
+
+
+class Epoch(NamedTuple):
+    number: int
+    #: Of its key. Each grant requires that this is still so.
+    revision: int
+
+
+def raise_epoch(gateway: Gateway, layout: Layout, at_least: int, deadline: float) -> Epoch:
+    """See to it that the group has an epoch of this cluster that is `at_least` so high, and return it. Harmless to
+    repeat, also after Unavailable."""
+    span = kv.one(layout.epoch)
+    while True:
+        (found,) = kv.read(gateway, [span], deadline)[1]
+        number, cluster = _read(found[0]) if found else (0, "")
+        revision, here = found[0].revision if found else 0, f"{gateway.cluster_id:x}"
+        if cluster == here and number >= at_least:
+            return Epoch(number, revision)
+        # By the clock, too: the same backup may have been restored before.
+        number = at_least if cluster == here else max(at_least, number + 1, founding_epoch())
+        if number > EPOCH_MAX:
+            raise QuotaExceeded(f"epoch {number} is more than a token can hold; nothing was changed; check the clock")
+        write = kv.put(layout.epoch, to_json({"epoch": number, "cluster": here}))
+        gateway.ask("kv/txn", kv.txn([kv.compare(span, "MOD", revision)], [write]), deadline)
+
+
+def _read(pair: kv.Pair) -> tuple[int, str]:
+    with suppress(ValueError, TypeError, KeyError, RecursionError):
+        found = json.loads(pair.value)
+        if type(found["epoch"]) is int and 0 < found["epoch"] <= EPOCH_MAX:
+            return found["epoch"], str(found["cluster"])
+    raise IdentityError(f"{pair.key!r} in etcd is no epoch of coord; put back what it held, or use another group")

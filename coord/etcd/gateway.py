@@ -1,0 +1,373 @@
+"""Requests to etcd's JSON gateway: connections, the login, and the change to another server. For any thread.
+
+It keeps connections itself, not in urllib3's pools: it has to know whether a request has left, to end a stream from
+another thread, and to let go after a fork.
+
+What must not live here: what requests contain (`coord.etcd.kv`), which keys a group has (`coord.etcd.layout`).
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import random
+import socket
+import ssl
+from collections import deque
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from http.client import HTTPException
+from typing import Any
+
+from urllib3.connection import HTTPConnection, HTTPSConnection
+from urllib3.exceptions import HTTPError
+from urllib3.response import HTTPResponse
+
+from coord.errors import (
+    AuthenticationError,
+    ClosedError,
+    Compacted,
+    CoordError,
+    IdentityError,
+    OutcomeUnknown,
+    QuotaExceeded,
+    Unavailable,
+)
+from coord.etcd.address import Address
+from coord.system.clock import clock
+from coord.system.threads import Event
+
+Json = dict[str, Any]
+
+_BROKEN = (OSError, HTTPException, HTTPError, ValueError, RecursionError)
+_IDLE_MAX = 8
+_ANSWER_BYTES_MAX = 256 << 20
+_PIECE_BYTES = 64 << 10
+#: The longest pause after all servers have failed, in seconds.
+_PAUSE_MAX = 0.5
+#: A server that is slow gets up to so many times the usual patience.
+_PATIENCE_TIMES = 5
+#: The system finds out within half a minute that a silent connection is dead.
+_SOCKET_OPTIONS: list[tuple[int, int, int | bytes]] = [
+    (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
+    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
+    *(
+        (socket.IPPROTO_TCP, getattr(socket, name), value)
+        for name, value in (("TCP_KEEPIDLE", 10), ("TCP_KEEPALIVE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3))
+        if hasattr(socket, name)
+    ),
+]
+
+
+class NoLease(CoordError):
+    """The lease has expired, or was revoked; the request had no effect."""
+
+
+class LeaseExists(CoordError):
+    """A lease with this id was granted before."""
+
+
+class FutureRevision(CoordError):
+    """etcd has not come to this revision yet."""
+
+
+class _LoggedOut(Unavailable):
+    """The login has expired; the request had no effect."""
+
+
+_LOGIN = "check the user and the password in the address, and that its role may read and write the group's prefix"
+_LESS = "nothing was changed; write less at once, or raise etcd's"
+#: By etcd's words, as its codes are too coarse. After any other error a write may still happen.
+_REFUSALS: tuple[tuple[str, type[CoordError], str], ...] = (
+    ("requested lease not found", NoLease, "nothing was changed"),
+    ("lease already exists", LeaseExists, "nothing was changed"),
+    ("is a future revision", FutureRevision, "nothing was read"),
+    ("has been compacted", Compacted, "read the present state"),
+    ("too many operations", QuotaExceeded, f"{_LESS} --max-txn-ops"),
+    ("request is too large", QuotaExceeded, f"{_LESS} --max-request-bytes"),
+    ("larger than max", QuotaExceeded, f"{_LESS} --max-request-bytes"),
+    ("space exceeded", QuotaExceeded, "compact and defragment etcd, then disarm its alarm"),
+    ("too many requests", Unavailable, "it had no effect"),
+    ("invalid auth token", _LoggedOut, "it had no effect"),
+    ("revision of auth store is old", _LoggedOut, "it had no effect"),
+    ("revision in header is old", _LoggedOut, "it had no effect"),
+    ("authentication", AuthenticationError, _LOGIN),
+    ("user name is empty", AuthenticationError, _LOGIN),
+    ("permission denied", AuthenticationError, _LOGIN),
+    ("CommonName", AuthenticationError, "use a certificate without a common name, and log in by password"),
+)
+
+
+class Gateway:
+    """Speaks to one server of a cluster at a time, and to the next when that one fails. Deadlines go by `clock`."""
+
+    def __init__(self, address: Address, patience: float = 2.0) -> None:
+        """patience: seconds that a server has to answer, before the next one is asked."""
+        self.address = address
+        self._patience = patience
+        #: Of the first answer. An answer with another one raises IdentityError.
+        self.cluster_id = 0
+        #: A revision that etcd has reached. If it later has a lower one, it `went_back`: IdentityError from then on.
+        self.revision = 0
+        self.went_back = False
+        self._server = random.SystemRandom().choice(address.servers)
+        self._token = ""
+        #: Why servers have failed, since the last answer.
+        self._failures: dict[tuple[str, int], str] = {}
+        self._idle: deque[tuple[tuple[str, int], HTTPConnection]] = deque()
+        self._open: set[HTTPConnection] = set()
+        self._streams: set[HTTPConnection] = set()
+        self._closed = Event()
+
+    @property
+    def server(self) -> str:
+        """The server that is asked next."""
+        return "{}:{}".format(*self._server)
+
+    @property
+    def all_failed(self) -> bool:
+        return len(self._failures) == len(set(self.address.servers))
+
+    def report(self) -> str:
+        """Why there is no answer, as far as is known."""
+        failures = "; ".join(f"{host}:{port}: {why}" for (host, port), why in sorted(self._failures.copy().items()))
+        return f"etcd does not answer ({failures or self.server})"
+
+    def ask(self, path: str, request: Json, deadline: float) -> Json:
+        """Send a request that is harmless to repeat, as "kv/range", until a server answers; Unavailable at `deadline`.
+        Other errors as for `send`."""
+        attempt = 0
+        while clock() < deadline:
+            with suppress(Unavailable, OutcomeUnknown):
+                return self.send(path, request, deadline, attempt=attempt)
+            attempt += 1
+        raise Unavailable(f"{self.report()}; try again")
+
+    def send(
+        self, path: str, request: Json, deadline: float, *, attempt: int = 0, leaving: Callable[[], None] | None = None
+    ) -> Json:
+        """Send a request once. Unavailable: it had no effect. OutcomeUnknown: it may have had. QuotaExceeded,
+        AuthenticationError, Compacted, NoLease and the like: etcd has refused it.
+
+        attempt: how many went before. After each round of the servers there is a pause, and they get more time.
+        leaving: called just before the first byte leaves; it may raise.
+        """
+        rounds, place = divmod(attempt, len(self.address.servers))
+        if rounds and not place:
+            self._closed.wait(max(0.0, min(random.uniform(0.02, 0.05) * rounds, _PAUSE_MAX, deadline - clock())))
+        until = min(deadline, clock() + self._patience * min(1 + rounds, _PATIENCE_TIMES))
+        server, reached = self._server, self.revision
+        try:
+            self._log_in(server, deadline)
+            answer = self._exchange(server, path, request, until, leaving)
+        except (Unavailable, OutcomeUnknown) as error:
+            # A caller in a hurry says nothing about the server.
+            if clock() < deadline and not isinstance(error, _LoggedOut):
+                self._leave(server, str(error))
+            raise
+        self._failures = {}
+        if path in ("kv/range", "kv/txn"):
+            revision = int(answer["header"].get("revision", 0))
+            self.revision = max(self.revision, revision)
+            if revision < reached:
+                self.went_back = True
+                self._check_open()
+        return answer
+
+    def stream(
+        self, request: Json, silence: float | None, opened: Callable[[Callable[[], None]], None]
+    ) -> Generator[Json, None, None]:
+        """The answers to a watch. Unavailable or OutcomeUnknown when it breaks, after `silence` seconds without a byte,
+        and when this gateway leaves the server. `opened` is given a function with which any thread can break it."""
+        server = self._server
+        self._log_in(server, math.inf)
+        connection = self._connect(server, clock() + self._patience)
+        self._streams.add(connection)
+        try:
+            opened(lambda: _interrupt(connection))
+            if server != self._server:
+                _interrupt(connection)
+            wire = connection.sock
+            with self._post(connection, "watch", request, clock() + _PATIENCE_TIMES * self._patience) as response:
+                wire.settimeout(silence)
+                rest = bytearray()
+                for piece in response.stream(_PIECE_BYTES):
+                    _gather(rest, piece)
+                    if b"\n" in piece:
+                        *lines, rest = rest.split(b"\n")
+                        yield from map(self._read, lines)
+                self._read(rest)
+            raise Unavailable("the watch has ended")
+        except CoordError:
+            raise
+        except _BROKEN as error:
+            raise Unavailable(f"the watch has broken: {error}") from error
+        finally:
+            self._drop(connection)
+
+    def pause(self) -> None:
+        """Wait a moment before another attempt. ClosedError after `close`."""
+        self._closed.wait(random.uniform(0.1, 0.3))
+        self._check_open()
+
+    def close(self) -> None:
+        """Break all requests; later ones raise ClosedError. Idempotent."""
+        self._closed.set()
+        for connection in self._open.copy():
+            _interrupt(connection)
+        with suppress(IndexError):
+            while True:
+                self._drop(self._idle.pop()[1])
+
+    def abandon(self) -> None:
+        """In a forked child: let go of the parent's connections without disturbing them."""
+        for connection in self._open.copy():
+            if connection.sock is not None:
+                with suppress(OSError):
+                    os.close(connection.sock.detach())
+
+    # -- within
+
+    def _check_open(self) -> None:
+        if self._closed.is_set():
+            raise ClosedError("this client of etcd has been stopped; start a new one")
+        if self.went_back:
+            raise IdentityError(
+                f"{self.address.shown} had revision {self.revision}, and has gone back: it was restored from a backup, "
+                "or has lost its data; start a new client"
+            )
+
+    def _leave(self, server: tuple[str, int], why: str) -> None:
+        self._failures[server] = why
+        if server == self._server:
+            servers = list(dict.fromkeys(self.address.servers))
+            self._server = servers[(servers.index(server) + 1) % len(servers)]
+            # A watch of a server that hangs looks like one of keys that do not change.
+            for connection in self._streams.copy():
+                _interrupt(connection)
+
+    def _log_in(self, server: tuple[str, int], deadline: float) -> None:
+        if self.address.user and not self._token:
+            login = {"name": self.address.user, "password": self.address.password}
+            until = min(deadline, clock() + 2 * self._patience)  # checking a password is slow on purpose
+            try:
+                self._token = str(self._exchange(server, "auth/authenticate", login, until, None).get("token", ""))
+            except OutcomeUnknown as error:
+                raise Unavailable(f"no login: {error}") from error
+
+    def _exchange(
+        self, server: tuple[str, int], path: str, request: Json, until: float, leaving: Callable[[], None] | None
+    ) -> Json:
+        connection, body, whole = self._connect(server, until), bytearray(), False
+        try:
+            if leaving is not None:
+                leaving()
+            wire = connection.sock
+            with self._post(connection, path, request, until) as response:
+                while piece := response.read1(_PIECE_BYTES):
+                    _gather(body, piece)
+                    if not response.closed:
+                        wire.settimeout(_left(until))
+            whole = True
+        except _BROKEN as error:
+            raise OutcomeUnknown(str(error) or repr(error)) from error
+        finally:
+            if whole and len(self._idle) < _IDLE_MAX:
+                self._idle.append((server, connection))
+            else:
+                self._drop(connection)
+            if self._closed.is_set():
+                self.close()
+        return self._read(body.partition(b"\n")[0])
+
+    def _connect(self, server: tuple[str, int], until: float) -> HTTPConnection:
+        self._check_open()
+        with suppress(IndexError):
+            while True:
+                to, connection = self._idle.pop()
+                if to == server and connection.is_connected:
+                    return connection
+                self._drop(connection)
+        if self.address.tls is None:
+            connection = HTTPConnection(*server, socket_options=_SOCKET_OPTIONS)
+        else:
+            connection = HTTPSConnection(*server, socket_options=_SOCKET_OPTIONS, ssl_context=self.address.tls)
+        self._open.add(connection)
+        try:
+            connection.timeout = _left(until)
+            connection.connect()
+            self._check_open()
+        except BaseException as error:
+            self._drop(connection)
+            if isinstance(error, ssl.SSLCertVerificationError) and not self.cluster_id and self.all_failed:
+                raise AuthenticationError(f"etcd's certificate is not trusted: {error}; check ca=") from error
+            if isinstance(error, _BROKEN):
+                raise Unavailable(str(error.__cause__ or error)) from error
+            raise
+        return connection
+
+    def _post(self, connection: HTTPConnection, path: str, request: Json, until: float) -> HTTPResponse:
+        # With this header, a server without a leader refuses requests and ends watches instead of keeping silent.
+        headers = {"Content-Type": "application/json", "Grpc-Metadata-Hasleader": "true"}
+        if self._token:
+            headers["Authorization"] = self._token
+        connection.timeout = _left(until)
+        connection.request("POST", f"/v3/{path}", json.dumps(request).encode(), headers, preload_content=False)
+        connection.timeout = _left(until)
+        return connection.getresponse()
+
+    def _read(self, line: bytearray) -> Json:
+        try:
+            whole = json.loads(line)
+            answer: Json = whole.get("result", whole)
+            if "header" not in answer:
+                error = whole.get("error")
+                raise self._refusal(str((error if isinstance(error, dict) else whole)["message"]))
+            cluster_id = int(answer["header"].get("cluster_id", 0))
+        except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+            raise self._refusal(f"not an answer of etcd's JSON gateway: {bytes(line[:120])!r}") from None
+        self.cluster_id = self.cluster_id or cluster_id
+        if cluster_id not in (0, self.cluster_id):
+            raise IdentityError(
+                f"{self.address.shown} was etcd cluster {self.cluster_id:x}, and answers as {cluster_id:x}: it was "
+                "restored from a backup, or these are servers of two clusters; check them, and start a new client"
+            )
+        return answer
+
+    def _refusal(self, words: str) -> CoordError:
+        """The error that etcd means by `words`."""
+        for sign, kind, advice in _REFUSALS:
+            if sign in words:
+                if kind is _LoggedOut:
+                    self._token = ""
+                return kind(f"etcd says: {words:.200}; {advice}")
+        return OutcomeUnknown(f"{words:.200}")
+
+    def _drop(self, connection: HTTPConnection) -> None:
+        self._open.discard(connection)
+        self._streams.discard(connection)
+        connection.close()
+
+
+def _interrupt(connection: HTTPConnection) -> None:
+    """Wake the thread that uses it, which then closes it. Below TLS, whose state is that thread's."""
+    if (wire := connection.sock) is not None:
+        with suppress(OSError):
+            if isinstance(wire, ssl.SSLSocket):
+                super(ssl.SSLSocket, wire).shutdown(socket.SHUT_RDWR)
+            else:
+                wire.shutdown(socket.SHUT_RDWR)
+
+
+def _left(until: float) -> float:
+    seconds = until - clock()
+    if seconds <= 0:
+        raise TimeoutError("timed out")
+    return seconds
+
+
+def _gather(body: bytearray, piece: bytes) -> None:
+    body += piece
+    if len(body) > _ANSWER_BYTES_MAX:
+        raise ValueError(f"an answer of more than {_ANSWER_BYTES_MAX} bytes")

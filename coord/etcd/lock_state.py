@@ -1,0 +1,124 @@
+"""One lock as its keys in etcd describe it, and who may take it next.
+
+Under the lock's prefix, a request has `waiting/ID` or else `taken/exclusive/ID` or `taken/shared/ID`, on its session's
+lease. A hold with a lock-delay also has `taken/delay/ID`, on a lease that lasts so much longer; a release deletes both.
+So a delay key without its hold is what a lost holder has left, and keeps the slot closed.
+
+What must not live here: requests to etcd (`coord.etcd.locks`).
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import NamedTuple
+
+from coord.errors import IdentityError
+from coord.etcd.kv import Pair
+from coord.etcd.layout import to_json
+from coord.machine.commands import PERMITS_MAX
+from coord.machine.lock_table import EPOCH_SHIFT
+
+TAKEN = b"taken/"
+WAITING, EXCLUSIVE, SHARED, DELAY = b"waiting/", TAKEN + b"exclusive/", TAKEN + b"shared/", TAKEN + b"delay/"
+
+
+class Claim(NamedTuple):
+    """The value of a request's keys."""
+
+    owner: str = ""
+    session: int = 0
+    request: int = 0
+    shared: bool = False
+    permits: int = 1
+    priority: int = 0
+    #: The lock-delay, whole seconds.
+    delay: int = 0
+    #: What it publishes, as `layout.to_etcd` writes it; "": nothing.
+    value: str = ""
+    #: When it was asked for or granted, nanoseconds since 1970 by its owner's clock. Only shown to people.
+    since: int = 0
+    #: The revision at which a holder named it as its successor, or 0.
+    named: int = 0
+    slot: int = 0
+    epoch: int = 0
+    #: The token of the shared holds that it has joined, or 0.
+    joined: int = 0
+
+    def key(self, prefix: bytes, kind: bytes) -> bytes:
+        return prefix + kind + b"%016x-%d" % (self.session, self.request)
+
+    def held_key(self, prefix: bytes) -> bytes:
+        return self.key(prefix, SHARED if self.shared else EXCLUSIVE)
+
+    def token(self, created: int) -> int:
+        """created: the revision that created its `held_key`."""
+        return self.joined or (self.epoch << EPOCH_SHIFT) + created
+
+    def encode(self) -> bytes:
+        return to_json(self._asdict())
+
+
+class Found(NamedTuple):
+    claim: Claim
+    pair: Pair
+
+    @property
+    def token(self) -> int:
+        return self.claim.token(self.pair.created)
+
+
+class LockState:
+    """All three tables are by (session, request), and in order: the oldest hold, or the next waiter, is the first."""
+
+    def __init__(self, prefix: bytes, revision: int, pairs: Iterable[Pair]) -> None:
+        self.prefix, self.revision = prefix, revision
+        found = [Found(_claim(pair), pair) for pair in sorted(pairs, key=lambda pair: pair.created)]
+        #: 0: nobody uses the lock.
+        self.permits = found[0].claim.permits if found else 0
+        self.holders = self._table(found, EXCLUSIVE, SHARED)
+        self.delays = {id: one for id, one in self._table(found, DELAY).items() if id not in self.holders}
+        self.queue = self._table(sorted(found, key=lambda one: (-one.claim.named, -one.claim.priority)), WAITING)
+
+    def _table(self, found: list[Found], *kinds: bytes) -> dict[tuple[int, int], Found]:
+        start = len(self.prefix)
+        return {(one.claim.session, one.claim.request): one for one in found if one.pair.key.startswith(kinds, start)}
+
+    def slot_for(self, claim: Claim) -> int:
+        """The slot that `claim` may take now; -1: none. Those ahead of it in the queue take theirs themselves, so these
+        are left for them. One that is not in the queue comes last."""
+        taken = [one.claim for one in (*self.holders.values(), *self.delays.values())]
+        for id, (ahead, _) in self.queue.items():
+            if id == (claim.session, claim.request):
+                break
+            if (slot := _free_slot(ahead, taken)) < 0:
+                return -1
+            taken.append(ahead._replace(slot=slot))
+        return _free_slot(claim, taken)
+
+    def reclaimable(self, owner: str) -> list[Found]:
+        """The delays of a slot that is closed only because `owner` was lost."""
+        others = [*self.holders.values(), *(one for one in self.delays.values() if one.claim.owner != owner)]
+        slots = {one.claim.slot for one in self.delays.values()} - {one.claim.slot for one in others}
+        return [one for one in self.delays.values() if one.claim.slot == min(slots, default=-1)]
+
+    def has_news_for(self, id: tuple[int, int]) -> bool:
+        """Whether a request that waited may take the lock, or has lost its place."""
+        return id not in self.queue or self.slot_for(self.queue[id].claim) >= 0
+
+
+def _free_slot(claim: Claim, taken: list[Claim]) -> int:
+    if any(other.permits != claim.permits for other in taken):
+        return -1
+    closed = {other.slot for other in taken if not (other.shared and claim.shared)}
+    return next((slot for slot in range(claim.permits) if slot not in closed), -1)
+
+
+def _claim(pair: Pair) -> Claim:
+    with suppress(ValueError, TypeError, KeyError, RecursionError):
+        fields = json.loads(pair.value)
+        claim = Claim(*(fields[name] for name in Claim._fields))
+        if list(map(type, claim)) == list(map(type, Claim())) and 0 < claim.permits <= PERMITS_MAX:
+            return claim
+    raise IdentityError(f"{pair.key!r} in etcd was not written by coord, so its lock cannot be used; delete that key")

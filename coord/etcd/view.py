@@ -1,0 +1,304 @@
+"""How handles read a group in etcd: in the caller's thread, and always linearizably.
+
+So reads never go back, whichever server answers. What must not live here: writes (`coord.etcd.engine`).
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, NoReturn
+from urllib.parse import unquote
+from weakref import WeakKeyDictionary
+
+from coord.api.caller import Caller
+from coord.api.config_writes import Entry, entry_of
+from coord.api.remote_view import is_possible
+from coord.engine.loop import Loop
+from coord.engine.view import Following, HoldName, LockFacts, Reader, Sighting, late
+from coord.engine.watches import Watch
+from coord.errors import CoordError, Unavailable, Unsupported
+from coord.etcd import kv
+from coord.etcd.engine import EtcdEngine
+from coord.etcd.feed import Feed
+from coord.etcd.gateway import Gateway, Json
+from coord.etcd.layout import Layout, from_etcd, record_of, session_of
+from coord.etcd.lock_state import EXCLUSIVE, TAKEN, Claim, Found, LockState
+from coord.machine.lock_table import Delay, Hold, Waiting
+from coord.machine.records import DELETE, PUT, Change, Record
+from coord.remote.subscriptions import Mirror, WatchSink
+from coord.system.threads import fresh
+from coord.wire.owner_names import shown
+
+_NANOSECONDS = 1_000_000_000
+#: The longest pause between two looks whether etcd has come to a revision, in seconds.
+_LOOK_SECONDS = 0.1
+
+
+def refuse(what: str, instead: str) -> Callable[..., NoReturn]:
+    """A function, or a method, that raises Unsupported."""
+
+    def call(*arguments: Any, **keywords: Any) -> NoReturn:
+        raise Unsupported(f"on etcd there is no {what}; nothing was done; {instead}")
+
+    return call
+
+
+NO_CLUSTER = refuse("`cluster`", "manage etcd's members with etcdctl")
+NO_REGISTERS = refuse("register or decision", "use config.compare_and_set or config.setdefault")
+NO_COMMITS = refuse("transaction with participants", "config.transaction() changes the config map alone")
+
+
+class EtcdView:
+    """Implements `coord.engine.view.View`."""
+
+    history = transfer = change = NO_CLUSTER
+    stem = transaction = transactions = await_decision = NO_COMMITS
+    operate = NO_REGISTERS
+
+    def __init__(self, caller: Caller, loop: Loop, gateway: Gateway, layout: Layout) -> None:
+        self._caller, self._loop = caller, loop
+        self.gateway, self.layout = gateway, layout
+        self.config: Reader = EtcdReader(self, None, 0)
+        self._feeds: WeakKeyDictionary[Watch, Feed] = WeakKeyDictionary()
+
+    @property
+    def engine(self) -> EtcdEngine:
+        engine: Any = self._loop.engine
+        assert isinstance(engine, EtcdEngine)
+        return engine
+
+    @contextmanager
+    def asking(self, timeout: float | None, min_revision: int = 0) -> Iterator[float]:
+        """Around the requests of one call; gives their deadline."""
+        loop = self._caller.running_loop()
+        loop.check()
+        loop.waiter()  # which raises on a thread that must not wait
+        deadline = self._caller.deadline(loop, timeout)
+        try:
+            while self.gateway.revision < min_revision and kv.revision_of(self.probe(deadline)) < min_revision:
+                loop.back_off(min(_LOOK_SECONDS, deadline - loop.clock()))
+            yield deadline
+        except Unavailable:
+            if self.gateway.revision < min_revision and not self.gateway.all_failed:
+                raise Unavailable(f"etcd has not come to revision {min_revision} in time; nothing was read") from None
+            raise self._caller.no_answer(True, timeout) from None
+
+    def probe(self, deadline: float) -> Json:
+        """An answer of a quorum, for the sake of its header."""
+        return self.gateway.ask("kv/range", kv.one(self.layout.epoch), deadline)
+
+    # -- the config map
+
+    def config_as_of(
+        self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
+    ) -> Reader:
+        return EtcdReader(self, timeout, min_revision or 0)
+
+    def age(self) -> float:
+        return self._loop.clock() - self.engine.heard_at
+
+    def group_time(self) -> int:
+        """etcd tells durations only, so any clock will do."""
+        return int(self._loop.clock() * _NANOSECONDS)
+
+    def saw(self, key: str, revision: int) -> None:
+        """Every read includes it anyway."""
+
+    def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:
+        loop, layout, waiter = self._loop, self.layout, self._loop.waiter()
+        loop.check()
+        if not is_possible(watch.prefix):
+            return  # no key can start like that
+        sink = WatchSink(watch, initial, watch.conflates, waiter.done, lambda: feed.close())
+        tell = sink.begin
+
+        def changed(pairs: list[kv.Pair], revision: int) -> None:
+            nonlocal tell
+            tell(_changes(layout, pairs), revision)
+            tell = sink.changed
+
+        span = kv.under(layout.key(watch.prefix))
+        feed: Feed = Feed(self.gateway, loop, span, changed, sink.end, first=from_revision, jumps=watch.conflates)
+        self._feeds[watch] = feed
+        loop.post(partial(self.engine.start_feed, feed))
+        if not waiter.wait(self._caller.default_timeout):
+            raise self._caller.no_answer(True, None)
+        if isinstance(waiter.answer, CoordError):
+            raise fresh(waiter.answer)
+
+    def unwatch(self, watch: Watch) -> None:
+        feed = self._feeds.pop(watch, None)
+        if feed is not None:
+            feed.close()
+
+    def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> Following:
+        return _Copy(self.engine, prefix, changed, ended)
+
+    # -- locks
+
+    def lock(self, name: str) -> LockFacts:
+        delays: dict[int, Delay] = {}
+        with self.asking(None) as deadline:
+            state, now = self._lock(name, b"", deadline), time.time_ns()
+            for claim, pair in state.delays.values():
+                until = now + (kv.lifetime(self.gateway, pair.lease, deadline)[0] + 1) * _NANOSECONDS
+                delay = until, 0 if claim.shared else until, claim.owner
+                delays[claim.slot] = max(delay, delays.get(claim.slot, delay))
+        holders = [_hold(name, one) for one in state.holders.values()]
+        queue = [_waiting(name, one) for one in state.queue.values()]
+        return LockFacts(now, True, state.permits, holders, queue, delays)
+
+    def lock_names(self, prefix: str) -> list[str]:
+        with self.asking(None) as deadline:
+            span = {**kv.under(self.layout.lock(prefix)[:-1]), "keys_only": True}
+            pairs = kv.scan(self.gateway, span, deadline)[1]
+        return sorted({unquote(pair.key[len(self.layout.locks) :].partition(b"/")[0]) for pair in pairs})
+
+    def locks(self, names: Sequence[str]) -> list[tuple[str, LockFacts]]:
+        return [(name, self.lock(name)) for name in names]
+
+    def sighting(self, name: str) -> Sighting | None:
+        with self.asking(None) as deadline:
+            return _sighting(self._lock(name, EXCLUSIVE, deadline))
+
+    def observe(
+        self, name: str, news: Callable[[Sighting | None], None], ended: Callable[[CoordError], None]
+    ) -> Callable[[], None]:
+        return self.engine.follow_lock(name, EXCLUSIVE, lambda state: news(_sighting(state)), ended).close
+
+    def stands(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
+        if not is_possible(hold.name) or hold.cluster != self.engine.identity.cluster_id:
+            return False
+        with self.asking(timeout) as deadline:
+            found = self._lock(hold.name, TAKEN, deadline).holders.get((hold.session, hold.request))
+        return found is not None and (found.token, found.claim.shared) == (hold.token, hold.shared)
+
+    def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
+        return ()
+
+    def _lock(self, name: str, part: bytes, deadline: float) -> LockState:
+        prefix = self.layout.lock(name)
+        return LockState(prefix, *kv.scan(self.gateway, kv.under(prefix + part), deadline))
+
+    # -- the cluster
+
+    def leader(self) -> str | None:
+        return None
+
+    def is_ready(self) -> bool:
+        return self.engine.may_decide() and self.age() < self._caller.options.jeopardy
+
+    def lacks_majority(self) -> bool:
+        return False
+
+    def no_answer(self, unsent: bool, seconds: float) -> CoordError:
+        return late(unsent, seconds, self.gateway.report(), None)
+
+
+class EtcdReader:
+    """Implements `coord.engine.view.Reader`."""
+
+    def __init__(self, view: EtcdView, timeout: float | None, min_revision: int) -> None:
+        self._view, self._gateway, self._layout = view, view.gateway, view.layout
+        self._asking = partial(view.asking, timeout, min_revision)
+
+    @property
+    def revision(self) -> int:
+        with self._asking() as deadline:
+            return kv.revision_of(self._view.probe(deadline))
+
+    def __len__(self) -> int:
+        with self._asking() as deadline:
+            request = {**kv.under(self._layout.config), "count_only": True}
+            return int(self._gateway.ask("kv/range", request, deadline).get("count", 0))
+
+    def value(self, key: str) -> bytes | None:
+        with self._asking() as deadline:
+            return next((from_etcd(pair.value) for pair in self._find(key, deadline)), None)
+
+    def get(self, key: str) -> Record | None:
+        with self._asking() as deadline:
+            return next((self._with_end(pair, deadline) for pair in self._find(key, deadline)), None)
+
+    def entries(self, prefix: str) -> list[Entry]:
+        """Unlike `range`, this tells when keys end, which takes a request for each that has a ttl."""
+        with self._asking() as deadline:
+            pairs = self._scan(prefix, keys_only=False)[1]
+            records = [(self._layout.name(pair.key), self._with_end(pair, deadline)) for pair in pairs]
+        now = self._view.group_time()
+        return [entry_of(key, record, now) for key, record in records]
+
+    def range(self, prefix: str = "") -> tuple[int, list[tuple[str, Record]]]:
+        revision, pairs = self._scan(prefix, keys_only=False)
+        return revision, [(self._layout.name(pair.key), record_of(pair)) for pair in pairs]
+
+    def keys(self, prefix: str = "") -> list[str]:
+        return [self._layout.name(pair.key) for pair in self._scan(prefix, keys_only=True)[1]]
+
+    def _with_end(self, pair: kv.Pair, deadline: float) -> Record:
+        if not pair.lease or session_of(pair):
+            return record_of(pair)
+        now, left = self._view.group_time(), kv.lifetime(self._gateway, pair.lease, deadline)[0]
+        return record_of(pair)._replace(expires_at=now + left * _NANOSECONDS)
+
+    def _find(self, key: str, deadline: float) -> list[kv.Pair]:
+        if not is_possible(key):
+            return []
+        return kv.pairs_of(self._gateway.ask("kv/range", kv.one(self._layout.key(key)), deadline))
+
+    def _scan(self, prefix: str, *, keys_only: bool) -> tuple[int, list[kv.Pair]]:
+        if not is_possible(prefix):
+            return self.revision, []
+        with self._asking() as deadline:
+            return kv.scan(self._gateway, {**kv.under(self._layout.key(prefix)), "keys_only": keys_only}, deadline)
+
+
+class _Copy(Mirror):
+    """The keys that a recipe's keeper follows. On the loop's thread."""
+
+    def __init__(
+        self, engine: EtcdEngine, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]
+    ) -> None:
+        super().__init__(lambda: engine.defer(changed), ended)
+        layout = engine.layout
+        self._feed = engine.follow(
+            kv.under(layout.key(prefix)), lambda pairs, told: self.changed(_changes(layout, pairs), told), self.end
+        )
+
+    def close(self) -> None:
+        self._feed.close()
+
+
+def _changes(layout: Layout, pairs: list[kv.Pair]) -> list[Change]:
+    return [
+        Change(PUT, layout.name(pair.key), record_of(pair), pair.revision, False)
+        if pair.version
+        else Change(DELETE, layout.name(pair.key), None, pair.revision, False)
+        for pair in pairs
+    ]
+
+
+def _published(claim: Claim) -> bytes:
+    return from_etcd(claim.value.encode(errors="replace")) if claim.value else b""
+
+
+def _hold(name: str, found: Found) -> Hold:
+    claim, pair = found
+    rest = claim.delay * _NANOSECONDS, _published(claim), claim.since, pair.created
+    return Hold(name, claim.session, claim.request, claim.owner, claim.shared, claim.slot, found.token, *rest)
+
+
+def _waiting(name: str, found: Found) -> Waiting:
+    claim, pair = found
+    rest = claim.delay * _NANOSECONDS, _published(claim), claim.since, pair.created
+    return Waiting(name, claim.session, claim.request, claim.owner, claim.shared, claim.priority, *rest)
+
+
+def _sighting(state: LockState) -> Sighting | None:
+    for found in state.holders.values():
+        since = max(0.0, (time.time_ns() - found.claim.since) / _NANOSECONDS)
+        return Sighting(shown(found.claim.owner), found.token, _published(found.claim), since)
+    return None

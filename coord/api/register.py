@@ -226,7 +226,7 @@ def _unknown(caller: Caller, key: str, later: Later, read: Callable[[Answered], 
             if answer is not None:
                 # What a dead member has left at a minority is completed or overruled by this.
                 _call(caller, key, SETTLE, b"", ANY, max(0.0, deadline - loop.clock()), tuple)
-                raise OutcomeUnknown(f"nobody knows any more whether {key[1:]!r} was written; read it")
+                raise OutcomeUnknown(f"nobody knows any more whether {key[1:]!r} was written, or will be; read it")
         raise _unknown(caller, key, later, read)
 
     return RegisterUnknown(

@@ -14,6 +14,8 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
 import coord
+from commits.databases import Database
+from coord.testing.participants import Watched
 from node.group import until
 from ports import free_addresses
 from processes.harness import Group
@@ -95,6 +97,16 @@ def test_it_shows_the_group_while_its_leader_is_killed(tmp_path: Path, browser: 
         assert (lock, holder, token) == (HOSTILE, "worker", str(hold.token))
         assert len(its.rows("keys")) == 20
         until(lambda: its.text("#late").endswith("s"), "it compares two reports")
+
+        client.decide(HOSTILE, 1, timeout=60.0)
+        until(lambda: its.rows("registers") == [[HOSTILE, "decision", "1"]], "it shows the decision")
+        with client.transaction(timeout=60.0) as tx:
+            connection = Database("orders", "1", markable=False).connect()
+            tx.enlist(
+                Watched(connection, lambda step: step == "before tpc_commit" and connection.close()), name="orders"
+            )
+            tx.require_exists("limits/0")
+        until(lambda: [row[::4] for row in its.rows("transactions")] == [[tx.id, "orders@1"]], "it shows the doubt")
 
         # With the keyboard alone: the filter comes first, then the button.
         browser.switch_to.active_element.send_keys(Keys.TAB)

@@ -97,7 +97,7 @@ def test_asyncio(here, database, key):
 
     async def transact(key, within):
         if database.driver == "sqlite":
-            connection = sqlite3.connect(f"{database.place}/one.db", PATIENCE, check_same_thread=False)
+            connection = sqlite3.connect(f"{database.place}/one.db", timeout=PATIENCE, check_same_thread=False)
         else:
             connection = await psycopg.AsyncConnection.connect(dsn(database.place), autocommit=True)
         try:

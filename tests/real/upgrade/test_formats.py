@@ -52,7 +52,7 @@ NEWER: dict[str, tuple[Callable[[bytes], bytes], str]] = {
     "segment": (
         newer_segment,
         r"wal-0{15}1 of the log was written by newer software: its format version is "
-        rf"{records.FORMAT_VERSION + 1}, and this software reads {records.FORMAT_VERSION};",
+        rf"{records.FORMAT_VERSION + 1}, and this software reads 1, {records.FORMAT_VERSION};",
     ),
     "snapshot": (
         newer_snapshot,
@@ -119,7 +119,7 @@ def test_a_member_does_not_start_on_newer_data(newer_directory: Path) -> None:
     before = {path.name: path.read_bytes() for path in newer_directory.glob("wal-*")}
     with pytest.raises(coord.IdentityError, match="was written by newer software") as caught:
         coord.Node(data_dir=newer_directory, registry=None).start()
-    assert "install a release that reads version 2" in str(caught.value)
+    assert f"install a release that reads version {records.FORMAT_VERSION + 1}" in str(caught.value)
     assert {path.name: path.read_bytes() for path in newer_directory.glob("wal-*")} == before
 
 

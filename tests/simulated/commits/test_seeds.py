@@ -10,7 +10,14 @@ from commits.mistakes import MISTAKES, hunt
 from commits.world import FAULTS, World
 
 #: Where the hunt begins: `python tests commits --mutants` tells.
-FIRST = {}
+FIRST = {
+    "an intent does not keep the lock": 27,
+    "a resolver rolls back the branch of an intent": 10,
+    "databases of one name are taken for the same": 9,
+    '"abort" is forgotten': 5,
+    '"abort" is not written': 8,
+    "after a commit that fails the others are rolled back": 3,
+}
 
 
 def test_seeds():

@@ -57,6 +57,8 @@ class World:
         self.own = {name: Database("orders", name, markable) for name in self.group.names}
         self.databases = [*self.shared, *self.own.values()]
         self.danger = rng.choice((0.01, 0.03, 0.08))
+        mixed = (self.transact, self.transact, self.locked, self.count, self.ask)
+        self.jobs = (self.locked,) if seed % 4 == 3 else mixed
         self.attempts, self.connections, self.seen = [], [], Counter()
         #: The numbers that writes of the map alone have given the counter.
         self.counted = []
@@ -134,12 +136,12 @@ class World:
         while self.group.now < SECONDS:
             self.stage.sleep(self.rng.uniform(0, 0.4))
             with suppress(coord.Unavailable, coord.OutcomeUnknown, coord.LockLost, coord.Conflict, ConnectionError):
-                self.rng.choice((self.transact, self.transact, self.locked, self.count, self.ask))(node)
+                self.rng.choice(self.jobs)(node)
 
     def locked(self, node):
         if hold := node.lock("job", fenced=True).acquire(timeout=1.0):
-            if self.rng.random() < 0.3:  # another thread releases it meanwhile
-                self.stage.spawn(node, lambda: (self.stage.sleep(self.rng.uniform(0, 0.03)), give_up(hold)))
+            if len(self.jobs) == 1:  # another thread releases it meanwhile
+                self.stage.spawn(node, lambda: (self.stage.sleep(self.rng.uniform(0, 0.05)), give_up(hold)))
             try:
                 self.transact(node, hold)
             finally:

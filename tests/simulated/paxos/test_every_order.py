@@ -5,6 +5,7 @@ Any message that was sent may arrive at any time or never, which covers every pa
 
 from __future__ import annotations
 
+from collections import deque
 from functools import cache
 
 import pytest
@@ -23,15 +24,15 @@ GIVEN_UP = b"given up"
 
 def search(first, following, is_mixed):
     """How many states there are, and the first with mixed outcomes."""
-    seen, stack = {first}, [first]
-    while stack:
-        state = stack.pop()
+    seen, queue = {first}, deque([first])
+    while queue:
+        state = queue.popleft()
         if is_mixed(state):
             return len(seen), state
         for after in following(*state):
             if after not in seen:
                 seen.add(after)
-                stack.append(after)
+                queue.append(after)
     return len(seen), None
 
 
@@ -39,7 +40,7 @@ def put(row, place, value):
     return (*row[:place], value, *row[place + 1 :])
 
 
-def quorum_form(crash=lambda site: site):
+def quorum_form(crash=lambda site: site, ballots=BALLOTS, phase=rules.ASKED):
     vote, promise, accept, learn = map(cache, (rules.vote, rules.promise, rules.accept, rules.learn))
 
     def following(sites, proposals, promises, accepted, decided):
@@ -47,7 +48,7 @@ def quorum_form(crash=lambda site: site):
             for after in (vote(site, True), vote(site, False), crash(site), *(learn(site, one) for one in decided)):
                 if after not in (None, site):
                     yield put(sites, number, after), proposals, promises, accepted, decided
-            for at, ballot in enumerate(BALLOTS):
+            for at, ballot in enumerate(ballots):
                 if proposals[at] is None:
                     if at and promises[at][number] is None and (after := promise(site, ballot)):
                         told = put(promises, at, put(promises[at], number, site.cell[1:3]))
@@ -78,7 +79,7 @@ def quorum_form(crash=lambda site: site):
         return COMMIT in found and (ABORT in found or NO in found)
 
     return search(
-        ((Site(),) * 3, (None,) * 3, ((None,) * 3,) * 3, (frozenset(),) * 3, frozenset()), following, is_mixed
+        ((Site(phase),) * 3, (None,) * 3, ((None,) * 3,) * 3, (frozenset(),) * 3, frozenset()), following, is_mixed
     )
 
 
@@ -98,14 +99,15 @@ def test_no_order_mixes_outcomes():
 )
 def test_a_wrong_rule_does(edit):
     with rewritten([edit]):
-        assert quorum_form()[1]
+        # In the smaller scopes that show them.
+        assert quorum_form(ballots=BALLOTS[:2])[1] or quorum_form(phase=YES)[1]
 
 
 @pytest.mark.parametrize(
     "left", [lambda cell: (cell[0], *synod.EMPTY[1:]), lambda cell: (cell[1], *cell[1:])], ids=["precommit", "promise"]
 )
 def test_and_so_does_a_crash_that_loses_a(left):
-    assert quorum_form(lambda site: Site(site.phase, left(site.cell)))[1]
+    assert quorum_form(lambda site: Site(site.phase, left(site.cell)), BALLOTS[:2], YES)[1]
 
 
 @pytest.mark.parametrize(("sides", "breaks"), [([SITES], False), ([(0,), (1, 2)], True)], ids=["together", "cut"])

@@ -26,7 +26,7 @@ class AsyncTransaction:
         self.sync = sync
         self.put, self.delete, self.require = sync.put, sync.delete, sync.require
         self.require_revision, self.require_exists = sync.require_revision, sync.require_exists
-        self.require_empty = sync.require_empty
+        self.require_empty, self.require_value = sync.require_empty, sync.require_value
         # Not the coordinator's threads: all of them may wait for a row that only this commit releases.
         self._thread = ThreadPoolExecutor(1, "coord-transaction")
 

@@ -100,7 +100,7 @@ class ThreePhaseTransaction:
         """Always ConfigurationError, like the other changes and requirements of the config map."""
         raise ConfigurationError('the map and the locks are in the log, which takes no part here; use protocol="2pc"')
 
-    delete = require = require_revision = require_exists = require_empty = put
+    delete = require = require_revision = require_exists = require_empty = require_value = put
 
     def commit(self) -> None:
         """Returns when the commit is decided and this member's branches are finished; the others follow.

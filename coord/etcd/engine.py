@@ -47,6 +47,9 @@ _JOIN_SECONDS = 0.5
 _WRITES = (commands.PUT, commands.DELETE, commands.TRANSACTION)
 _OF_LOCKS = {
     commands.ACQUIRE: SessionLocks.acquire,
+    commands.ACQUIRE_FOR: SessionLocks.acquire,
+    commands.RENEW_HOLD: SessionLocks.renew,
+    commands.CLOSE_SESSION: SessionLocks.close,
     commands.RELEASE: SessionLocks.release,
     commands.CANCEL: SessionLocks.cancel,
     commands.SET_VALUE: SessionLocks.set_value,
@@ -92,6 +95,9 @@ class EtcdEngine(Turn):
         self._states: dict[str, LockState] = {}
         #: Locks for which the writer has something to do.
         self._to_serve: dict[str, None] = {}
+        self._serves = False
+        #: No hold's ttl is over before this.
+        self._first_end = math.inf
         self._renewal = 0
         self._open_at = self._housekeeping_due = self.now
         self._pulse_due = math.inf
@@ -131,7 +137,7 @@ class EtcdEngine(Turn):
             self._write_next()
         if not self._pulse.busy and (self._renewal or now >= self._pulse_due):
             self._take_pulse()
-        return min(self.own.deadline(), self._housekeeping_due if self.unanswered else math.inf)
+        return min(self.own.deadline(), max(self._housekeeping_due, now if self.unanswered else self._first_end))
 
     def enqueue(self, proposals: Sequence[Proposal]) -> None:
         for proposal in proposals:
@@ -199,6 +205,11 @@ class EtcdEngine(Turn):
 
     # -- following keys
 
+    @property
+    def watches(self) -> list[Feed]:
+        """All that is followed now."""
+        return [feed for feed in self._feeds if not feed.closed]
+
     def start_feed(self, feed: Feed) -> None:
         if self.failure is not None:
             feed.end(self.failure)
@@ -260,17 +271,18 @@ class EtcdEngine(Turn):
                 self._writer.begin(session.open, partial(self._opened, self.now))
             return
         session.proposal = None
-        if self._to_serve and not self.own.leaving:
+        while self._queue and self._queue[0].abandoned:
+            self._queue.popleft()
+        # In turns with commands, so that neither starves.
+        self._serves = bool(self._to_serve) and not self.own.leaving and not (self._serves and self._queue)
+        if self._serves:
             name = next(iter(self._to_serve))
             del self._to_serve[name]
             self._writer.begin(partial(locks.serve, name), partial(self._served, name))
-            return
-        while self._queue:
+        elif self._queue:
             proposal = session.proposal = self._queue.popleft()
-            if not proposal.abandoned:
-                command = proposal.maker(session.id, proposal.sequence, proposal.sequence - 1, *proposal.arguments)
-                self._writer.begin(partial(_carry_out, session, locks, command), partial(self._done, proposal))
-                return
+            command = proposal.maker(session.id, proposal.sequence, proposal.sequence - 1, *proposal.arguments)
+            self._writer.begin(partial(_carry_out, session, locks, command), partial(self._done, proposal))
 
     def _opened(self, began: float, error: Exception | None) -> None:
         self.now = self._loop.clock()
@@ -317,7 +329,8 @@ class EtcdEngine(Turn):
                 events += known.change([(request, GONE, 0, 0, False)])
                 known.answered(request)
                 continue
-            name, claim, token = self._standing[request] = standing
+            name, claim, token, _, ends_at = self._standing[request] = standing
+            self._first_end = min(self._first_end, ends_at)
             events += known.change([(request, HELD if token else WAITING, token, claim.slot, claim.shared)])
             if not token and name in self._states:
                 self._look(name, self._states[name])  # the feed may have been quicker than the writer
@@ -377,6 +390,9 @@ class EtcdEngine(Turn):
                 self._settle(proposal, WITHDRAWN if proposal.give_up() else EXPIRED)
         self._queue = deque(proposal for proposal in self._queue if not proposal.abandoned)
         self._feeds = [feed for feed in self._feeds if not feed.closed or feed.thread.is_alive()]
+        if self.now >= self._first_end:
+            self._to_serve.update({one.name: None for one in self._standing.values() if self.now >= one.ends_at})
+            self._first_end = min((one.ends_at for one in self._standing.values()), default=math.inf)
         self.requests.housekeep()
 
 
@@ -395,7 +411,4 @@ def _carry_out(session: EtcdSession, locks: SessionLocks, payload: bytes) -> rep
         return config.delete_prefix(session, command[4])
     if kind in _OF_LOCKS:
         return _OF_LOCKS[kind](locks, command)
-    if kind == commands.CLOSE_SESSION:
-        session.close()
-        return replies.OK, session.revision, 0
     raise Unsupported(f"etcd has no counterpart for this call (command {kind}); nothing was changed")

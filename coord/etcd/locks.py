@@ -2,11 +2,15 @@
 
 A request takes the lock itself, by a write that requires that nobody has taken it since the request looked.
 
+A key has one lease. So a hold with a ttl is on a lease of its own if that is shorter than the session's; and either way
+this process ends it when the ttl is over.
+
 What must not live here: who may take it (`coord.etcd.lock_state`), when to look again (`coord.etcd.engine`).
 """
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -21,6 +25,7 @@ from coord.etcd.session import NEVER, Ended, EtcdSession
 from coord.machine import replies
 from coord.machine.commands import Command
 from coord.machine.replies import Reply
+from coord.system.clock import clock
 from coord.wire.owner_names import shown
 
 _NANOSECONDS = 1_000_000_000
@@ -33,6 +38,9 @@ class Standing(NamedTuple):
     claim: Claim
     #: 0 while it waits.
     token: int
+    #: Seconds for which it is granted, and when they are over, by `clock`.
+    ttl: float
+    ends_at: float = math.inf
 
 
 class SessionLocks:
@@ -47,8 +55,8 @@ class SessionLocks:
         return news
 
     def acquire(self, command: Command) -> Reply:
-        _, id, request, _, name, shared, permits, priority, wait, delay, reclaim, value = command
-        session = self._session
+        _, id, request, _, name, shared, permits, priority, wait, delay, reclaim, value = command[:12]
+        session, ttl = self._session, command[12] / _NANOSECONDS if command[12:] else math.inf
         seconds = -(-delay // _NANOSECONDS)
         claim = Claim(session.owner, id, request, shared, permits, priority, seconds, _text(value), time.time_ns())
         # Most locks are free, and to try that spares a read.
@@ -57,30 +65,31 @@ class SessionLocks:
             lifted = state.reclaimable(claim.owner) if reclaim else []
             slot = lifted[0].claim.slot if lifted else state.slot_for(claim)
             if slot >= 0:
-                if token := self._take(name, state, claim._replace(slot=slot), lifted):
+                if token := self._take(name, state, claim._replace(slot=slot), lifted, ttl):
                     return replies.GRANTED, token, slot
             elif not wait:
                 return replies.DENIED, next((one.claim.owner for one in state.holders.values()), "")
             elif len(state.queue) >= session.options.max_waiters:
                 return replies.QUEUE_FULL, session.options.max_waiters
             elif session.commit((), [kv.put(claim.key(state.prefix, WAITING), claim.encode(), id)]):
-                self._note(request, Standing(name, claim, 0))
+                self._note(request, Standing(name, claim, 0, ttl))
                 return replies.WAITING_REPLY
             state = self._read(name)
         return replies.PERMITS_DIFFER, state.permits
 
     def serve(self, name: str) -> None:
-        """Take the lock for the requests whose turn it is, and note those whose keys are gone."""
+        """Take the lock for the requests whose turn it is, and end those whose keys are gone or whose ttl is over."""
         state = self._read(name)
-        for request, (of, claim, token) in list(self._requests.items()):
+        for request, (of, claim, token, ttl, ends_at) in list(self._requests.items()):
             id = claim.session, request
             if of != name:
                 continue
             while not token and id in state.queue and (slot := state.slot_for(claim)) >= 0:
-                token = self._take(name, state, claim._replace(slot=slot), [state.queue[id]])
+                token = self._take(name, state, claim._replace(slot=slot), [state.queue[id]], ttl)
                 state = self._read(name)
-            if id not in (state.holders if token else state.queue):
-                self._lost(name, claim, bool(token))
+            if id not in (state.holders if token else state.queue) or clock() >= ends_at:
+                self._lose(name, claim)
+                state = self._read(name)
 
     def release(self, command: Command) -> Reply:
         name, request, _, successor = command[4:]
@@ -91,15 +100,23 @@ class SessionLocks:
         return reply if reply[2] else replies.NOT_HELD_REPLY
 
     def cancel(self, command: Command) -> Reply:
-        """These keys are never made again, so this is harmless to repeat; and it works while etcd is full."""
-        session, (name, request) = self._session, command[4:6]
-        prefix, claim = session.layout.lock(name), Claim(session=session.id, request=request)
-        deletes = [kv.delete(kv.one(claim.key(prefix, kind))) for kind in (DELAY, WAITING, EXCLUSIVE, SHARED)]
-        session.claim()
-        answer = session.gateway.ask("kv/txn", kv.txn((), deletes), NEVER)
-        self._note(request, None)
-        found = sum(int(one["response_delete_range"].get("deleted", 0)) for one in answer["responses"][1:])
-        return replies.OK, kv.revision_of(answer), found
+        return self._delete(*command[4:6])
+
+    def close(self, command: Command) -> Reply:
+        """End the session, and first the holds that may not be on its lease."""
+        for request, standing in list(self._requests.items()):
+            if standing.ends_at < math.inf:
+                self._delete(standing.name, request)
+        self._session.close()
+        return replies.OK, self._session.revision, 0
+
+    def renew(self, command: Command) -> Reply:
+        name, request, ttl = command[4], command[5], command[6] / _NANOSECONDS
+        while (hold := self._read(name).holders.get((self._session.id, request))) and request in self._requests:
+            if revision := self._session.commit([still_there(hold)], self._puts(name, hold.claim, ttl)):
+                self._note(request, Standing(name, hold.claim, hold.token, ttl, clock() + ttl))
+                return replies.OK, revision, 1
+        return replies.NOT_HELD_REPLY
 
     def set_value(self, command: Command) -> Reply:
         def write(state: LockState, hold: Found) -> Reply | None:
@@ -113,22 +130,34 @@ class SessionLocks:
         def write(state: LockState, hold: Found) -> Reply | None:
             if hold.claim.shared or hold.claim.permits != 1:
                 return replies.NOT_HELD_REPLY
-            token = self._take(command[4], state, hold.claim._replace(shared=True), [hold])
+            left = max(0.0, self._requests[hold.claim.request].ends_at - clock())
+            token = self._take(command[4], state, hold.claim._replace(shared=True), [hold], left)
             return (replies.GRANTED, token, 0) if token else None
 
         return self._while_held(command, write)
+
+    def _delete(self, name: str, request: int) -> Reply:
+        """These keys are never made again, so this is harmless to repeat; and it works while etcd is full."""
+        session = self._session
+        prefix, claim = session.layout.lock(name), Claim(session=session.id, request=request)
+        deletes = [kv.delete(kv.one(claim.key(prefix, kind))) for kind in (DELAY, WAITING, EXCLUSIVE, SHARED)]
+        session.claim()
+        answer = session.gateway.ask("kv/txn", kv.txn((), deletes), NEVER)
+        self._note(request, None)
+        found = sum(int(one["response_delete_range"].get("deleted", 0)) for one in answer["responses"][1:])
+        return replies.OK, kv.revision_of(answer), found
 
     def _while_held(self, command: Command, write: Callable[[LockState, Found], Reply | None]) -> Reply:
         name, request, token = command[4:7]
         while True:
             state = self._read(name)
             hold = state.holders.get((self._session.id, request))
-            if hold is None or hold.token != token:
+            if hold is None or hold.token != token or request not in self._requests:
                 return replies.NOT_HELD_REPLY
             if (reply := write(state, hold)) is not None:
                 return reply
 
-    def _take(self, name: str, state: LockState, claim: Claim, replaced: Sequence[Found]) -> int:
+    def _take(self, name: str, state: LockState, claim: Claim, replaced: Sequence[Found], ttl: float) -> int:
         """Make `claim` a hold, in place of the `replaced` keys. Returns its token; 0: `state` is out of date."""
         session, prefix = self._session, state.prefix
         joined = [one for one in state.holders.values() if one.claim.shared][:1]
@@ -142,14 +171,25 @@ class SessionLocks:
             *map(still_there, (*replaced, *joined)),
         ]
         writes = [kv.delete(kv.one(one.pair.key)) for one in replaced]
-        writes.append(kv.put(claim.held_key(prefix), claim.encode(), session.id))
-        if claim.delay:
-            writes.append(kv.put(claim.key(prefix, DELAY), claim.encode(), session.outlasting(claim.delay)))
+        writes += self._puts(name, claim, ttl)
         revision = session.commit(compares, writes)
         if not revision:
             return 0
-        self._note(claim.request, Standing(name, claim, claim.token(revision)))
+        self._note(claim.request, Standing(name, claim, claim.token(revision), ttl, clock() + ttl))
         return claim.token(revision)
+
+    def _puts(self, name: str, claim: Claim, ttl: float) -> list[Json]:
+        """Write the keys of a hold."""
+        session, prefix = self._session, self._session.layout.lock(name)
+        is_short = ttl < session.options.session_ttl
+        puts = [kv.put(claim.held_key(prefix), claim.encode(), self._lease(ttl) if is_short else session.id)]
+        if claim.delay:
+            lease = self._lease(ttl + claim.delay) if is_short else session.outlasting(claim.delay)
+            puts.append(kv.put(claim.key(prefix, DELAY), claim.encode(), lease))
+        return puts
+
+    def _lease(self, seconds: float) -> int:
+        return kv.grant(self._session.gateway, new_lease(OTHER), math.ceil(seconds), NEVER)
 
     def _name_successor(self, name: str, owner: str) -> None:
         while True:
@@ -161,13 +201,15 @@ class SessionLocks:
             if self._session.commit([still_there(first)], [put]):
                 return
 
-    def _lost(self, name: str, claim: Claim, held: bool) -> None:
-        """Somebody has deleted the request's key. Its delay begins now: its present lease would be renewed for ever."""
-        session, done = self._session, not (held and claim.delay)
-        key = claim.key(session.layout.lock(name), DELAY)
-        while not done:
-            lease = kv.grant(session.gateway, new_lease(OTHER), claim.delay, NEVER)
-            done = bool(session.commit((), [kv.put(key, claim.encode(), lease)]))
+    def _lose(self, name: str, claim: Claim) -> None:
+        """End a request that was not released. Its delay begins now: the lease that it has may be renewed for ever."""
+        id = claim.session, claim.request
+        while id in (state := self._read(name)).holders or id in state.delays:
+            writes = [kv.delete(kv.one(claim.held_key(state.prefix)))]
+            if claim.delay:
+                writes.append(kv.put(claim.key(state.prefix, DELAY), claim.encode(), self._lease(claim.delay)))
+            if self._session.commit((), writes):
+                break
         self._note(claim.request, None)
 
     def _read(self, name: str) -> LockState:

@@ -58,6 +58,14 @@ def test_the_config_map() -> None:
             assert await config.delete("db/a") and not await config.delete("db/a")
             results = await asyncio.gather(*(config.put(f"many/{number}", number) for number in range(2000)))
             assert len(set(results)) == 2000
+
+    run(main())
+
+
+def test_status_and_members() -> None:
+    async def main() -> None:
+        async with one() as node:
+            await node.config.put("k", 1)
             assert (await node.status()).role == "leader"
             assert [member.name for member in await node.members()] == [node.name]
 

@@ -162,7 +162,7 @@ def test_work_that_outlives_its_leadership_is_reported(real: Group, caplog: pyte
     # It stands for no other term meanwhile, and others may.
     with real["b"].election("job").lead(timeout=PATIENCE):
         assert not election.is_leader
-        assert real.running[0]._caller.running_loop().engine.machine.locks.queue("election:job") == []
+        assert real.running[0]._caller.view.lock("election:job").queue == []
         blocked.may_end.set()
         until(lambda: len(diary.lines) == 2, "the hook")
     until(lambda: election.is_leader, "another term")
@@ -276,7 +276,7 @@ def test_stop_leaves_the_lock_to_lapse_if_the_work_goes_on(real: Group) -> None:
     other.volunteer()
     real["a"].stop(timeout=0.2)
     assert not blocked.ended.is_set()
-    holders = real["b"]._caller.running_loop().engine.machine.locks.holders("election:job")
+    holders = real["b"]._caller.view.lock("election:job").holders
     assert len(holders) == 1, "it was released, though its work went on"
     assert not other.is_leader
     real.lose_lock_now("a")
@@ -315,7 +315,7 @@ def test_there_is_no_thread_before_the_first_hook_and_none_after_the_last(real: 
     election.volunteer()
     until(lambda: election.is_leader, "the first")
     other.volunteer()
-    until(lambda: real["a"]._caller.running_loop().engine.machine.locks.queue("election:job"), "the candidate")
+    until(lambda: real["a"]._caller.view.lock("election:job").queue, "the candidate")
     assert len(threads()) == 1, threads()
     election.close()
     until(lambda: other.is_leader, "the next")

@@ -152,8 +152,9 @@ class Etcd(ExitStack):
             url = f"http{secure}://127.0.0.1:{server.port}"
             server.command = [
                 *(self._program, *self.founding(server), f"--listen-peer-urls=http://127.0.0.1:{server.peer_port}"),
-                *(f"--listen-client-urls={url}", f"--advertise-client-urls={url}", "--pre-vote", *self._flags),
+                *(f"--listen-client-urls={url}", f"--advertise-client-urls={url}", "--pre-vote"),
                 *(() if self._size > 1 else ("--heartbeat-interval=20", "--election-timeout=200")),
+                *self._flags,
             ]
             if server.relay is not None:
                 self.callback(server.relay.close)

@@ -11,7 +11,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from coord.errors import ConfigurationError
 from coord.member.seeking import Seeds
 from coord.peer_list import MEMBERS_MAX, DnsName
-from coord.raft.membership import is_name
+from coord.raft.membership import is_long, is_name, membership_of
+from coord.raft.membership_changes import fits
 from coord.system.logs import Log
 from coord.transports.address import is_lent, is_local, leads_to, parse_bind, parse_peer
 
@@ -36,7 +37,7 @@ def check_members(
         raise ConfigurationError(f"group={group!r}: expected a name of 1 to 255 bytes")
     own = name if name is not None else ALONE
     if not isinstance(own, str) or not is_name(own):
-        raise ConfigurationError(f"name={name!r}: expected 1 to 63 visible ASCII characters without space, as 'a'")
+        raise ConfigurationError(f"name={name!r}: expected 1 to 253 visible ASCII characters without space, as 'a'")
     if bind is not None:
         parse_bind(bind, "bind")
     if advertise is not None:
@@ -51,7 +52,7 @@ def check_members(
         raise ConfigurationError(f"name is missing: say which of the peers {_list(peers)} this member is")
     for peer, address in peers.items():
         if not isinstance(peer, str) or not is_name(peer):
-            raise ConfigurationError(f"peers: {peer!r} is no member's name; use 1 to 63 visible ASCII characters")
+            raise ConfigurationError(f"peers: {peer!r} is no member's name; use 1 to 253 visible ASCII characters")
         parse_peer(address, f"peers[{peer!r}]")
     if own not in peers:
         raise ConfigurationError(
@@ -60,6 +61,10 @@ def check_members(
     if len(set(peers.values())) != len(peers):
         twice = sorted({address for address in peers.values() if list(peers.values()).count(address) > 1})
         raise ConfigurationError(f"peers gives {twice[0]!r} to more than one member; each needs its own address")
+    if any(map(is_long, peers)) and not fits(membership_of(peers)):
+        raise ConfigurationError(
+            f"peers: the names and addresses of {len(peers)} do not fit in a message; shorten them"
+        )
     if len(peers) > 1 and bind is None:
         raise ConfigurationError(f"bind is missing: the other members must reach this one; try bind={peers[own]!r}")
     return {**peers, own: advertise or peers[own]}

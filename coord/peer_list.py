@@ -164,8 +164,8 @@ def _numbered(text: str, field: str) -> list[str]:
 def _checked(name: str, address: str, field: str) -> tuple[str, str]:
     if not is_name(name):
         raise ConfigurationError(
-            f"{field}: {name!r}, of {address!r}, cannot be a member's name: 1 to 63 visible ASCII characters; name the "
-            "members yourself, as in n{0..2}=tcp://..."
+            f"{field}: {name!r}, of {address!r}, cannot be a member's name: 1 to 253 visible ASCII characters; name "
+            "the members yourself, as in n{0..2}=tcp://..."
         )
     parse_peer(address, field)
     return name, address

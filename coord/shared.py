@@ -25,6 +25,7 @@ from coord.host_member import Host, HostMember, HostSelector, attach_address
 from coord.member_process import Helper
 from coord.node import runs_apart
 from coord.options import Options, for_member
+from coord.raft.membership import NAME_BYTES_MAX
 from coord.remote.engine import Remote
 from coord.security.keys import Keys
 from coord.storage.lives import LifeLock
@@ -171,7 +172,8 @@ class Opened(Client):
 
     def take_name_of_member(self) -> None:
         """Give the client the member's name; for a process that has its data directory to itself."""
-        self._caller.rename(self._member_name, owner_of(self._member_name, self._instance))
+        room = NAME_BYTES_MAX - len(owner_of("", self._instance))
+        self._caller.rename(self._member_name, owner_of(self._member_name[:room], self._instance))
 
     def start_later(self) -> Client:
         """Start at the first use."""

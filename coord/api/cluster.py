@@ -132,5 +132,5 @@ class Cluster:
 def _check(name: str) -> None:
     if not isinstance(name, str) or not is_name(name) or "~" in name:
         raise ConfigurationError(
-            f"name={name!r}: expected 1 to 63 visible ASCII characters without space or '~', as 'd'"
+            f"name={name!r}: expected 1 to 253 visible ASCII characters without space or '~', as 'd'"
         )

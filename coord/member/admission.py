@@ -15,6 +15,7 @@ from typing import Protocol
 from coord.errors import ConfigurationError
 from coord.member.joining import Joinable, Joining
 from coord.raft.membership import ADD, REPLACE, Change
+from coord.raft.membership_changes import note_address
 from coord.raft.messages import Introduction, Seek, Standing
 from coord.system.logs import Log
 from coord.transports.address import parse_peer
@@ -46,6 +47,7 @@ def answer(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Standing, 
         )
     if sender.group_number and core.membership.has(name, sender.incarnation):
         replica.joining.introduced(sender, Introduction(0, seek.group, False, seek.address))
+        note_address(core, replica.now, name, sender.incarnation, seek.address)
     if core.leads_surely and seek.empty:
         return _give_place(replica, sender, seek)
     return Standing.MEMBER, replica.joining.peers().get(core.leader or "", "")

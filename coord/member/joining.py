@@ -12,6 +12,7 @@ What must not live here: who is a member (`coord.raft.membership`), who counts a
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Protocol, TypeVar
 
 from coord.errors import StorageError
@@ -19,13 +20,14 @@ from coord.member.context import MemberContext
 from coord.member.membership_requests import MembershipRequests, Wish
 from coord.member.refusals import Refusals
 from coord.raft import sender_check
-from coord.raft.membership import REPLACE, MemberRecord, membership_of
+from coord.raft.membership import REPLACE, MemberRecord, is_long, membership_of
 from coord.raft.messages import Introduction, Message, Unknown
 from coord.raft.roles import LEADER
 from coord.raft.start import Start
 from coord.storage.base import Recovered
 from coord.system.logs import Log
 from coord.wire.frame import Identity, group_hash, same_cluster
+from coord.wire.version import features
 
 _log = Log("coord.raft")
 
@@ -53,6 +55,8 @@ def start_of(recovered: Recovered, identity: Identity, addresses: Mapping[str, s
         )
     founding = not identity.group_number and not join
     membership = membership_of(addresses if founding else others(addresses, identity.name))
+    if founding and any(map(is_long, addresses)):
+        membership = replace(membership, protocol=features["long names"])
     return Start(
         snapshot.membership if snapshot else membership,
         snapshot.membership_index if snapshot else 0,

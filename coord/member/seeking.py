@@ -20,6 +20,7 @@ from coord.member import admission
 from coord.raft import election, founding, sender_check
 from coord.raft.founding import FOUNDERS_MAX, NO_BALLOT, Pledge
 from coord.raft.membership import ANY, MemberRecord, Membership
+from coord.raft.membership_changes import note_address
 from coord.raft.messages import AnyMessage, Founding, Introduction, Seek, SeekResponse, Standing
 from coord.storage.directory import DataDirectory
 from coord.storage.pledge import keep_pledge, load_pledge
@@ -93,8 +94,14 @@ class Seeking:
 
     def deadline(self) -> float:
         """When `when_due` has something to do again."""
-        lost = self._seeds.addresses and self._replica.core.leader is None
-        return self._ask_at if lost or self.dialled else math.inf
+        asks = self._seeds.addresses and (self._replica.core.leader is None or self.dialled or self._has_moved())
+        return self._ask_at if asks else math.inf
+
+    def _has_moved(self) -> bool:
+        """The log has to learn of that, or a process at the old address could pass for this member's successor."""
+        core = self._replica.core
+        record = core.membership.members.get(core.name)
+        return record is not None and record.incarnation == core.incarnation and record.address != self._address
 
     def when_due(self) -> None:
         replica = self._replica
@@ -111,9 +118,13 @@ class Seeking:
             replica.connect()
         for number, address in enumerate(addresses):
             if address != self._address:
-                self._ask(number, address)
+                self._ask(NAMELESS + address, number)
             elif number < len(self._seeds.addresses):
                 self._empty[number] = _Empty(replica.identity, address, replica.now)
+        if core.leader == core.name:
+            note_address(core, replica.now, core.name, core.incarnation, self._address)
+        elif core.leader is not None and self._has_moved():
+            self._ask(core.leader, len(self._seeds.addresses))
         self._found()
         self._begin_as_founder()
         overdue = replica.now > self._started_at + _COMPLAINT * options.election_timeout[1]
@@ -162,13 +173,13 @@ class Seeking:
 
     # -- asking and answering
 
-    def _ask(self, number: int, address: str) -> None:
+    def _ask(self, peer: str, number: int) -> None:
         replica = self._replica
         core, (predecessor, heard_at) = replica.core, self._predecessor
         succeeds = predecessor if self._is_fresh(heard_at) else ANY
         belonged = core.membership_committed if core.belonged else 0
         seek = Seek(0, group_hash(self._group), number, not core.log.last_index, succeeds, belonged, self._address)
-        replica.send_frame(NAMELESS + address, encode(replica.identity, "", seek, version=_VERSION))
+        replica.send_frame(peer, encode(replica.identity, "", seek, version=_VERSION))
 
     def _answer(self, sender: Identity, seek: Seek) -> None:
         replica = self._replica

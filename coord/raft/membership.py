@@ -19,7 +19,8 @@ from coord.raft.batch import MEMBERSHIP, Batch
 
 #: An incarnation not yet known. Real ones are random and never 0.
 ANY = 0
-NAME_BYTES_MAX = 63
+#: As for a host's name; and what the first protocol version allows.
+NAME_BYTES_MAX, SHORT_NAME_BYTES = 253, 63
 #: The version in force in a group that has not agreed on another.
 FIRST_PROTOCOL = 1
 _PROTOCOL_LIMIT = 256
@@ -132,9 +133,14 @@ def ghost_of(name: str, incarnation: int) -> str:
 
 
 def is_name(name: str) -> bool:
-    """Whether a member may have this name: 1 to 63 visible ASCII characters, no space, and no "~". Only clients' names
+    """Whether a member may have this name: 1 to 253 visible ASCII characters, no space, and no "~". Only clients' names
     have a "~", so that no message of a client is ever taken for a member's."""
     return name.isascii() and name.isprintable() and not {" ", "~"} & {*name} and 0 < len(name) <= NAME_BYTES_MAX
+
+
+def is_long(name: str) -> bool:
+    """Whether software that speaks only the first protocol version refuses this name."""
+    return len(name) > SHORT_NAME_BYTES
 
 
 def ghost_name(ghost: str) -> str:

@@ -20,11 +20,13 @@ from coord.raft.membership import (
     FIRST_PROTOCOL,
     PROMOTE,
     REPLACE,
+    SHORT_NAME_BYTES,
     Change,
     MemberRecord,
     Membership,
     ghost_name,
     ghost_of,
+    is_long,
 )
 from coord.raft.progress import REPLICATE, Progress
 from coord.raft.quorum import majority
@@ -102,7 +104,7 @@ def objection(membership: Membership, change: Change) -> str:
         nowhere = [name for name, member in membership.members.items() if not member.address]
         if nowhere:
             return f"{nowhere[0]!r} listens nowhere, so nobody can join it; start it with bind= and peers="
-        if len(changed_by(membership, change).encode()) > _MEMBERSHIP_BYTES_MAX:
+        if not fits(changed_by(membership, change)):
             return "the names and addresses of so many members do not fit in a message; use shorter ones"
         return ""
     if record is None:
@@ -126,11 +128,18 @@ def objection(membership: Membership, change: Change) -> str:
     return ""
 
 
+def fits(membership: Membership) -> bool:
+    """Is there room for it in a message? A long name needs more: among the outgoing voters, and for a ghost."""
+    repeated = sum(2 * len(name) for name in membership.members if is_long(name))
+    return len(membership.encode()) + repeated <= _MEMBERSHIP_BYTES_MAX
+
+
 def too_new(membership: Membership, kind: str, name: str) -> str:
     """Why some member may be unable to read such a change; "" if all can."""
-    if membership.protocol > FIRST_PROTOCOL or kind != DEMOTE:
+    if membership.protocol > FIRST_PROTOCOL or not (kind == DEMOTE or is_long(name)):
         return ""
-    return "a demotion needs protocol version 2, which is in force once all members have run with a release that has it"
+    what = "a demotion" if kind == DEMOTE else f"a name of more than {SHORT_NAME_BYTES} characters"
+    return f"{what} needs protocol version 2, which is in force once all members have run with a release that has it"
 
 
 def _keeps_vote(membership: Membership, change: Change) -> str:
@@ -218,6 +227,18 @@ def advance(core: State) -> None:
                 return
 
 
+def note_address(core: State, now: float, name: str, incarnation: int, address: str) -> None:
+    """Leader: record that a member has moved with its data directory. Nothing happens during another change."""
+    membership, record = core.membership, core.membership.members.get(name)
+    if record is None or record.incarnation != incarnation or record.address == address:
+        return
+    moved = membership.with_record(name, replace(record, address=address))
+    calm = core.history.latest_index <= core.commit and not membership.outgoing
+    if core.leads_surely and core.accepting and calm and fits(moved):
+        core.begin(now)
+        core.append_membership(moved)
+
+
 def drop_departed(core: State) -> None:
     """Leader: send nothing more to removed members that know of their removal, or had enough time to hear of it."""
     index = core.history.latest_index
@@ -256,12 +277,11 @@ def _caught_up(core: State) -> list[str]:
 
 def _resign(core: State) -> None:
     """The change that removed or demoted this leader is complete, so it hands over to a voter (trap 28)."""
-    if not leadership_transfer.begin(core, None):
-        return
-    if core.name in core.membership.members:
-        core.become_follower(core.term, None, "demoted")
-    else:
-        core.become_follower(core.term, None, "removed from the group")
+    if leadership_transfer.begin(core, None):
+        if core.name in core.membership.members:
+            core.become_follower(core.term, None, "demoted")
+        else:
+            core.become_follower(core.term, None, "removed from the group")
 
 
 def _answers(core: State, name: str, since: float) -> bool:

@@ -130,7 +130,7 @@ class _Change(_Tail):
 
     def read(self, frame: bytes, offset: int, term: int, fixed: tuple[Any, ...]) -> Change:
         encoded = frame[offset:]
-        if len(encoded) > TEXT_BYTES_MAX:
+        if len(encoded) > TEXT_BYTES_MAX + NAME_BYTES_MAX:
             raise BadFrame("length", f"a change of {len(encoded)} bytes")
         try:
             row = msgpack.unpackb(encoded)

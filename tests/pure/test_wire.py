@@ -157,7 +157,7 @@ def summed_again(frame: bytes | bytearray, covered: int | None = None) -> bytes:
 # ---------------------------------------------------------------------------------------------------------------------
 # There and back.
 
-names = st.text(st.characters(min_codepoint=0x21, max_codepoint=0x7D), min_size=1, max_size=63)
+names = st.text(st.characters(min_codepoint=0x21, max_codepoint=0x7D), min_size=1, max_size=253)
 u64 = st.integers(0, (1 << 64) - 1)
 number = st.integers(0, frames.NUMBER_LIMIT - 1)
 term = st.integers(0, frames.NUMBER_LIMIT - 1)
@@ -351,7 +351,7 @@ MAY_BE_LONGER = (
 def test_a_frame_adds_no_more_than_it_says(message: AnyMessage) -> None:
     carried = getattr(message, "batches", getattr(message, "entries", getattr(message, "data", b"")))
     blobs = [carried] if isinstance(carried, bytes) else [getattr(item, "data", item) for item in carried]
-    overhead = len(encode(A._replace(name="n" * 63), "m" * 63, message, version=NEWEST)) - sum(map(len, blobs))
+    overhead = len(encode(A._replace(name="n" * 253), "m" * 253, message, version=NEWEST)) - sum(map(len, blobs))
     if not isinstance(message, MAY_BE_LONGER):
         assert overhead <= peer_codec.FRAME_OVERHEAD_BYTES
 
@@ -387,8 +387,8 @@ def test_a_fingerprint_is_of_names_not_of_their_order() -> None:
 @pytest.mark.parametrize(
     ("name", "fits"),
     [
-        *[("a", True), ("web-1.example:7400", True), ("n" * 63, True)],
-        *[("", False), ("n" * 64, False), ("a b", False), ("a\n", False), ("ä", False), ("\x7f", False)],
+        *[("a", True), ("web-1.example:7400", True), ("n" * 253, True)],
+        *[("", False), ("n" * 254, False), ("a b", False), ("a\n", False), ("ä", False), ("\x7f", False)],
     ],
 )
 def test_names(name: str, fits: bool) -> None:

@@ -319,4 +319,6 @@ def test_a_long_name_fits() -> None:
     owner = client_messages.owner_of("n" * client_messages.CLIENT_NAME_BYTES_MAX, (1 << 32) - 1)
     sender = CLIENT._replace(name=owner)
     assert decode_from_client(from_client(Bye(), sender), HOME).sender == sender
-    assert refused(decode_from_client, from_client(Bye(), CLIENT._replace(name=owner + "x")), HOME) == "sender"
+    assert (
+        refused(decode_from_client, from_client(Bye(), CLIENT._replace(name=owner.rjust(254, "n"))), HOME) == "sender"
+    )

@@ -30,7 +30,7 @@ _TIGHT = Settings(
 _USUAL = Settings()
 _STEPS_MAX = 60
 _GHOSTS = (ghost_of("b", 98), ghost_of("c", 5))
-_NO_NAMES = ("b c", "~", "é", "", "n" * 64, " 0000000000000001")
+_NO_NAMES = ("b c", "~", "é", "", "n" * 254, " 0000000000000001")
 
 
 def seeds() -> list[bytes]:

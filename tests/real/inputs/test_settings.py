@@ -40,7 +40,7 @@ THREE: dict[Any, str] = {"a": HOME, "b": "tcp://127.0.0.1:7401", "c": "tcp://127
         ({"peers": list(THREE)}, "peers"),
         ({"name": "a b"}, "name='a b'"),
         ({"name": ""}, "name=''"),
-        ({"name": "x" * 64}, "1 to 63"),
+        ({"name": "x" * 254}, "1 to 253"),
         ({"name": None}, "name is missing"),
         ({"group": ""}, "group=''"),
         ({"group": "g" * 256}, "255 bytes"),

@@ -70,6 +70,27 @@ def test_one_call_founds_joins_returns_and_replaces(hosts, way, keys):
     hosts.await_voters(c, "abcd")
 
 
+@pytest.mark.parametrize("founded_by", ["seeds", "peers"])
+def test_names_are_as_free_as_those_of_hosts(hosts, founded_by):
+    hosts.names = {place: f"1{place}.Db_x-y.".ljust(253, "n") for place in "abcd"}
+    hosts.lock()
+    peers = {hosts.names[place]: hosts.addresses[place] for place in "abc"}
+    how = {"seeds": None, "peers": peers} if founded_by == "peers" else {}
+    hosts.start("a", **how), hosts.start("b", "open", **how), hosts.start("c", **how).stop()
+    c, d = hosts.start("c", **how), hosts.start("d", "process")
+    hosts.await_voters(d, "abcd")
+    for node, other, owner in ((c, d, c.name), (d, c, d.name[:244])):
+        with node.lock("job"):
+            other.config.get("k", linearizable=True)
+            assert [holder.owner for holder in other.lock("job").describe().holders] == [owner]
+        assert node.decide("first", node.name) == c.name
+    c.stop()
+    shutil.rmtree(f"{hosts.directory}/c")
+    hosts.await_voters(hosts.start("c"), "abcd")
+    d.cluster.remove(c.name)
+    hosts.await_voters(d, "abd")
+
+
 def test_seeds_know_themselves_under_another_spelling(hosts):
     hosts.seeds = [address.replace("127.0.0.1", "localhost") for address in hosts.seeds]
     nodes = [hosts.start(place, data_dir=None) for place in "abc"]

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from coord.raft.batch import Batch
-from coord.raft.membership import ADD, PROMOTE, REMOVE, REPLACE, Change, MemberRecord, Membership
+from coord.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, Change, MemberRecord, Membership
 from coord.raft.messages import AnyMessage, ChangeRequest, SnapshotMeta, SnapshotOffer
 from coord.raft.roles import LEADER
 from coord.testing.process import Process
@@ -46,6 +46,9 @@ def asked_for(before: Membership, change: Change) -> Membership | None:
     if change.kind == PROMOTE:
         members[name] = replace(record, promote=True)
         return replace(before, members=members)
+    if change.kind == DEMOTE:
+        members[name] = replace(record, voter=False, promote=False, away=not change.learner)
+        return replace(before, members=members, outgoing=voters if record.voter else ())
     if change.kind == REPLACE:
         wanted = (record.voter or record.promote) and not change.learner
         members[name] = MemberRecord(change.address or record.address, voter=False, promote=wanted)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from coord.errors import CoordError, MembershipError
 from coord.member.membership_requests import Wish
-from coord.raft.membership import ADD, PROMOTE, REMOVE, REPLACE, Change, MemberRecord, Membership
+from coord.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, Change, MemberRecord, Membership
 from coord.testing.chance import stream
 from coord.testing.hardware import Start, address_of
 from coord.testing.process import Process
@@ -322,6 +322,8 @@ class Steward:
             return record.address == order.address
         if order.kind == PROMOTE:
             return record.voter or record.promote
+        if order.kind == DEMOTE:
+            return order.name not in membership.electorate()
         return True
 
     # -----------------------------------------------------------------------------------------------------------------

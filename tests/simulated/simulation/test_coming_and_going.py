@@ -1,0 +1,312 @@
+"""Members that find their group by seeds, and leave the vote when they stop. ``COORD_WORLDS``: how many at random."""
+
+import os
+import random
+
+import pytest
+
+from coord.errors import IdentityError, StorageError
+from coord.member.membership_requests import Wish
+from coord.node_arguments import check_seeds
+from coord.options import Options
+from coord.raft.membership import DEMOTE, REMOVE
+from coord.raft.roles import LEADER
+from coord.testing.disk import DATA, SimDisk
+from coord.testing.hardware import Hardware, Start, address_of
+from coord.testing.network import Conditions, between
+from coord.testing.simulation import Simulation
+from coord.testing.virtual import _DiskWatcher
+
+WORLDS = range(int(os.environ.get("COORD_WORLDS", "12")))
+
+
+class Judge(_DiskWatcher):
+    def __init__(self):
+        self.groups, self.leaders, self.log, self.fewest = set(), {}, {}, 0
+
+    def after_turn(self, process):
+        core = process.replica.core
+        self.groups |= {process.replica.identity.group_number} - {0}
+        assert len(self.groups) <= 1, "two groups"
+        if core.role == LEADER:
+            assert self.leaders.setdefault(core.term, core.incarnation) == core.incarnation, "two leaders"
+            assert len(core.voters) >= self.fewest
+
+    def applied(self, process, batch):
+        assert self.log.setdefault(batch.first, bytes(batch.data)) == batch.data, "two logs"
+
+
+class Hosts(Simulation):
+    def __init__(self, places, seeds="abc", expect=None, seed=1, rough=False):
+        faults = {"loss": 0.1, "duplicate": 0.05, "late": 0.03, "jitter": 0.05, "hold": seed % 2 == 0} if rough else {}
+        super().__init__(seed, (), {}, conditions=Conditions(**faults), hardware=Hardware(0.002), watcher=Judge())
+        for place in places:
+            self.furnish(place, place, seeds, expect)
+
+    def furnish(self, place, name, seeds="abc", expect=None, says=None, join=False):
+        own = address_of(says or place)
+        start = Start({name: own}, seeds=check_seeds([*map(address_of, seeds)], own, expect, join))
+        self.add_place(place, name, Options(), start)
+
+    def up(self, places):
+        for place in places:
+            assert self.living(place) or self.start(place) is None
+        return self
+
+    def wipe(self, place):
+        self.kill(place)
+        self.disks[place] = SimDisk()
+
+    def wait(self, seconds):
+        self.run_until(lambda: False, self.timeline.now + seconds)
+
+    def until(self, condition):
+        assert self.run_until(condition, self.timeline.now + 120), {
+            name: (p.failure, p.replica.seeking.why(), p.replica.core.leader, p.replica.core.membership)
+            for name, p in self.processes.items()
+        }
+
+    def replica(self, place):
+        return self.processes[place].replica
+
+    def vote(self, places):
+        """Wait until just the data directories at these places are the voters, and all of them know."""
+        wanted = {(self.members[place], self.replica(place).identity.incarnation) for place in places}
+
+        def knows(core):
+            if not core.leader or core.membership.outgoing or core.commit < core.history.latest_index:
+                return False
+            voters = {(name, record.incarnation) for name, record in core.membership.members.items() if record.voter}
+            return voters == wanted and core.commit > 0
+
+        self.until(lambda: all(knows(self.replica(place).core) for place in places))
+        return self
+
+    def call(self, place, function):
+        self.processes[place].calls.append(function)
+        self.processes[place].wake()
+
+    def change(self, place, kind, name):
+        answers = []
+        wish = Wish(kind, name, "", True, False, answers.append)
+        self.call(place, lambda: self.replica(place).membership_requests.begin(wish))
+        self.until(lambda: answers)
+        return answers[0]
+
+    def stop(self, place):
+        """As `Node.stop` with `leave_on_stop`."""
+        process, deadline = self.processes[place], self.timeline.now + 3
+
+        def look():
+            if process.replica.absence.busy and self.timeline.now < deadline:
+                self.timeline.after(0.002, look)
+            elif not process.dead:
+                process.leave(2.0)
+
+        self.call(place, lambda: (process.replica.absence.leave(), self.timeline.after(0.002, look)))
+
+    def shake(self, rng, steps, pause, other):
+        """Starts, crashes at any step, cuts, and `other(place)`."""
+        for _ in range(steps):
+            place, chance = rng.choice(self.names), rng.random()
+            for down in self.names:
+                if not self.living(down) and rng.random() < 0.4:
+                    assert self.start(down, fuse=rng.choice([-1, -1, rng.randrange(50)])) is None
+            if chance < 0.15 and self.living(place):
+                self.processes[place].fuse = rng.randrange(12)
+            elif chance < 0.35:
+                side = rng.sample(self.names, len(self.names) // 2)
+                self.heal()
+                self.cut(between(side, [name for name in self.names if name not in side]))
+            elif chance < 0.5:
+                self.cut([tuple(rng.sample(self.names, 2))])
+            elif chance < 0.75:
+                self.heal()
+            elif self.living(place):
+                other(place)
+            self.wait(rng.uniform(0, pause))
+        self.heal()
+        self.network.calm = True
+        for process in self.alive():
+            process.fuse = -1
+        self.wait(6)
+        return self.up(self.names)
+
+
+@pytest.mark.parametrize("seed", WORLDS)
+@pytest.mark.parametrize(("seeds", "expect"), [("abc", 3), ("abc", 2), ("abcde", 3)])
+def test_one_group_comes_of_any_starts_crashes_and_cuts(seeds, expect, seed):
+    hosts = Hosts(seeds + "x", seeds, expect, seed, rough=True)
+    hosts.shake(random.Random(seed), 40, 0.6, lambda place: None).vote(hosts.names)
+
+
+@pytest.mark.parametrize("seed", WORLDS)
+def test_one_group_comes_of_it_though_a_seed_loses_its_disk_again_and_again(seed):
+    hosts = Hosts("abc", seed=seed, rough=True)
+    hosts.shake(random.Random(seed), 60, 1.0, lambda place: place == "a" and hosts.wipe(place)).vote("abc")
+
+
+@pytest.mark.parametrize("seed", WORLDS)
+def test_three_voters_stay_and_all_vote_again_whoever_stops_or_crashes(seed):
+    hosts = Hosts("abcde", seed=seed, rough=True).up("abcde").vote("abcde")
+    hosts.watcher.fewest = 3
+    hosts.shake(random.Random(seed), 40, 1.5, hosts.stop).vote("abcde")
+
+
+def test_a_seed_remembers_after_a_crash_what_it_has_accepted():
+    hosts = Hosts("abc", expect=2).up("ab")
+    hosts.until(lambda: hosts.watcher.groups)
+    unaware = next(place for place in "ab" if not hosts.replica(place).identity.group_number)
+    hosts.kill("a", power=True), hosts.kill("b", power=True)
+    hosts.up(unaware + "c").wait(20)
+    hosts.up("abc").vote("abc")
+
+
+def test_a_damaged_pledge_is_not_taken_for_none():
+    hosts = Hosts("a").up("a")
+    hosts.kill("a", power=False)
+    disk = hosts.disks["a"]
+    disk.write(disk.create(f"{DATA}/pledge", 0), 0, [b"coordpl1 damaged"])
+    assert isinstance(hosts.start("a"), StorageError)
+
+
+def test_too_few_seeds_wait_and_say_for_whom():
+    hosts = Hosts("abcx").up("abx")
+    hosts.furnish("y", "y", seeds="ay")
+    hosts.up("y").wait(30)
+    assert not hosts.watcher.groups
+    assert "ipc://b: has no data, ipc://c: no answer" in hosts.replica("a").seeking.why()
+    hosts.up("c").vote("abcxy")
+
+
+@pytest.mark.parametrize("third", [{"name": "a"}, {"name": "c", "join": True}])
+def test_a_seed_does_not_count_under_a_name_twice_or_if_it_only_joins(third):
+    hosts = Hosts("ab")
+    hosts.furnish("c", **third)
+    hosts.up("abc").wait(30)
+    assert not hosts.watcher.groups
+
+
+@pytest.mark.parametrize("places", ["a", "abcdefg"])
+def test_groups_of_any_size_are_founded(places):
+    Hosts(places, places).up(places).vote(places)
+
+
+def test_each_may_name_only_the_others():
+    hosts = Hosts("")
+    for place in "abc":
+        hosts.furnish(place, place, "abc".replace(place, ""), 3)
+    hosts.up("abc").vote("abc")
+
+
+def test_two_wiped_seeds_found_nothing_beside_the_third():
+    hosts = Hosts("abc", expect=2).up("abc").vote("abc")
+    hosts.wipe("a"), hosts.wipe("b")
+    hosts.up("ab").wait(30)
+    assert "its group exists" in hosts.replica("a").seeking.why()
+
+
+def test_the_only_seed_is_found_by_its_group_after_it_lost_its_disk():
+    hosts = Hosts("abc", seeds="a").up("abc").vote("abc")
+    hosts.wipe("a")
+    hosts.wait(5)
+    hosts.up("a").vote("abc")
+
+
+@pytest.mark.parametrize("says", ["x", "b"], ids=["its own address", "the member's address"])
+@pytest.mark.parametrize("fate", ["runs", "is cut off", "is down"])
+def test_a_duplicate_never_takes_the_vote(says, fate):
+    hosts = Hosts("abc").up("abc").vote("abc")
+    hosts.furnish("x", "b", says=says)
+    if fate == "is cut off":
+        hosts.cut(between("b", "acx"))
+    elif fate == "is down":
+        hosts.kill("b")
+    hosts.up("x").wait(60)
+    hosts.heal()
+    hosts.up("b").vote("abc")
+    assert not hosts.replica("x").core.log.last_index
+
+
+def test_a_successor_elsewhere_comes_in_once_the_name_is_free():
+    hosts = Hosts("abc").up("abc").vote("abc")
+    hosts.kill("b")
+    hosts.furnish("x", "b")
+    hosts.up("x").until(lambda: "is taken" in hosts.replica("x").refusals.reason)
+    assert hosts.change("a", REMOVE, "b") is None
+    hosts.vote("acx")
+
+
+def test_a_newcomer_may_correct_its_address():
+    hosts = Hosts("abc").up("abc").vote("abc")
+    hosts.furnish("x", "d", says="nowhere"), hosts.furnish("d", "d")
+    hosts.up("x").until(lambda: "d" in hosts.replica("a").core.membership.members)
+    hosts.kill("x")
+    hosts.up("d").vote("abcd")
+
+
+def test_all_members_move_with_their_data():
+    hosts = Hosts("abc").up("abc").vote("abc")
+    for old, new in zip("abc", "xyz", strict=True):
+        hosts.kill(old)
+        hosts.furnish(new, old, seeds="xyz")
+        hosts.disks[new] = hosts.disks[old]
+    hosts.up("xyz").vote("xyz")
+    core = hosts.replica("x").core
+    hosts.until(lambda: [record.address for record in core.membership.members.values()] == [*map(address_of, "xyz")])
+
+
+def test_a_duplicate_at_the_address_that_a_member_has_left_does_not_take_its_vote():
+    hosts = Hosts("abcd").up("abcd").vote("abcd")
+    hosts.kill("d")
+    hosts.furnish("x", "d")
+    hosts.disks["x"], hosts.disks["d"] = hosts.disks["d"], SimDisk()
+    hosts.up("x").vote("abcx").wait(10)
+    hosts.cut(between("x", "abcd"))
+    for place in "abc":
+        hosts.kill(place)
+    hosts.up("abcd").wait(30)
+    hosts.heal()
+    hosts.vote("abcx")
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_of_five_voters_three_may_stop_at_once(seed):
+    hosts = Hosts("abcde", seed=seed).up("abcde").vote("abcde")
+    hosts.watcher.fewest = 3
+    for place in "abc":
+        hosts.stop(place)
+    hosts.wait(15)
+    assert [process.name for process in hosts.alive()] == ["d", "e"]
+    assert hosts.replica("d").quorum_ok()
+    hosts.up("abc").vote("abcde")
+
+
+def left():
+    hosts = Hosts("abcd").up("abcd").vote("abcd")
+    hosts.stop("d")
+    hosts.until(lambda: not hosts.living("d"))
+    return hosts.vote("abc")
+
+
+def test_one_that_left_and_lost_its_disk_votes_again():
+    hosts = left()
+    hosts.wipe("d")
+    hosts.up("d").vote("abcd")
+
+
+def test_one_that_was_demoted_while_away_stays_a_learner():
+    hosts = left()
+    assert hosts.change("a", DEMOTE, "d") is None
+    hosts.up("d").wait(20)
+    hosts.stop("d")
+    hosts.until(lambda: not hosts.living("d"))
+    hosts.up("d").wait(20)
+    hosts.vote("abc")
+
+
+def test_one_that_was_removed_while_away_is_told():
+    hosts = left()
+    assert hosts.change("a", REMOVE, "d") is None
+    hosts.wait(10)
+    hosts.up("d").until(lambda: isinstance(hosts.processes["d"].failure, IdentityError))

@@ -86,9 +86,14 @@ def check_expect(expect: int | None, peers: int | None) -> None:
         )
 
 
+def split_seeds(seeds: Sequence[str] | str) -> Sequence[str]:
+    """The addresses, not yet checked."""
+    return [part.strip() for part in seeds.split(",")] if isinstance(seeds, str) else seeds
+
+
 def check_seeds(seeds: Sequence[str] | str, own: str, expect: int | None, join: bool) -> Seeds:
     """own: the address at which the others dial this member."""
-    given = seeds.replace(",", " ").split() if isinstance(seeds, str) else seeds
+    given = split_seeds(seeds)
     if not isinstance(given, list | tuple) or not 0 < len(given) <= MEMBERS_MAX:
         raise ConfigurationError(
             f"seeds={seeds!r}: expected a list of 1 to {MEMBERS_MAX} addresses, as ['tcp://10.0.0.1:7400', ...]"

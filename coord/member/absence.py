@@ -8,7 +8,7 @@ What must not live here: which demotions are refused (`coord.raft.membership_cha
 
 from __future__ import annotations
 
-from coord.errors import CoordError
+from coord.errors import CoordError, OutcomeUnknown
 from coord.member.joining import Joinable
 from coord.member.membership_requests import Wish
 from coord.raft.membership import DEMOTE, PROMOTE, Change, Membership
@@ -41,7 +41,7 @@ class Absence:
             self.busy = False
             if error is not None:
                 _log.info("%s: %s", core.name, error)
-            if kind == PROMOTE and (self._leaving or error is None):
+            if isinstance(error, OutcomeUnknown) or (kind == PROMOTE and (self._leaving or error is None)):
                 self.look()
 
         self.busy = True

@@ -48,7 +48,8 @@ def answer(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Standing, 
     if sender.group_number and core.membership.has(name, sender.incarnation):
         replica.joining.introduced(sender, Introduction(0, seek.group, False, seek.address))
         note_address(core, replica.now, name, sender.incarnation, seek.address)
-    if core.leads_surely and seek.empty:
+    if core.leads_surely and not seek.belonged:
+        # It may have entries all the same, from a leader whose change was taken back.
         return _give_place(replica, sender, seek)
     return Standing.MEMBER, replica.joining.peers().get(core.leader or "", "")
 

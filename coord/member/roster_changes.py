@@ -34,8 +34,7 @@ class RosterChanges:
         core, roster = member.core, member.machine.roster
         if not self._is_settled() or not core.accepting:
             return False
-        staying = core.voters if self._demoting else core.membership.members
-        if member.now > self._leaving_until or self._leaving not in staying:
+        if member.now > self._leaving_until or self._leaving not in core.membership.members:
             self._leaving = ""
         step = self._step(self._leaving, bool(roster.incoming) and paxos.rescanned(roster.epoch))
         if step is roster:
@@ -47,6 +46,8 @@ class RosterChanges:
         """Why this change of the members has to wait; "" if it need not."""
         member = self._member
         core, roster = member.core, member.machine.roster
+        if self._demoting and self._leaving not in core.voters:
+            self._leaving = ""  # that is done: another may leave, or this one return
         in_use = roster.epoch or self._proposed[0] == core.term
         if (
             not in_use

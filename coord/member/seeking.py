@@ -160,7 +160,7 @@ class Seeking:
     def overhear(self, frame: bytes) -> None:
         """A frame was not for this member. It may show that a group seeks an earlier one of its name at its address."""
         replica = self._replica
-        if not self._seeds.addresses or replica.core.log.last_index:
+        if not self._seeds.addresses or replica.core.belonged:
             return
         try:
             meant = read_header(frame, replica.identity.speaks).recipient_incarnation
@@ -178,7 +178,7 @@ class Seeking:
         core, (predecessor, heard_at) = replica.core, self._predecessor
         succeeds = predecessor if self._is_fresh(heard_at) else ANY
         belonged = core.membership_committed if core.belonged else 0
-        seek = Seek(0, group_hash(self._group), number, not core.log.last_index, succeeds, belonged, self._address)
+        seek = Seek(0, group_hash(self._group), number, succeeds, belonged, self._address)
         replica.send_frame(peer, encode(replica.identity, "", seek, version=_VERSION))
 
     def _answer(self, sender: Identity, seek: Seek) -> None:
@@ -195,7 +195,7 @@ class Seeking:
         else:
             standing, text = Standing.APART, "waits for a group, and founds none with seeds"
         self._reply(sender, SeekResponse(0, seek.seed, standing, text))
-        if standing != Standing.APART and seek.empty and self._pledge.promised != NO_BALLOT:
+        if standing != Standing.APART and not seek.belonged and self._pledge.promised != NO_BALLOT:
             self._reply(sender, Founding(0, self._pledge))
 
     def _reply(self, to: Identity, message: AnyMessage) -> None:

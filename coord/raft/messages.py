@@ -244,8 +244,6 @@ class Seek:
     group: int
     #: The sender's number for that address. The response repeats it.
     seed: int
-    #: The sender has no log.
-    empty: bool
     #: Frames for this other incarnation of its name arrive at the sender; 0: none do.
     succeeds: int
     #: The log index of a committed membership that names the sender's data directory; 0: it knows of none.

@@ -301,7 +301,7 @@ _KINDS: dict[int, _Kind] = {
         _kind(24, ChangeResponse, "NN?", _Text()),
         _kind(25, MemberAlive, "QNN", _Text(), since=2),
         _kind(26, PaxosMessages, "", _Tail(), since=2),
-        _kind(27, Seek, "QN?QN", _Text(), since=2),
+        _kind(27, Seek, "QNQN", _Text(), since=2),
         _kind(28, SeekResponse, "NB", _Text(), since=2),
         _kind(29, Founding, "", _Pledge(), since=2),
     )

@@ -114,7 +114,7 @@ SAMPLES: dict[str, AnyMessage] = {
     "member alive": MemberAlive(0, 0xABCD << 48, 4711, 241095, "f848228f-17be/4026531836 /srv/coord"),
     "change request": ChangeRequest(5, 9, Change(ADD, "d", 12, "tcp://10.0.0.4:7400", learner=True, force=True)),
     "change response": ChangeResponse(5, 9, 13, again=True, reason="später"),
-    "seek": Seek(0, 0xFEDC << 48, 2, True, 0xABCD << 48, 12, "tcp://10.0.0.4:7400"),
+    "seek": Seek(0, 0xFEDC << 48, 2, 0xABCD << 48, 12, "tcp://10.0.0.4:7400"),
     "seek response": SeekResponse(0, 2, 1, "tcp://10.0.0.1:7400"),
     "founding": Founding(0, Pledge((2, 7), (1, 9), Membership({"a": MemberRecord("ipc://a", 9)}, 5, protocol=2))),
 }
@@ -233,7 +233,7 @@ MESSAGES: st.SearchStrategy[AnyMessage] = st.one_of(
     st.builds(KeepaliveResponses, term, number, st.lists(st.tuples(u64, number, st.booleans()), max_size=4)),
     st.builds(Introduction, term, u64, st.booleans(), texts),
     st.builds(PaxosMessages, term, st.binary(max_size=20)),
-    st.builds(Seek, term, u64, number, st.booleans(), u64, number, texts),
+    st.builds(Seek, term, u64, number, u64, number, texts),
     st.builds(SeekResponse, term, number, st.integers(0, 255), texts),
     st.builds(Founding, term, st.builds(Pledge, st.tuples(st.integers(0, 1 << 62), u64))),
     st.builds(MemberAlive, term, u64, number, number, texts),

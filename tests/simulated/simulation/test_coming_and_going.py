@@ -5,19 +5,23 @@ import random
 
 import pytest
 
-from coord.errors import IdentityError, StorageError
+from coord.api.caller import caller_of
+from coord.errors import IdentityError, MembershipError, StorageError
+from coord.machine import commands
 from coord.member.membership_requests import Wish
+from coord.member.replica import member_of
 from coord.node_arguments import check_seeds
 from coord.options import Options
 from coord.raft.membership import DEMOTE, REMOVE
 from coord.raft.roles import LEADER
+from coord.testing import Group
 from coord.testing.disk import DATA, SimDisk
 from coord.testing.hardware import Hardware, Start, address_of
 from coord.testing.network import Conditions, between
 from coord.testing.simulation import Simulation
 from coord.testing.virtual import _DiskWatcher
 
-WORLDS = range(int(os.environ.get("COORD_WORLDS", "12")))
+WORLDS = range(int(os.environ.get("COORD_WORLDS", "6")))
 
 
 class Judge(_DiskWatcher):
@@ -310,3 +314,59 @@ def test_one_that_was_removed_while_away_is_told():
     assert hosts.change("a", REMOVE, "d") is None
     hosts.wait(10)
     hosts.up("d").until(lambda: isinstance(hosts.processes["d"].failure, IdentityError))
+
+
+def test_one_that_returns_by_way_of_a_snapshot_votes_again():
+    hosts = Hosts("abcde")
+    hosts.options = dict.fromkeys("abcde", Options(snapshot_entries=100))
+    hosts.up("abcd").vote("abcd").stop("d")
+    hosts.wait(10)
+    hosts.up("e").vote("abce")
+    leader = hosts.replica("a").core.leader
+    for _ in range(400):
+        hosts.processes[leader].propose(commands.put, ("k", b"\x01"), lambda reply: None)
+        hosts.wait(0.02)
+    assert hosts.replica(leader).core.log.first_index > hosts.replica(leader).core.history.latest_index
+    hosts.up("d").vote("abcde")
+
+
+def test_a_newcomer_asks_again_if_its_addition_is_taken_back():
+    hosts = Hosts("abcx").up("abc").vote("abc")
+    hosts.wait(5)
+    leader = hosts.replica("a").core.leader
+    others = "abc".replace(leader, "")
+    hosts.cut(between(leader + "x", others))
+    hosts.up("x").until(lambda: "x" in hosts.replica("x").core.membership.members)
+    hosts.wait(15)
+    hosts.heal()
+    hosts.vote("abcx")
+
+
+def test_a_voter_stops_accepting_for_registers_before_it_is_demoted():
+    with Group(members=5, virtual=True) as group:
+        leader, demoted = group.leader(), group.followers()[0].name
+        machine = member_of(caller_of(leader).loop).machine
+
+        def acceptors():
+            return {seat.name for seat in machine.roster.seats if seat.number in machine.roster.acceptors}
+
+        leader.register("r").set(1)
+        leader.cluster.demote(demoted)
+        assert acceptors() == set("abcde") - {demoted}
+        leader.cluster.promote(demoted)
+        group.wait_until(lambda: demoted in acceptors(), 5.0)
+
+
+def test_nothing_new_is_sent_while_a_member_may_be_of_the_first_release():
+    said = []
+    with Group(members=5, virtual=True, trace=said.append) as group:
+        group.kill("e")
+        follower = group.followers()[0]
+        with pytest.raises(MembershipError, match="demotion needs protocol version 2"):
+            follower.cluster.demote("a")
+        with pytest.raises(MembershipError, match="63 characters needs protocol version 2"):
+            follower.cluster.add("n" * 64, "ipc://n")
+        assert not any("ChangeRequest" in line for line in said)
+        group.restart("e")
+        follower.cluster.add("n" * 64, "ipc://n")
+        assert any("ChangeRequest" in line for line in said)

@@ -25,6 +25,7 @@ from coord.cli.settings import NodeSettings, add_arguments, settings_of
 from coord.control.client import ControlClient, control_address
 from coord.control.errors import FAILED, OK, CommandError
 from coord.errors import ConfigurationError
+from coord.node_arguments import split_seeds
 from coord.options import Options
 from coord.peer_list import DnsName
 from coord.security.keys import Keys
@@ -153,7 +154,7 @@ def _look_around(settings: NodeSettings, control: Address) -> Place:
             group=settings.group,
             bind=settings.bind,
             peers=peers,
-            voters=max(1, len(peers)),
+            voters=max(1, len(peers), len(split_seeds(settings.seeds or ())), settings.expect or 0),
         )
     return replace(
         here,

@@ -58,7 +58,7 @@ _ABOUT = {
     "leader": "the leader's name; exit code 3 while none is known",
     "history": "who has led the group, since when and why",
     "transfer": "have the leader hand leadership over; ask the leader",
-    "member": "add, promote, remove or replace a member of a running group",
+    "member": "add, promote, demote, remove or replace a member of a running group",
     "get": "print a key's value; exit code 1 if it is absent",
     "put": "set a key; prints the revision",
     "delete": "delete a key; exit code 1 if it was absent",

@@ -69,7 +69,7 @@ def test_lists_and_patterns(text: str, expected: dict[str, str]) -> None:
         ("app-{0..2}.app", "'tcp://app-0.app' has no port"),
         ("n{0..2}=tcp://10.0.0.{4..5}:7400", "gives 3 names and 2 addresses"),
         ("n=tcp://10.0.0.{4..5}:7400", "gives 1 names and 2 addresses"),
-        (f"{'x' * 64}-{{0..1}}:1", "cannot be a member's name"),
+        (f"{'x' * 254}-{{0..1}}:1", "cannot be a member's name"),
         ("dns+tcp://app.internal:7400", "does not say how many members there are, 1 to 99"),
         ("dns+tcp://app.internal:7400?members=0", "does not say how many members there are"),
         ("dns+tcp://app.internal:0?members=3", "port 0"),

@@ -13,7 +13,7 @@ from coord.transports.curve import new_secret, public_of
 from node.group import PATIENCE, until
 from ports import free_addresses
 
-OPTIONS = coord.Options(heartbeat=0.05, election_timeout=(0.4, 0.8), default_timeout=PATIENCE)
+OPTIONS = coord.Options(heartbeat=0.05, election_timeout=(1.0, 2.0), default_timeout=PATIENCE)
 
 
 class Hosts:

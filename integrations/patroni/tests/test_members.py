@@ -1,8 +1,10 @@
 """The group follows the Patronis as they come and go."""
 
+import re
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 
 def voters(store):
@@ -63,3 +65,19 @@ def test_two_patronis_and_a_witness_are_led_by_the_replica(group, until, tmp_pat
             assert b.update_leader(b.get_cluster(), 1)
         finally:
             witness.kill()
+
+
+def test_each_has_a_key_of_its_own_and_patronictl_uses_that_of_its_machine(group, tmp_path):
+    def section(name):
+        own = {"bind": group.addresses[name], "data_dir": str(tmp_path / name), "mode": "thread"}
+        return {**own, "key": str(tmp_path / f"{name}.key"), "allowed": str(tmp_path / "allowed")}
+
+    (tmp_path / "allowed").touch(0o600)
+    with open(tmp_path / "allowed", "w") as allowed:
+        for name in "abc":
+            said = subprocess.check_output([sys.executable, "-m", "coord", "keygen", section(name)["key"]], text=True)
+            print("member", name, re.search("[0-9a-f]{64}", said)[0], file=allowed)
+    with ThreadPoolExecutor() as pool:
+        a, _, _ = pool.map(lambda name: group.client(name, section(name)), "abc")
+    assert a.take_leader()
+    assert group.client("b", section("b"), patronictl=True).get_cluster().leader.name == "a"

@@ -19,7 +19,9 @@ class Store302(Store):
 
     def _cluster_of(self, entries: Entries) -> Any:
         status = object_in(entries, "status") or {}
-        return dcs.Cluster(last_lsn=status.get("optime", 0), slots=status.get("slots"), **cluster_fields(entries))
+        fields = cluster_fields(entries)
+        fields.update(last_lsn=status.get("optime", 0), slots=status.get("slots"), workers={})
+        return dcs.Cluster(*(fields[name] for name in dcs.Cluster._fields))  # it takes no keywords
 
     def _update_leader(self, leader: Any = None) -> bool:
         return super()._update_leader(getattr(self.cluster, "leader", None))

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from coord.engine.moved import moved
 from coord.errors import Conflict, CoordError, LeadershipLost, LockLost, OutcomeUnknown, QuotaExceeded, Unavailable
 from coord.machine import commands, replies
 from coord.machine.values import Value, decode_value, encode_value
@@ -126,6 +127,8 @@ def outcome(reply: Any, config: Reader) -> tuple[int, int, int]:
         raise not_allowed(reply[1])
     if status == replies.STALE:
         raise OutcomeUnknown("the group no longer remembers this request; read before repeating it")
+    if to := replies.moved_to(reply):
+        raise moved(to)
     if replies.is_too_new(reply):
         raise CoordError("this write can be used once all members run a release that knows it; nothing was changed")
     raise CoordError(f"the group refused the write: {' '.join(map(str, reply[1:]))}; nothing was changed")

@@ -31,7 +31,16 @@ from coord.api.election_term import (
 from coord.api.hold import why_not_held
 from coord.api.leadership import Leader, Leadership, Observation, encode, read
 from coord.api.lock import ELECTION, check_delay, hide, wanted
-from coord.errors import AlreadyHeld, ClosedError, ConfigurationError, CoordError, LeadershipLost, LockTimeout, NotHeld
+from coord.errors import (
+    AlreadyHeld,
+    ClosedError,
+    ConfigurationError,
+    CoordError,
+    LeadershipLost,
+    LockTimeout,
+    Moved,
+    NotHeld,
+)
 from coord.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_MAX
 from coord.system.logs import Log
 from coord.system.threads import fresh
@@ -155,7 +164,7 @@ class Election(Candidate):
         was lost before `fn` ended, stand again, whatever `fn` returned or raised.
 
         Returns what `fn` returned, or None if another thread closes or resigns the election while this one waits.
-        Raises what `fn` raised, or the error that stopped the member. In each case this candidate has resigned by then.
+        Raises what `fn` raised, Moved, or the error that stopped the member. This candidate has resigned by then.
         `fn` should return soon after `leadership.stopping` is set. Blocks for as long as all that takes.
         """
         loop = self._occupy()
@@ -265,12 +274,12 @@ class Election(Candidate):
 
     def _await_term(self, loop: Loop, seconds: float) -> Term | None:
         """Wait until this candidate is elected, and return its term; None if that takes too long, or if it was
-        resigned. Raises the error that stopped the member."""
+        resigned. Raises Moved, or the error that stopped the member."""
 
         def known() -> bool:
             term = self._term
             elected = term is not None and term.elected and not term.ending and not term.leadership.stopping.is_set()
-            return elected or not self._wanted or self._error is not None
+            return elected or not self._wanted or self._error is not None or isinstance(self._refusal, Moved)
 
         if not seconds:
             # Not to wait for others is not the same as not to wait for the answer.
@@ -280,6 +289,8 @@ class Election(Candidate):
                 return None
             if self._error is not None and self._wanted:
                 raise fresh(self._error)
+            if isinstance(self._refusal, Moved) and self._wanted:
+                raise fresh(self._refusal)
             term = self._term
             if not self._wanted or term is None:
                 return None

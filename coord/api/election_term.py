@@ -27,7 +27,7 @@ from coord.api.lock import ELECTION, lock_delay
 from coord.engine.lease import JEOPARDY
 from coord.engine.lease import SUSPENDED as LEASE_SUSPENDED
 from coord.engine.lock_requests import GRANTED, WAITING
-from coord.errors import CoordError, Unavailable
+from coord.errors import CoordError, Moved, Unavailable
 from coord.system import forks, logs
 from coord.system.threads import BRIEFLY
 
@@ -305,6 +305,8 @@ class Candidate:
 
     def _cooled(self) -> None:
         self._cooling = False
+        if isinstance(self._refusal, Moved):
+            self._refusal = None  # the move may have been undone
         self._advance()
 
     def _unregister(self) -> None:

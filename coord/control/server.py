@@ -20,6 +20,7 @@ from typing import Any
 
 from coord._version import __version__
 from coord.api.caller import caller_of
+from coord.api.config_writes import outcome
 from coord.api.coordinator import Coordinator
 from coord.api.local_view import LocalView
 from coord.control.errors import FAILED, NO_QUORUM, NOT_LEADER, TIMEOUT, USAGE, CommandError, exit_code
@@ -38,6 +39,8 @@ from coord.control.protocol import (
 from coord.control.state_export import cut_state, report_hashes
 from coord.control.who_holds import has_quorum, list_locks, list_sessions
 from coord.errors import CoordError, Unavailable
+from coord.machine import commands
+from coord.machine.sessions import ENDING
 from coord.member.replica import member_of
 from coord.system.clock import clock
 from coord.system.interpreter import breathe
@@ -99,6 +102,8 @@ ARGUMENTS: dict[str, dict[str, tuple[type, ...]]] = {
     "register_get": {"name": (str,), "timeout": _NUMBER},
     "register_set": {"name": (str,), "value": (object,), "version": (int, _NONE), "timeout": _NUMBER},
     "registers": {"prefix": (str,), "decisions": (bool,), "timeout": _NUMBER},
+    "move": {"step": (list,), "timeout": _NUMBER},
+    "move_keys": {"timeout": _NUMBER},
     "hold": {
         "kind": (str,),
         "name": (str,),
@@ -438,6 +443,20 @@ class ControlServer:
         for start in range(0, len(names), _KEYS_PER_ITEM):
             send_frame(connection, [ITEM, names[start : start + _KEYS_PER_ITEM]])
 
+    def _move(self, connection: socket.socket, step: list[Any], timeout: float) -> list[Any]:
+        """step: the arguments of `commands.move`. Returns the fields of a `Progress`."""
+        if [type(field) for field in step] not in ([], [int, str, str, str, str]):
+            raise CommandError("this is no step of a move", USAGE)
+        reply = self._caller.propose(commands.move, tuple(step), timeout)
+        outcome(reply, self._caller.view.config)
+        return list(reply[3:])
+
+    def _move_keys(self, connection: socket.socket, timeout: float) -> None:
+        """All keys but those that belong to sessions, or are about them."""
+        for key, record in self._caller.config_as_of(True, timeout).range("")[1]:
+            if not record.session and not key.startswith(ENDING):
+                send_frame(connection, [ITEM, [key, record.value, record.expires_at]])
+
     def _hold(self, connection: socket.socket, **arguments: Any) -> None:
         self._holds.serve(connection, arguments)
 
@@ -465,6 +484,8 @@ _OPERATIONS: dict[str, Callable[..., Any]] = {
     "register_get": ControlServer._register_get,
     "register_set": ControlServer._register_set,
     "registers": ControlServer._registers,
+    "move": ControlServer._move,
+    "move_keys": ControlServer._move_keys,
     "hold": ControlServer._hold,
 }
 assert _OPERATIONS.keys() == ARGUMENTS.keys()

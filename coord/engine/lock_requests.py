@@ -17,6 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord.engine.lease import LAPSED, TTL, HoldLease, Lease, Renewal
+from coord.engine.moved import moved
 from coord.errors import ConfigurationError, CoordError, OutcomeUnknown, QueueFull, QuotaExceeded
 from coord.machine import commands, replies
 from coord.machine.lock_table import LockEvent
@@ -566,6 +567,8 @@ def refusal(request: Request, reply: replies.Reply) -> CoordError:
         return QuotaExceeded(f"lock {name!r} would exceed the limit {reply[1]}={reply[2]}; nothing was changed")
     if status == replies.NOT_ALLOWED:
         return not_allowed(reply[1])
+    if to := replies.moved_to(reply):
+        return moved(to)
     if replies.is_too_new(reply):
         return CoordError(f"{name!r} can have a ttl once all members run a release that knows it; nothing was changed")
     return CoordError(f"the group refused to be asked for lock {name!r}: {reply}; nothing was changed")

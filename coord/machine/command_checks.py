@@ -16,6 +16,7 @@ from coord.machine.commands import (
     ACKNOWLEDGE,
     ACQUIRE,
     ACQUIRE_FOR,
+    ADDRESS_BYTES_MAX,
     ANY,
     ANY_VERSION,
     BRANCH,
@@ -39,6 +40,8 @@ from coord.machine.commands import (
     KEY_BYTES_MAX,
     LOCK_DELAY_MAX,
     LOCK_NAME_BYTES_MAX,
+    MOVE,
+    OPEN,
     OPEN_SESSION,
     OPERATIONS_MAX,
     OWNER_BYTES_MAX,
@@ -56,6 +59,7 @@ from coord.machine.commands import (
     SET_VALUE,
     SIGNED_MAX,
     SINCE,
+    STAGES,
     TICK,
     TRANSACTION,
     TRANSACTION_ID,
@@ -238,6 +242,19 @@ def _check_delete_prefix(command: Command) -> None:
     _need(is_text(command[4], KEY_BYTES_MAX), "prefix")
 
 
+def _check_move(command: Command) -> None:
+    _check_sender(command, 9)
+    _need(command[5] in ("", *STAGES), "stage")
+    check_move(command[4], *command[6:])
+
+
+def check_move(attempt: object, stage: object, to: object, claim: object) -> None:
+    """BadCommand unless these are the fields of a `Move`."""
+    _need(_is_number(attempt, 0) and stage in STAGES, "attempt or stage")
+    for text in (to, claim):
+        _need(is_text(text, ADDRESS_BYTES_MAX) or (text == "" and stage == OPEN), "address or claim")
+
+
 def _check_transaction(command: Command) -> None:
     _check_sender(command, 6)
     check_changes(command[4], command[5])
@@ -374,6 +391,7 @@ _CHECKS: dict[int, Callable[[Command], None]] = {
     ACKNOWLEDGE: _check_acknowledge,
     RENEW_KEY: _check_renew_key,
     DELETE_PREFIX: _check_delete_prefix,
+    MOVE: _check_move,
     ACQUIRE: _check_acquire,
     RELEASE: _check_release,
     CANCEL: _check_cancel,

@@ -21,7 +21,7 @@ OPEN_SESSION, EXPIRE_SESSION, TICK, SET_LIMITS, REPORT_HASH, SET_EPOCH, SET_ROST
 CLOSE_SESSION = 16
 PUT, DELETE, TRANSACTION = 32, 33, 34
 COMMIT, RESOLVE, ACKNOWLEDGE = 35, 36, 37
-RENEW_KEY, DELETE_PREFIX = 38, 39
+RENEW_KEY, DELETE_PREFIX, MOVE = 38, 39, 40
 ACQUIRE, RELEASE, CANCEL, SET_VALUE, DOWNGRADE = 48, 49, 50, 51, 52
 ACQUIRE_FOR, RENEW_HOLD = 53, 54
 
@@ -30,7 +30,7 @@ FIRST_VERSION = 1
 ANY_VERSION = 255
 #: Commands that the first version of the protocol did not have, and the version that added each.
 SINCE: dict[int, int] = dict.fromkeys(
-    (COMMIT, RESOLVE, ACKNOWLEDGE, SET_ROSTER, RENEW_KEY, DELETE_PREFIX, ACQUIRE_FOR, RENEW_HOLD), 2
+    (COMMIT, RESOLVE, ACKNOWLEDGE, SET_ROSTER, RENEW_KEY, DELETE_PREFIX, ACQUIRE_FOR, RENEW_HOLD, MOVE), 2
 )
 
 #: Kinds of compare in a transaction; those above the second are new in version 2.
@@ -38,6 +38,11 @@ COMPARE_REVISION, COMPARE_HOLD, COMPARE_EXISTS, COMPARE_EMPTY, COMPARE_VALUE = 1
 
 #: Values of `expected`. ANY: write whatever the key holds; ABSENT: write only if the key does not exist.
 ANY, ABSENT = -1, 0
+
+#: The stages of a move to etcd. HANDED_OVER: the copy is whole, and etcd may be in use.
+STAGES = OPEN, CLOSED, HANDED_OVER = "open", "closed", "handed over"
+#: The longest address, and claim, of a move.
+ADDRESS_BYTES_MAX = 1024
 
 #: The longest command, whatever the limits say. Room for the largest transaction and its frame.
 COMMAND_BYTES_MAX = (2 << 20) + (128 << 10)
@@ -157,6 +162,21 @@ def renew_key(session: int, sequence: int, low_water: int, key: str, ttl: int, e
 def delete_prefix(session: int, sequence: int, low_water: int, prefix: str) -> bytes:
     """Delete all keys that begin with `prefix`, at one revision. Since version 2."""
     return pack((DELETE_PREFIX, session, sequence, low_water, prefix))
+
+
+def move(
+    session: int,
+    sequence: int,
+    low_water: int,
+    attempt: int = 0,
+    before: str = "",
+    after: str = OPEN,
+    to: str = "",
+    claim: str = "",
+) -> bytes:
+    """Take the move from stage `before` of this `attempt` to stage `after`; see `coord.machine.move`. If it is not
+    there, as with the defaults, this only asks where it is. Since version 2."""
+    return pack((MOVE, session, sequence, low_water, attempt, before, after, to, claim))
 
 
 def transaction(

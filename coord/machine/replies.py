@@ -18,7 +18,10 @@ Reply = tuple[Any, ...]
 #: is (OK, log index, 0, revision of the key, cluster time at which it ends).
 OK = 0
 #: (BAD_COMMAND, reason): these bytes are no command. No effect; never remembered, since a duplicate fails the same way.
+#: (BAD_COMMAND, MOVES_TO, address): the group is closed. No effect; remembered, since it may open again. Released
+#: clients take no new status, and show these words.
 BAD_COMMAND = 1
+MOVES_TO = "it is closed for its move to"
 #: (SESSION_ENDED,): the session is over, or was never opened. No effect, now or later.
 SESSION_ENDED = 2
 #: (STALE,): a duplicate of a command whose reply its session has acknowledged. No effect.
@@ -66,6 +69,11 @@ CANCELLED_REPLY: Reply = (CANCELLED,)
 def intent_in(reply: Reply) -> str:
     """The transaction whose intent has refused a write; "" for any other reply."""
     return str(reply[2]) if reply[0] == DENIED and len(reply) == 3 else ""
+
+
+def moved_to(reply: Reply) -> str:
+    """The address to which a closed group sends its caller; "" for any other reply."""
+    return str(reply[2]) if reply[:2] == (BAD_COMMAND, MOVES_TO) and len(reply) == 3 else ""
 
 
 def is_too_new(reply: Reply) -> bool:

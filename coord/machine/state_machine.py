@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 
 import msgpack
 
-from coord.machine import command_checks, commands, key_commands, lock_commands, replies, transaction_commands
+from coord.machine import command_checks, commands, key_commands, lock_commands, move, replies, transaction_commands
 from coord.machine.cluster_clock import ClusterClock
 from coord.machine.commands import BadCommand, Command
 from coord.machine.config_store import ConfigStore, key_bytes
@@ -77,6 +77,7 @@ class Machine:
         self.locks = LockTable()
         self.transactions = TransactionTable()
         self.roster = Roster()
+        self._set_move(move.NO_MOVE)
         self._clock = ClusterClock()
         self._sessions = SessionTable()
         self._history = History(history_revisions, history_bytes)
@@ -172,7 +173,7 @@ class Machine:
         self.applied_index = index
         if time > self._clock.now:
             self._clock.advance(time)
-        if payload[:2] == _PUT_BEGINS and len(payload) <= commands.HARMLESS_BYTES:
+        if payload[:2] == _PUT_BEGINS and len(payload) <= self._plain_bytes:
             outcome = self._put_plain(index, payload)
             if outcome is not None:
                 return outcome
@@ -186,7 +187,7 @@ class Machine:
             self._clock.advance(time)
             for payload in payloads:
                 index += 1
-                if payload[:2] == _PUT_BEGINS and len(payload) <= commands.HARMLESS_BYTES:
+                if payload[:2] == _PUT_BEGINS and len(payload) <= self._plain_bytes:
                     unseen = unseen or Overwrites(self.store, self.limits)
                     if self._put_plain(index, payload, unseen):
                         continue
@@ -248,7 +249,12 @@ class Machine:
             return id, sequence, replies.STALE_REPLY
         if low_water > session.low_water:
             session.acknowledge(low_water)
-        if operation == commands.PUT:
+        if operation == commands.MOVE:
+            self._set_move(move.step(self, self.sessions, self.move, index, command))
+            reply = move.reply(self, self.move, index, self.roster.epoch)
+        elif self.move.stage != commands.OPEN and move.is_refused(self, command):
+            reply = replies.BAD_COMMAND, replies.MOVES_TO, self.move.to
+        elif operation == commands.PUT:
             reply = self._put(index, session, command)
         elif operation == commands.DELETE:
             reply = self._delete(index, session, command)
@@ -380,6 +386,11 @@ class Machine:
         if replaces == self.limits_index:
             self.limits = read_limits(row)
             self.limits_index = index
+
+    def _set_move(self, now: move.Move) -> None:
+        self.move = now
+        #: The longest put for the short path. So a closed group has none, and an open one pays for no other check.
+        self._plain_bytes = commands.HARMLESS_BYTES if now.stage == commands.OPEN else 0
 
     # -- config writes
 
@@ -530,6 +541,7 @@ class Machine:
             self.locks,
             self.transactions,
             self.roster,
+            self.move,
         )
 
     def cut(self) -> Cut:
@@ -566,6 +578,7 @@ class Machine:
         self.store.become(state.store)
         self.locks.become(state.locks)
         self.transactions, self.roster = state.transactions, state.roster
+        self._set_move(state.move)
 
 
 def is_plain_put(payload: bytes) -> bool:

@@ -23,6 +23,7 @@ of protocol version 1 never meet format 3::
     decision     the fields of `Decision`, but the number of its operations, which follow as rows      by id
     roster       the fields of `Roster`
     ttl          session, request, the fields of `Ttl`                by session and request
+    move         the fields of `Move`
 
 The order is fixed and the history of changes is left out, so members that cut a snapshot at one log index make equal
 bytes, whatever each went through. Reading trusts nothing: it checks every field and then the state hash.
@@ -44,6 +45,7 @@ from coord.machine.config_store import STRIDE, ConfigStore, unpack
 from coord.machine.digests import record_digest, state_digest
 from coord.machine.hold_ttls import Ttl
 from coord.machine.lock_table import EPOCH_SHIFT, Delay, Hold, LockTable, Waiting
+from coord.machine.move import NO_MOVE, Move
 from coord.machine.records import Row
 from coord.machine.replies import is_reply
 from coord.machine.roster import Roster, read_roster
@@ -84,11 +86,12 @@ class State:
     locks: LockTable
     transactions: TransactionTable = field(default_factory=TransactionTable)
     roster: Roster = field(default_factory=Roster)
+    move: Move = NO_MOVE
 
     @property
     def is_plain(self) -> bool:
         """Whether format 2 holds all of it."""
-        return not (self.transactions or self.roster.epoch or self.locks.ttls.records)
+        return not (self.transactions or self.roster.epoch or self.locks.ttls.records) and self.move == NO_MOVE
 
     def digest(self) -> int:
         """The 64-bit hash of all of it."""
@@ -103,7 +106,8 @@ class State:
             self.locks.epoch,
             self.locks.digest(),
         )
-        return state_digest(row if self.is_plain else (*row, self.transactions.digest(), self.roster))
+        move = () if self.move == NO_MOVE else self.move
+        return state_digest(row if self.is_plain else (*row, self.transactions.digest(), self.roster, *move))
 
 
 class Cut:
@@ -124,6 +128,8 @@ class Cut:
         if state.roster.epoch:
             self._more.append(("roster", *state.roster))
         self._more += [("ttl", *id, *ttl) for id, ttl in sorted(state.locks.ttls.records.items())]
+        if state.move != NO_MOVE:
+            self._more.append(("move", *state.move))
         counts = (
             len(self._sessions),
             sum(len(replies) for _, replies in self._sessions),
@@ -506,9 +512,19 @@ def _read_ttl(state: State, row: _Row, rows: Iterator[Any]) -> None:
     locks.ttls.put(id, ttl)
 
 
+def _read_move(state: State, row: _Row, rows: Iterator[Any]) -> None:
+    _check(len(row) == len(Move._fields), "move")
+    try:
+        command_checks.check_move(*row)
+    except commands.BadCommand as error:
+        raise DamagedState(f"{error} of a move") from error
+    state.move = Move(*row)
+
+
 _KINDS: dict[str, Callable[[State, _Row, Iterator[Any]], None]] = {
     "closed": _read_closed,
     "decision": _read_decision,
     "roster": _read_roster,
     "ttl": _read_ttl,
+    "move": _read_move,
 }

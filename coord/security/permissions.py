@@ -34,19 +34,22 @@ class Rights(NamedTuple):
     write: tuple[str, ...]
     #: Of locks and elections that it may use; the name of an election counts without "election:".
     lock: tuple[str, ...]
-    #: Whether it may change the members, and who leads, and end sessions.
+    #: Whether it may change the members, and who leads, end sessions, and move the group.
     admin: bool
 
     def denies(self, payload: bytes) -> str:
         """The right that a command needs and this client lacks; "" if the command is allowed. An invalid command passes
         here: the state machine refuses it."""
-        if "" in self.write and "" in self.lock and (self.admin or not _may_end_sessions(payload)):
+        if "" in self.write and "" in self.lock and (self.admin or not _may_need_admin(payload)):
             return ""
         try:
             command = command_checks.decode(payload)
         except commands.BadCommand:
             return ""
         kind = command[0]
+        if kind == commands.MOVE:
+            # Whoever cannot copy the keys must not close the group.
+            return self._read("") if self.admin else f"move the group: {ADMIN}"
         if kind == commands.DELETE_PREFIX and ENDING.startswith(command[4]):
             return self._write(command[4]) or self._write(ENDING)
         if kind in (commands.PUT, commands.DELETE, commands.RENEW_KEY, commands.DELETE_PREFIX):
@@ -100,11 +103,11 @@ class Rights(NamedTuple):
         return f"lock {name!r}"
 
 
-def _may_end_sessions(payload: bytes) -> bool:
-    """False if it is plain without decoding that the command writes no key under ENDING."""
+def _may_need_admin(payload: bytes) -> bool:
+    """False if it is plain without decoding that the command is no move, and writes no key under ENDING."""
     # Only after the short form of an array, and in its own short form, is the operation the second byte.
     is_short = len(payload) > 1 and payload[0] < 0xA0 and payload[1] < 0x80
-    return not is_short or payload[1] == commands.DELETE_PREFIX or _ENDING in payload
+    return not is_short or payload[1] in (commands.DELETE_PREFIX, commands.MOVE) or _ENDING in payload
 
 
 def not_allowed(what: str) -> AuthenticationError:

@@ -419,6 +419,8 @@ def pages_of(rows: Sequence[tuple[int, replies.Reply]]) -> list[list[tuple[int, 
     for row in rows:
         reply = row[1]
         size = 64 if reply[0] != replies.CONFLICT else 64 + replies.remembered_value_bytes(reply)
+        if reply[0] == replies.BAD_COMMAND:
+            size += len(replies.moved_to(reply).encode())
         if not pages or size > room or len(pages[-1]) >= ROWS_MAX:
             pages.append([])
             room = PAGE_BYTES

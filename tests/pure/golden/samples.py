@@ -171,6 +171,11 @@ COMMANDS_OF[2] = [
         (53, ONE, 11, 0, "l", False, 1, 0, True, 0, False, b"", 9),
     ),
     ("renew hold", make.renew_hold(*own(ONE, 12), "l", 11, SECOND), (54, ONE, 12, 0, "l", 11, SECOND)),
+    (
+        "move",
+        make.move(*own(ONE, 13), 0, "open", "closed", "etcd://e", "c1"),
+        (40, ONE, 13, 0, 0, "open", "closed", "etcd://e", "c1"),
+    ),
 ]
 
 

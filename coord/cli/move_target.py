@@ -1,0 +1,138 @@
+"""etcd's side of `coord move`: the claim that keeps sessions out, the copy, and the opening.
+
+Every write of a key of the map requires the claim as it was read. So it is harmless to repeat, and does nothing after
+the opening or in a later attempt. What must not live here: the order of the steps (`coord.cli.move`).
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import secrets
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from coord.control.errors import CommandError
+from coord.errors import QuotaExceeded
+from coord.etcd import kv
+from coord.etcd.address import parse
+from coord.etcd.epoch import raise_epoch
+from coord.etcd.gateway import Gateway, Json, NoLease
+from coord.etcd.layout import ONE_KEY, Layout, new_lease, to_etcd, to_json
+from coord.system.clock import clock
+
+#: The most keys, and about the most bytes, in one request.
+_BATCH_KEYS, _BATCH_BYTES = 100, 256 << 10
+
+#: (key, encoded value, when it ends by `clock` or None)
+Key = tuple[str, bytes, float | None]
+
+
+class Claim(NamedTuple):
+    #: Random, and the same in all attempts.
+    id: str
+    #: The cluster id of the old group.
+    source: str
+    attempt: int
+    #: Of its key.
+    revision: int = 0
+    #: The move is complete.
+    opened: bool = False
+
+    def encode(self) -> bytes:
+        return to_json({"id": self.id, "source": self.source, "attempt": self.attempt})
+
+
+class Target:
+    """The place of one group in etcd. Each request blocks for up to `timeout` seconds; Unavailable then."""
+
+    def __init__(self, address: str, group: str, timeout: float) -> None:
+        self._gateway, self._layout, self._timeout = Gateway(parse(address)), Layout(group), timeout
+        self.address = self._gateway.address.shown
+        self._moving = kv.one(self._layout.moving)
+        #: Keeps the claim after the opening: a complete move must not look like one to another etcd.
+        self._moved = self._layout.root + b"moved"
+
+    def close(self) -> None:
+        self._gateway.close()
+
+    def read_claim(self) -> Claim | None:
+        moved, moving = kv.read(self._gateway, [kv.one(self._moved), self._moving], self._deadline())[1]
+        if not (moved or moving):
+            return None
+        (pair,) = moved or moving
+        with suppress(ValueError, TypeError, RecursionError):
+            claim = Claim(**json.loads(pair.value), revision=pair.revision, opened=bool(moved))
+            if type(claim.id) is type(claim.source) is str and type(claim.attempt) is int:
+                return claim
+        raise CommandError(f"{pair.key.decode()} in {self.address} was not written by coord move; look who uses it")
+
+    def claim(self, source: str, attempt: int) -> Claim:
+        """Keep sessions out of a place that has no data, or only what earlier attempts of `source` have copied."""
+        layout = self._layout
+        spans = [self._moving, kv.one(self._moved), *map(kv.under, (layout.config, layout.sessions, layout.locks))]
+        put = kv.put(layout.moving, Claim(secrets.token_hex(16), source, attempt).encode())
+        self._write([kv.compare(span, "VERSION", 0) for span in spans], [put])
+        claim = self.read_claim()
+        if claim is None or claim.source != source:
+            raise CommandError(
+                f"{self.address} has data, clients or another move of group {layout.group!r}; nothing was changed; "
+                f"use another etcd, or delete all under {layout.root.decode()} if nobody needs it"
+            )
+        return self.begin_anew(claim, source, attempt)
+
+    def begin_anew(self, claim: Claim, source: str, attempt: int) -> Claim:
+        """End the attempts before this one and delete their copy, unless one has opened the place. Returns the claim
+        as it is then. The claim stays: callers that were sent here must not find an empty group that grants locks."""
+        while claim.attempt < attempt and not claim.opened:
+            put = kv.put(self._layout.moving, Claim(claim.id, source, attempt).encode())
+            self._write(self._requiring(claim), [put, kv.delete(kv.under(self._layout.config))])
+            claim = self.find(claim.id)
+        return claim
+
+    def find(self, id: str) -> Claim:
+        """The claim, which must have this id."""
+        claim = self.read_claim()
+        if claim is None or claim.id != id:
+            raise CommandError(
+                f"{self.address} knows nothing of this group's move; give --to as it was when the move began, or --undo"
+            )
+        return claim
+
+    def copy(self, claim: Claim, keys: Sequence[Key]) -> bool:
+        """False: another mover has opened the place, or the move was undone."""
+        return all(self._put(claim, keys[start : start + _BATCH_KEYS]) for start in range(0, len(keys), _BATCH_KEYS))
+
+    def _put(self, claim: Claim, keys: Sequence[Key]) -> bool:
+        if len(keys) == 1 or sum(len(value) for _, value, _ in keys) <= _BATCH_BYTES:
+            try:
+                puts = [kv.put(self._layout.key(key), to_etcd(value), self._lease(end)) for key, value, end in keys]
+                return self._write(self._requiring(claim), puts)
+            except (QuotaExceeded, NoLease) as error:
+                # Fewer keys may fit etcd's limits, and arrive before their shortest lease has ended.
+                if len(keys) == 1:
+                    raise CommandError(f"etcd does not take {keys[0][0]!r}: {error}") from error
+        half = len(keys) // 2
+        return self._put(claim, keys[:half]) and self._put(claim, keys[half:])
+
+    def _lease(self, end: float | None) -> int:
+        if end is None:
+            return 0
+        return kv.grant(self._gateway, new_lease(ONE_KEY), max(1, math.ceil(end - clock())), self._deadline())
+
+    def raise_epoch(self, above: int) -> None:
+        raise_epoch(self._gateway, self._layout, above + 1, self._deadline())
+
+    def open(self, claim: Claim) -> None:
+        """Let sessions in, unless the claim has changed."""
+        self._write(self._requiring(claim), [kv.delete(self._moving), kv.put(self._moved, claim.encode())])
+
+    def _requiring(self, claim: Claim) -> list[Json]:
+        return [kv.compare(self._moving, "MOD", claim.revision)]
+
+    def _write(self, compares: Sequence[Json], operations: Sequence[Json]) -> bool:
+        return bool(self._gateway.ask("kv/txn", kv.txn(compares, operations), self._deadline()).get("succeeded"))
+
+    def _deadline(self) -> float:
+        return clock() + self._timeout

@@ -282,6 +282,8 @@ class LocalView:
 
 def _absent(replica: Replica) -> str:
     """Why a member knows no leader: who is silent, and what others have answered in the place of members."""
+    if why := replica.seeking.why():
+        return why
     silent, refusals = replica.silent_members(), replica.refusals
     why = f"nothing heard from {', '.join(silent)}" if silent else "an election is under way"
     denied = [f"{peer} and this process do not trust each other: {reason}" for peer, reason in refusals.denied.items()]

@@ -29,7 +29,7 @@ from coord.member.leader_tasks import LeaderTasks
 from coord.member.membership_requests import MembershipRequests, Wish
 from coord.member.report import Reported, member_rows, report_of
 from coord.paxos.operations import Call
-from coord.raft.membership import ADD, PROMOTE, REMOVE, REPLACE
+from coord.raft.membership import CHANGES
 from coord.raft.roles import LEADER
 from coord.wire.client_messages import (
     ASK,
@@ -377,7 +377,7 @@ class QueryService:
     def _change(self, pending: _Pending, kind: object, name: object, address: object, flags: object) -> Reply | None:
         """Pass the change on to the leader, and answer when the log shows what became of it."""
         given = _number(flags)
-        if kind not in (ADD, PROMOTE, REMOVE, REPLACE) or given & ~(LEARNER | FORCE):
+        if kind not in CHANGES or given & ~(LEARNER | FORCE):
             return UNSUPPORTED, None
         outcome: list[Reply] = []
 

@@ -91,6 +91,20 @@ def test_names_are_as_free_as_those_of_hosts(hosts, founded_by):
     hosts.await_voters(d, "abd")
 
 
+def test_a_client_demotes(hosts):
+    for place in "abc":
+        hosts.start(place)
+    d = hosts.start("d", "open")
+    hosts.await_voters(d, "abcd")
+    d.cluster.demote("a")
+    hosts.await_voters(d, "bcd")
+
+
+def test_a_call_says_which_seeds_are_silent(hosts):
+    with pytest.raises(coord.Unavailable, match=f"{hosts.seeds[1]}: no answer"):
+        hosts.start("a").config.put("k", 1, timeout=0.2)
+
+
 def test_seeds_know_themselves_under_another_spelling(hosts):
     hosts.seeds = [address.replace("127.0.0.1", "localhost") for address in hosts.seeds]
     nodes = [hosts.start(place, data_dir=None) for place in "abc"]

@@ -44,6 +44,8 @@ def _find(resource: Any, mode: Mode, wait: Await | None) -> Any:
     if mode == "best effort":
         verbs = [getattr(resource, verb, None) for verb in ("commit", "rollback")]
         if all(callable(verb) and not inspect.iscoroutinefunction(verb) for verb in verbs):
+            if _commits_by_itself(resource):
+                raise ConfigurationError("in autocommit mode nothing can be rolled back; switch that off first")
             return BestEffort(resource)
     elif _is(resource, "sqlite3.Connection"):
         return SQLite(resource)
@@ -62,6 +64,15 @@ def _find(resource: Any, mode: Mode, wait: Await | None) -> Any:
         f"a {type(resource).__name__} cannot take part; give a connection of sqlite3, psycopg, psycopg2 or Django, "
         'a Session of SQLAlchemy, a coord.Participant, or with mode="best effort" what has commit() and rollback()'
     )
+
+
+def _commits_by_itself(resource: Any) -> bool:
+    autocommit = (
+        resource.get_autocommit() if hasattr(resource, "get_autocommit") else getattr(resource, "autocommit", None)
+    )
+    if _is(resource, "sqlite3.Connection") and not isinstance(autocommit, bool):
+        return resource.isolation_level is None and not resource.in_transaction
+    return autocommit is True
 
 
 def _is(resource: object, *classes: str) -> bool:

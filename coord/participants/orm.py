@@ -13,11 +13,14 @@ from typing import Any
 from coord.errors import ConfigurationError, TransactionAborted
 from coord.participants.base import Participant, Xid, in_transaction
 
+_FLUSHES_MAX = 100
+
 Adapt = Callable[[Any], Participant]
 
 
 class _Wrapper:
     _inner: Participant
+    _prepared = False
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._inner, name)
@@ -28,9 +31,10 @@ class _Wrapper:
     def tpc_prepare(self) -> None:
         self._flush()
         self._inner.tpc_prepare()
+        self._prepared = True
 
     def tpc_commit(self, xid: Xid | None = None) -> None:
-        if xid is None:
+        if xid is None and not self._prepared:
             self._flush()
         self._inner.tpc_commit(xid)
 
@@ -41,12 +45,16 @@ class SQLAlchemySession(_Wrapper):
             raise ConfigurationError("enlist one Session for each database, without binds= and twophase=True")
         self._session, self._connection = session, session.connection()
         self._inner = adapt(self._connection.connection.driver_connection)
-        self._listeners = {"commit": self._refuse_commit, "rollback": self._give_back}
+        self._listeners = [
+            (self._connection, "commit", self._refuse_commit),
+            (self._connection, "rollback", self._give_back),
+            (session, "before_commit", self._check),
+        ]
         self._given_back = False
 
     def tpc_begin(self, xid: Xid) -> None:
-        for name, listener in self._listeners.items():
-            sys.modules["sqlalchemy.event"].listen(self._connection, name, listener)
+        for listener in self._listeners:
+            sys.modules["sqlalchemy.event"].listen(*listener)
         self._inner.tpc_begin(xid)
 
     def tpc_rollback(self, xid: Xid | None = None) -> None:
@@ -54,21 +62,29 @@ class SQLAlchemySession(_Wrapper):
             self._inner.tpc_rollback(xid)
 
     def release(self, committed: bool) -> None:
-        for name, listener in self._listeners.items():
-            sys.modules["sqlalchemy.event"].remove(self._connection, name, listener)
+        for listener in self._listeners:
+            sys.modules["sqlalchemy.event"].remove(*listener)
         try:
             if not self._given_back:
                 self._inner.release(committed)
         finally:
             (self._session.commit if committed else self._session.rollback)()
 
-    def _flush(self) -> None:
+    def _check(self, session: Any) -> None:
         if self._given_back:
             raise TransactionAborted("the Session was rolled back within the block")
-        try:
-            self._session.flush()
-        except Exception as error:
-            raise TransactionAborted(f"the Session could not be flushed: {error}") from error
+
+    def _flush(self) -> None:
+        """Until it is clean, as `Session.commit` does: the hooks of a flush may change more."""
+        self._check(session := self._session)
+        for _ in range(_FLUSHES_MAX):
+            try:
+                session.flush()
+            except Exception as error:
+                raise TransactionAborted(f"the Session could not be flushed: {error}") from error
+            if not (session.new or session.dirty or session.deleted):
+                return
+        raise TransactionAborted(f"the Session has new changes after each of {_FLUSHES_MAX} flushes")
 
     def _refuse_commit(self, connection: Any) -> None:
         self._give_back(connection)

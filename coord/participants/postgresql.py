@@ -19,7 +19,7 @@ from coord.participants.decision_table import CREATE, DecisionTable
 
 #: libpq's states of a connection.
 _IDLE, _IN_TRANSACTION, _FAILED = 0, 2, 3
-_NO_SUCH_TRANSACTION = "42704"
+_NO_SUCH_TRANSACTION, _NOT_ITS_OWNER = "42704", "42501"
 #: Another connection made the table at the same moment.
 _MADE_TWICE = ("23505", "42P07", "42710")
 #: Classes of errors that say nothing about a commit: the connection or the server ended, or its disk failed.
@@ -83,7 +83,7 @@ class _Connection:
             self._execute(f"{statement}; BEGIN")
         else:
             self._execute(statement)
-        _Connection.tpc_rollback(self)
+        self.release(True)  # now, because the callbacks of another participant may use this connection
 
     @contextmanager
     def _refusals(self) -> Iterator[None]:
@@ -129,6 +129,9 @@ class _Connection:
         try:
             return self._execute(sql, *parameters)
         finally:
+            if self._status in (_IN_TRANSACTION, _FAILED):
+                # Within its `with` statement psycopg2 begins one even so. The commit of a failed one rolls back.
+                self._wait(self._connection.commit())
             self._set_autocommit(before)
 
     def _read(self, sql: str, *parameters: str) -> list[Any]:
@@ -183,8 +186,19 @@ class Prepared(_Connection):
         try:
             self._wait(finish(_gid(xid)))
         except self._connection.Error as error:
-            if sqlstate(error) != _NO_SUCH_TRANSACTION:
+            if sqlstate(error) == _NOT_ITS_OWNER:
+                self._finish_as_owner(finish, xid)
+            elif sqlstate(error) != _NO_SUCH_TRANSACTION:
                 raise
+
+    def _finish_as_owner(self, finish: Callable[[str], Any], xid: Xid) -> None:
+        """After SET LOCAL ROLE in the block, the branch belongs to that role."""
+        [role] = self._read("SHOW role")
+        self._outside("SELECT set_config('role', owner, false) FROM pg_prepared_xacts WHERE gid = ?", _gid(xid))
+        try:
+            self._wait(finish(_gid(xid)))
+        finally:
+            self._outside("SELECT set_config('role', ?, false)", role)
 
 
 class Marked(_Connection, DecisionTable):

@@ -67,6 +67,7 @@ class SQLite(DecisionTable):
             if self._connection.in_transaction:
                 raise TransactionAborted(f"SQLite refused the commit: {error}", "locked" in str(error)) from error
             raise
+        self._end()  # now, because the callbacks of another participant may use this connection
 
     def tpc_rollback(self, xid: Xid | None = None) -> None:
         try:

@@ -181,6 +181,7 @@ class Commit:
             return False
         done = self._attempt(branch, participant.tpc_commit)
         if not done and guarantee == BEST_EFFORT:
+            self._attempt(branch, participant.tpc_rollback)  # or its next commit would be of these changes too
             names = (*(self._mixed.participants if self._mixed else ()), branch.name)
             self._mixed = HeuristicMixed(self.id, names, "it has committed, but a commit of best effort failed")
         return done

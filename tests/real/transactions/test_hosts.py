@@ -143,18 +143,30 @@ def test_sqlalchemy(here, database, key):
         with suppress(sqlalchemy.exc.IntegrityError), session.begin_nested():
             session.add(Row(key=key))
 
+    def anew():
+        session.rollback()
+        session.add(Row(key=f"{key}-early"))
+        session.commit()
+
     with orm.Session(engine) as session:
         transact(key)
         with pytest.raises(coord.TransactionAborted, match="flushed"):
             transact(key)
         with pytest.raises(sqlalchemy.exc.IntegrityError):
             transact(key, session.flush)
-        for early in (session.commit, session.rollback, session.close):
+        for early in (session.commit, session.rollback, session.close, anew):
             with pytest.raises(coord.TransactionAborted, match="within the block"):
                 transact(f"{key}-early", early)
         assert (here.config["last"], database.has(key), database.has(f"{key}-early")) == (key, True, False)
         transact(f"{key}-again", nested)
         assert database.has(f"{key}-again")
+        sqlalchemy.event.listen(
+            session, "after_flush_postexec", lambda *_: session.add(Row(key=f"{key}-hook")), once=True
+        )
+        with here.transaction() as tx:
+            tx.enlist(session, name="one", mode=database.mode).add(Row(key=f"{key}-hooked"))
+            tx.put("last", key)
+        assert database.has(f"{key}-hook")
 
 
 @pytest.mark.parametrize("database", ["psycopg", "psycopg-marker", "sqlite"], indirect=True)

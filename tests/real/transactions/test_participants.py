@@ -10,6 +10,7 @@ import psycopg
 import pytest
 
 import coord
+from commits.databases import Database
 from coord.participants.adapt import adapt
 from coord.participants.postgresql import Prepared
 from coord.participants.sqlite import SQLite
@@ -179,3 +180,36 @@ def test_sqlite_that_may_forget_is_refused(here, database, key, pragma):
     run(connection := database.open(), f"PRAGMA {pragma}")
     with pytest.raises(coord.ConfigurationError, match=pragma.partition("=")[0]):
         transact(here, connection, key)
+
+
+@on("psycopg2", "psycopg2-marker")
+def test_within_the_with_statement_of_psycopg2(here, database, key):
+    with database.open() as connection:
+        transact(here, connection, key, mode=database.mode)
+    assert (database.has(key), connection.autocommit) == (True, False)
+
+
+@on("psycopg", "psycopg2")
+def test_a_branch_that_belongs_to_another_role(here, postgres, database, key):
+    postgres.ask(f'CREATE ROLE "{key} %" ROLE app')
+    transact(here, connection := database.open(), key, then=lambda: run(connection, f'SET LOCAL ROLE "{key} %"'))
+    assert (database.has(key), run(connection, "SELECT current_user")) == (True, ["app"])
+
+
+def test_a_connection_is_as_before_when_the_callbacks_of_another_run(here, database, key):
+    connection, first = database.open(), Database("first", "1", markable=False).connect()
+    if database.driver != "sqlite":
+        connection.autocommit = True
+    first.release = lambda committed: write(connection, key)
+    with here.transaction() as tx:
+        tx.enlist(first, name="first")
+        tx.enlist(connection, name="one", mode=database.mode)
+    assert read(connection, key) if database.driver == "sqlite" else database.has(key)
+
+
+@on("psycopg", "sqlite")
+def test_best_effort_refuses_what_commits_by_itself(here, database, key):
+    connection = database.open()
+    setattr(connection, *(("isolation_level", None) if database.driver == "sqlite" else ("autocommit", True)))
+    with pytest.raises(coord.ConfigurationError, match="autocommit"):
+        transact(here, connection, key, mode="best effort")

@@ -157,6 +157,7 @@ def test_best_effort_is_asked_for_by_name(group):
     with pytest.raises(coord.HeuristicMixed) as caught:
         tx.commit()
     assert (caught.value.id, caught.value.participants, database.rows) == (tx.id, ("mail",), {"row"})
+    mail.rollback.assert_called_once()
 
 
 @pytest.mark.parametrize("markable", [False, True])

@@ -42,6 +42,7 @@ def _member(name: str) -> dict[str, str]:
         f'coord_lock_losses_total{{{own},reason="expired"}}': steady(0),
         f'coord_lock_losses_total{{{own},reason="stopped"}}': rising(1),
         f'coord_jobs_total{{{own},result="failed"}}': steady(0),
+        f"coord_txn_in_doubt_seconds{{{own}}}": steady(0),
         f"coord_hook_errors_total{{{own}}}": steady(0),
         f"coord_wal_no_room{{{own}}}": steady(0),
         f"coord_insecure{{{own}}}": steady(0),

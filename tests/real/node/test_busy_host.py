@@ -76,11 +76,13 @@ def test_it_hurries_at_work_and_while_it_waits_for_a_few_answers(hurrying, under
 
 def test_what_is_under_way():
     core = SimpleNamespace(leader="b", commit=3, log=SimpleNamespace(last_index=5))
-    member = SimpleNamespace(core=core, unanswered=1)
+    member = SimpleNamespace(core=core, unanswered=1, registers=SimpleNamespace(paxos=None))
     client = SimpleNamespace(core=core, unanswered=1, queries=[2, 3])
     assert (ReplicaStatus.under_way.fget(member), Remote.under_way.fget(client)) == (2, 3)
     core.leader = None
     assert (ReplicaStatus.under_way.fget(member), Remote.under_way.fget(client)) == (0, 0)
+    member.registers.paxos = SimpleNamespace(proposer=SimpleNamespace(active={"a register": None}))
+    assert ReplicaStatus.under_way.fget(member) == 2, "registers need no leader"
 
 
 def test_a_call_after_the_end(tmp_path):

@@ -190,12 +190,24 @@ class Proposer:
             return
         key.answers[sender] = message
         if self._post.roster.is_quorum(key.answers):
-            promises = key.answers.values()
-            _, _, _, _, value, version, notes, _, _ = max(promises, key=itemgetter(3))
-            self._full = max(promise[8] for promise in promises)
-            key.state = State(value, version, notes, max(promise[7] for promise in promises))
-            key.state.prune(self._post.names)
-            self._propose(key, key.ballot)
+            # One that has missed deletes takes itself for full. If they differ on that, the others are heard too.
+            differ = self._what_is_full(key) and not all(promise[8] for promise in key.answers.values())
+            if not differ or len(key.answers) >= len(self._post.acceptors):
+                self._when_promised(key)
+
+    def _what_is_full(self, key: _Key) -> int:
+        full = [promise[8] for promise in key.answers.values() if promise[8]]
+        if not full or self._post.roster.is_quorum([one for one, promise in key.answers.items() if not promise[8]]):
+            return 0
+        return int(max(full))
+
+    def _when_promised(self, key: _Key) -> None:
+        promises = key.answers.values()
+        _, _, _, _, value, version, notes, _, _ = max(promises, key=itemgetter(3))
+        self._full = self._what_is_full(key)
+        key.state = State(value, version, notes, max(promise[7] for promise in promises))
+        key.state.prune(self._post.names)
+        self._propose(key, key.ballot)
 
     def on_accepted(self, sender: int, message: Message) -> None:
         if self.collecting:
@@ -332,6 +344,8 @@ class Proposer:
             self._yield_to(key, ZERO)
         elif key.phase in (_WAIT, _GATHER) or not (key.calls or key.waiting or key.guests or key.phase == ACCEPT):
             self._again(key)
+        elif key.phase == PREPARE and post.roster.is_quorum(key.answers):
+            self._when_promised(key)
         else:
             # The same request: a new ballot would undo what a slow disk is about to confirm.
             key.failures += 1

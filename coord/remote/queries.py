@@ -100,7 +100,10 @@ class Queries:
         ]
         while self._waiting and len(self._asked) < WINDOW:
             question = self._waiting.popleft()
+            # First: a caller that gives up sets `abandoned`, and then believes `sent`.
+            question.sent = now
             if question.abandoned:
+                question.sent = None
                 continue
             self._asked[question.number] = question
             found.append(question)

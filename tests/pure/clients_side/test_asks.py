@@ -98,3 +98,21 @@ def test_after_the_end_each_is_answered_at_once() -> None:
     assert asks.end(error) == [one]
     asks.add(question(told.append))
     assert told == [error] and len(asks) == 0
+
+
+def test_a_caller_that_gives_up_at_the_last_moment_is_not_told_unsent_of_what_is_sent() -> None:
+    told: list[str] = []
+
+    class Late(Query):
+        """Its caller, on another thread, gives up just after the loop has found it still waiting."""
+
+        def __getattribute__(self, name: str) -> Any:
+            found = super().__getattribute__(name)
+            if name == "abandoned" and not found:
+                self.abandoned = True
+                told.append("unsent" if self.sent is None else "unknown")
+            return found
+
+    asks, one = Queries(1.0, 100), Late("register", (), lambda answer: None, once=True)
+    asks.add(one)
+    assert (asks.to_send(0.0), told) == ([one], ["unknown"])

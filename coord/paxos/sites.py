@@ -244,6 +244,8 @@ class Sites:
         return [number for number in record.participants if number not in record.done and number in self._post.names]
 
     def _forget(self, record: Record) -> None:
+        if record.pending:
+            return  # it has another seat now, as after `coord recover`; a branch without a record is rolled back
         row = SITE_GONE, record.id, record.participants[0], record.order
         self.apply(row)
         self._post.rows.append(row)

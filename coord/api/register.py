@@ -10,7 +10,15 @@ from typing import Any, NamedTuple
 from coord.api.caller import Caller
 from coord.api.checks import check_name
 from coord.engine.view import Answered, Later
-from coord.errors import ConfigurationError, Conflict, OutcomeUnknown, QuotaExceeded, RegisterUnknown, Unavailable
+from coord.errors import (
+    ConfigurationError,
+    Conflict,
+    CoordError,
+    OutcomeUnknown,
+    QuotaExceeded,
+    RegisterUnknown,
+    Unavailable,
+)
 from coord.machine.commands import SIGNED_MAX
 from coord.machine.values import Value, decode_value, encode_value
 from coord.paxos import operations
@@ -145,6 +153,10 @@ class Decisions:
             except Unavailable:
                 if unknown is None:
                     raise
+            except CoordError as error:  # which is true of this attempt, but not of the one before
+                if unknown is None:
+                    raise
+                raise unknown from error
             if unknown is not None and loop.clock() >= deadline:
                 raise unknown
 
@@ -177,6 +189,11 @@ class Decisions:
         return found
 
 
+def check_frames(caller: Caller, what: str) -> None:
+    if caller.options.max_frame_bytes < FRAME_BYTES_MAX:
+        raise ConfigurationError(f"{what} need max_frame_bytes={FRAME_BYTES_MAX} or more, on all members")
+
+
 def _call(
     caller: Caller,
     key: str,
@@ -187,8 +204,7 @@ def _call(
     read: Callable[[Answered], Any],
 ) -> Any:
     """Do one operation, and return what `read` makes of its answer."""
-    if caller.options.max_frame_bytes < FRAME_BYTES_MAX:
-        raise ConfigurationError(f"registers need max_frame_bytes={FRAME_BYTES_MAX} or more, on all members")
+    check_frames(caller, "registers")
     loop = caller.running_loop()
     deadline = caller.deadline(loop, timeout)
     while True:

@@ -9,6 +9,7 @@ from types import TracebackType
 from typing import Any, NoReturn, TypeVar
 
 from coord.api.caller import Caller
+from coord.api.register import check_frames
 from coord.api.transactions.ledger import ledger_of
 from coord.api.transactions.recovery import Branch, check_name
 from coord.api.transactions.registry import Transactions, is_registered
@@ -54,6 +55,7 @@ class ThreePhaseTransaction:
                 "the coordinator of a three-phase commit keeps its vote on disk, so it is a coord.Node with a data_dir "
                 'and mode="thread"; use protocol="2pc" here'
             )
+        check_frames(caller, "three-phase commits")
         self._registers = member.registers
         #: By member and resource: the arguments for its work.
         self._work: dict[str, dict[str, Any]] = {name: {} for name in (caller.name, *participants)}

@@ -7,6 +7,7 @@ import pytest
 import coord
 from commits.databases import Database
 from coord.api.register import KNOWN_SECONDS
+from coord.machine.roster import Roster, Seat
 from coord.member.report import report_of
 from coord.paxos.operations import INCREMENT, Call
 from coord.testing import Group
@@ -110,6 +111,36 @@ def test_decisions(group):
     assert b.decided("job") is None
 
 
+@pytest.mark.parametrize("group", [{"max_registers": 2}], indirect=True)
+def test_the_quota_is_what_a_majority_counts(group):
+    a = group["a"]
+    for name in "xy":
+        a.decide(name, 1)
+    group.run(1)
+    group.kill("c")
+    for name in "xy":
+        a.forget(name)
+    c = group.restart("c")
+    assert c.decide("new", 1) == 1, "c has missed the deletes, and is alone in counting two"
+    group.kill("b")
+    with pytest.raises(coord.QuotaExceeded):
+        c.decide("without a majority for it", 1)
+    assert c.forget("new")
+
+
+def test_a_decision_that_was_sent_stays_unknown_when_its_member_stops(group):
+    a = group["a"]
+    a.forget("job")
+    group.partition(["a"])
+    group.after(0.5, group.kill, "a")
+    with pytest.raises(coord.RegisterUnknown):
+        a.decide("job", "a")
+    assert group.restart("a")
+    group.kill("c")
+    group.heal()
+    assert group["b"].decided("job") == "a"
+
+
 def test_tombstones_go_once_all_acceptors_are_there(group):
     paxos(group["a"])._collector.keep = 5
     group.pause("c")
@@ -172,6 +203,28 @@ def test_the_others_finish_the_branch_of_a_dead_coordinator(group):
     group.wait_until(lambda: not any(paxos(node).sites.records for node in group.running))
 
 
+def test_a_commit_stays_known_for_its_branch_when_all_participants_lose_their_seats(group):
+    """As after `coord recover`. Were it forgotten, the branch would be taken for an orphan, and rolled back."""
+    tx, databases = three_phase(group)
+    b, resource = group["b"], group["b"].transactions._resources["db", None]
+    work = resource.work
+
+    def work_and_lose_the_database(connection, row):
+        work(connection, row)
+        resource.connect = lambda: 1 / 0
+
+    resource.work = work_and_lose_the_database
+    tx.commit()
+    group.run(1)
+    group.partition(["b"])
+    paxos(b).adopt(Roster(100, (Seat(100, "b", member(b).identity.incarnation, 0),), (100,), (), 100))
+    group.run(5)
+    assert b.transactions.status(tx.id).pending
+    resource.connect = databases[1].connect
+    group.wait_until(lambda: not (databases[1].prepared or paxos(b).sites.records), 70)
+    assert databases[1].rows == {"row"}
+
+
 def test_a_branch_that_was_prepared_after_its_abort_is_rolled_back(group):
     tx, databases = three_phase(group)
     databases[0].prepared[tx._branches[0].participant.xid] = {"late"}
@@ -192,3 +245,13 @@ def test_what_three_phase_commit_refuses(group):
     member(group["c"]).registers.volatile = True
     with pytest.raises(coord.TransactionAborted, match="no data_dir"):
         tx.commit()
+
+
+def test_frames_must_have_room_for_a_value():
+    sizes = {"max_value_bytes": 1 << 10, "max_transaction_bytes": 4 << 10, "max_frame_bytes": 128 << 10}
+    sizes |= dict.fromkeys(("max_batch_bytes", "max_append_bytes", "snapshot_chunk_bytes"), 40 << 10)
+    with Group(virtual=True, options=coord.Options(**sizes)) as group:
+        with pytest.raises(coord.ConfigurationError, match="max_frame_bytes"):
+            group["a"].register("r").get()
+        with pytest.raises(coord.ConfigurationError, match="max_frame_bytes"):
+            group["a"].transaction(protocol="3pc", participants=["b", "c"])

@@ -8,6 +8,8 @@ from typing import Any, NamedTuple, Protocol
 from coord.errors import ConfigurationError, HeuristicMixed
 
 RECOVERABLE, MARKABLE, BEST_EFFORT = "recoverable", "markable", "best effort"
+#: SQLSTATEs of a lost connection, a lost race, a lack of resources, a lock's timeout, and a cancellation or shutdown.
+_PASSING = ("08", "25P03", "25P04", "40", "53", "55P03", "57")
 #: "COOR"
 FORMAT_ID = 0x434F4F52
 
@@ -44,7 +46,8 @@ class Participant(Protocol):
         ...
 
     def tpc_prepare(self) -> None:
-        """Return only if the transaction can commit; if recoverable, only once it is durable. Raise otherwise."""
+        """Return only if the transaction can commit; if recoverable, only once it is durable. Raise otherwise: an
+        OSError or a driver's OperationalError is worth a retry, and a TransactionAborted says whether it is."""
         ...
 
     def tpc_commit(self, xid: Xid | None = None) -> None:
@@ -92,27 +95,46 @@ class BestEffort:
 
     def __init__(self, resource: Any) -> None:
         self._resource = resource
+        self._open = False
 
     def identity(self) -> str:
         return "any"
 
     def tpc_begin(self, xid: Xid) -> None:
-        """It begins by itself."""
+        self._open = True
 
     def tpc_prepare(self) -> None:
         """It promises nothing."""
 
     def tpc_commit(self, xid: Xid | None = None) -> None:
         self._resource.commit()
+        self._open = False
 
     def tpc_rollback(self, xid: Xid | None = None) -> None:
+        self._open = False
         self._resource.rollback()
 
     def tpc_recover(self) -> Iterable[Xid]:
         return ()
 
     def release(self, committed: bool) -> None:
-        """Nothing of it was changed."""
+        if self._open:  # after an interrupt; or its next commit would be of these changes too
+            self.tpc_rollback()
+
+
+def sqlstate(error: BaseException) -> str:
+    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or ""
+
+
+def may_pass(error: BaseException) -> bool:
+    """Whether this error of a resource is one of the moment, so that the same statements may succeed the next time."""
+    error = getattr(error, "orig", None) or error  # SQLAlchemy wraps the driver's
+    if code := sqlstate(error):
+        return code.startswith(_PASSING)
+    if type(error).__module__ == "sqlite3":  # its OperationalError is also for a missing table
+        return "locked" in str(error)
+    kinds = {kind.__name__ for kind in type(error).__mro__}
+    return bool(kinds & {"OSError", "OperationalError", "InterfaceError", "StaleDataError"})
 
 
 def in_transaction() -> ConfigurationError:

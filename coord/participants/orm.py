@@ -11,11 +11,22 @@ from collections.abc import Callable
 from typing import Any
 
 from coord.errors import ConfigurationError, TransactionAborted
-from coord.participants.base import Participant, Xid, in_transaction
+from coord.participants.base import Participant, Xid, in_transaction, may_pass
 
 _FLUSHES_MAX = 100
+_ONE_DATABASE = "enlist one Session for each database"
 
 Adapt = Callable[[Any], Participant]
+
+
+def is_in_use(resource: Any) -> bool:
+    """Whether this is a connection of Django, or a Session, in which its thread has begun something."""
+    orm = sys.modules.get("sqlalchemy.orm")
+    if isinstance(resource, getattr(orm, "scoped_session", ())):
+        resource = resource()
+    if isinstance(resource, getattr(orm, "Session", ())):
+        return bool(resource.in_transaction())
+    return getattr(resource, "in_atomic_block", False) is True
 
 
 class _Wrapper:
@@ -42,15 +53,22 @@ class _Wrapper:
 class SQLAlchemySession(_Wrapper):
     def __init__(self, session: Any, adapt: Adapt) -> None:
         if session.twophase or getattr(session, "binds", None):
-            raise ConfigurationError("enlist one Session for each database, without binds= and twophase=True")
+            raise ConfigurationError(f"{_ONE_DATABASE}, without binds= and twophase=True")
+        begins_now = not (session.in_transaction() or getattr(session.bind, "in_transaction", bool)())
         self._session, self._connection = session, session.connection()
-        self._inner = adapt(self._connection.connection.driver_connection)
+        driver = self._connection.connection.driver_connection
+        # SQLAlchemy's manual has the engine send BEGIN to SQLite. What a Session's hooks do next must not be lost.
+        sends_begin = self._connection.dialect.name == "sqlite" and self._connection.dispatch.begin
+        if begins_now and sends_begin and not session.dispatch.after_begin:
+            driver.rollback()
+        self._inner = adapt(driver)
         self._listeners = [
             (self._connection, "commit", self._refuse_commit),
             (self._connection, "rollback", self._give_back),
             (session, "before_commit", self._check),
+            (session, "after_begin", self._note_connection),
         ]
-        self._given_back = False
+        self._given_back = self._has_strayed = False
 
     def tpc_begin(self, xid: Xid) -> None:
         for listener in self._listeners:
@@ -73,6 +91,12 @@ class SQLAlchemySession(_Wrapper):
     def _check(self, session: Any) -> None:
         if self._given_back:
             raise TransactionAborted("the Session was rolled back within the block")
+        if self._has_strayed:
+            raise TransactionAborted(f"the Session has used a second engine, which takes no part: {_ONE_DATABASE}")
+
+    def _note_connection(self, session: Any, transaction: Any, connection: Any) -> None:
+        """`get_bind` may choose any engine, and the session would commit that one after the decision."""
+        self._has_strayed |= connection is not self._connection
 
     def _flush(self) -> None:
         """Until it is clean, as `Session.commit` does: the hooks of a flush may change more."""
@@ -81,7 +105,8 @@ class SQLAlchemySession(_Wrapper):
             try:
                 session.flush()
             except Exception as error:
-                raise TransactionAborted(f"the Session could not be flushed: {error}") from error
+                raise TransactionAborted(f"the Session could not be flushed: {error}", may_pass(error)) from error
+            self._check(session)
             if not (session.new or session.dirty or session.deleted):
                 return
         raise TransactionAborted(f"the Session has new changes after each of {_FLUSHES_MAX} flushes")

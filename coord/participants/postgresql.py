@@ -14,7 +14,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from coord.errors import ConfigurationError, TransactionAborted
-from coord.participants.base import FORMAT_ID, RECOVERABLE, Xid, ended_early, in_transaction
+from coord.participants.base import FORMAT_ID, RECOVERABLE, Xid, ended_early, in_transaction, may_pass, sqlstate
 from coord.participants.decision_table import CREATE, DecisionTable
 
 #: libpq's states of a connection.
@@ -33,10 +33,6 @@ _identities: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
 Await = Callable[[Any], Any]
 
 
-def sqlstate(error: BaseException) -> str:
-    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or ""
-
-
 class _Connection:
     """A transaction of one phase, on either driver."""
 
@@ -49,14 +45,19 @@ class _Connection:
         self._autocommit = connection.autocommit
         #: The driver has a transaction of `tpc_begin`.
         self._begun = False
+        #: Nobody has looked yet whether the block has ended that transaction.
+        self._unchecked = False
 
     def tpc_begin(self, xid: Xid) -> None:
         self._xid = xid
         self._set_autocommit(False)
         self._wait(self._connection.tpc_begin(_gid(xid)))
-        self._begun = True
+        self._begun = self._unchecked = True
 
     def tpc_prepare(self) -> None:
+        self._unchecked = False
+        if self._connection.closed:
+            raise TransactionAborted(f"the connection to {self._xid.bqual!r} was closed or lost within the block", True)
         if self._status == _IDLE:
             raise ended_early(self._xid)
         if self._status == _FAILED:
@@ -68,12 +69,18 @@ class _Connection:
             self._end("COMMIT")
 
     def tpc_rollback(self, xid: Xid | None = None) -> None:
-        begun, self._begun = self._begun, False
+        has_ended = self._unchecked and not self._connection.closed and self._status == _IDLE
+        self._roll_back()
+        if has_ended:
+            raise ended_early(self._xid)
+
+    def _roll_back(self) -> None:
+        begun, self._begun, self._unchecked = self._begun, False, False
         if begun and not self._connection.closed:
             self._wait(self._connection.tpc_rollback())
 
     def release(self, committed: bool) -> None:
-        _Connection.tpc_rollback(self)
+        self._roll_back()
         self._set_autocommit(self._autocommit)
 
     def _end(self, statement: str) -> None:
@@ -94,7 +101,7 @@ class _Connection:
             code = sqlstate(error)
             if not code or code.startswith(_UNCERTAIN) or self._connection.closed:
                 raise
-            raise TransactionAborted(f"{self._xid.bqual!r} refused: {error}".strip(), code[:2] == "40") from error
+            raise TransactionAborted(f"{self._xid.bqual!r} refused: {error}".strip(), may_pass(error)) from error
 
     @property
     def _status(self) -> int:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from coord.errors import ConfigurationError, TransactionAborted
-from coord.participants.base import Xid, ended_early, in_transaction
+from coord.participants.base import Xid, ended_early, in_transaction, may_pass
 from coord.participants.decision_table import CREATE, DecisionTable
 
 _FULL = 2
@@ -50,6 +50,15 @@ class SQLite(DecisionTable):
         self._unchecked = xid
 
     def tpc_prepare(self) -> None:
+        xid = self._unchecked
+        try:
+            self._check_savepoint()
+        except self._connection.Error as error:
+            if xid is not None and "closed database" in str(error):  # with or without a commit() before
+                raise ended_early(xid) from error
+            raise TransactionAborted(f"SQLite cannot commit: {error}", may_pass(error)) from error
+
+    def _check_savepoint(self) -> None:
         xid, self._unchecked = self._unchecked, None
         if xid is not None:
             try:
@@ -65,13 +74,13 @@ class SQLite(DecisionTable):
             self._change("COMMIT")
         except self._connection.Error as error:
             if self._connection.in_transaction:
-                raise TransactionAborted(f"SQLite refused the commit: {error}", "locked" in str(error)) from error
+                raise TransactionAborted(f"SQLite refused the commit: {error}", may_pass(error)) from error
             raise
         self._end()  # now, because the callbacks of another participant may use this connection
 
     def tpc_rollback(self, xid: Xid | None = None) -> None:
         try:
-            self.tpc_prepare()
+            self._check_savepoint()
         finally:
             self._end()
 

@@ -6,16 +6,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
 from coord.api.transactions.records import TransactionStatus
 from coord.api.transactions.registry import Transactions
 from coord.api.transactions.transaction import DistributedTransaction
-from coord.errors import ConfigurationError
+from coord.errors import ConfigurationError, HeuristicMixed, OutcomeUnknown
 from coord.participants.adapt import Mode, adapt
+from coord.system.logs import Log
 
 T = TypeVar("T")
+
+_log = Log("coord.transactions")
 
 
 class AsyncTransaction:
@@ -55,6 +59,14 @@ class AsyncTransaction:
             raise
         return resource
 
+    async def commit(self) -> int:
+        """As `DistributedTransaction.commit`."""
+        return await self._step(self.sync.commit)
+
+    async def rollback(self) -> None:
+        """As `DistributedTransaction.rollback`."""
+        await self._step(self.sync.rollback)
+
     async def __aenter__(self) -> AsyncTransaction:
         return self
 
@@ -64,13 +76,17 @@ class AsyncTransaction:
         finally:
             self._thread.shutdown(wait=False)
 
-    async def _step(self, function: Callable[[], object]) -> None:
+    async def _step(self, function: Callable[[], T]) -> T:
         future = asyncio.get_running_loop().run_in_executor(self._thread, function)
         try:
-            await asyncio.shield(future)
+            return await asyncio.shield(future)
         except asyncio.CancelledError:
-            await asyncio.wait([future])  # the connections must not go back to a pool while they are in use
-            future.exception()
+            # The connections must not go back to a pool while they are in use. AnyIO cancels at each await anew.
+            while not future.done():
+                with suppress(asyncio.CancelledError):
+                    await asyncio.wait([future])
+            if isinstance(error := future.exception(), HeuristicMixed | OutcomeUnknown):
+                _log.error("a task was cancelled, and is not told this: %s", error)
             raise
 
 

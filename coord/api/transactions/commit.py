@@ -7,7 +7,7 @@ after a refusal. In between it touches nothing that is prepared.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 
 from coord.api.caller import Caller
@@ -27,7 +27,7 @@ from coord.errors import (
 from coord.machine import commands, replies
 from coord.machine.commands import Command
 from coord.machine.transaction_table import ABORTED, COMMITTED, INTENT
-from coord.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE
+from coord.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE, may_pass
 from coord.system.logs import Log
 
 _log = Log("coord.transactions")
@@ -69,12 +69,13 @@ class Commit:
             else:
                 self._decide(compares, operations)
         except HeuristicMixed as error:
-            self._mixed = error
+            self._note(error)
         except TransactionAborted:
             raise
         except Exception as error:
             if self._state == ABORTED:
-                retryable = isinstance(error, Conflict | TimeoutError | QueueFull) or not isinstance(error, CoordError)
+                of_group = isinstance(error, CoordError)
+                retryable = isinstance(error, Conflict | TimeoutError | QueueFull) if of_group else may_pass(error)
                 raise TransactionAborted(str(error).partition("; ")[0].strip() or repr(error), retryable) from error
             if not self.is_known:
                 raise OutcomeUnknown(f"the database may have committed: {error!r}; read before repeating it") from error
@@ -95,10 +96,9 @@ class Commit:
             self._intent = marker.key
         state = self._propose(records, compares, operations)
         if state == INTENT and marker is not None:
-            began = self.ledger.loop.clock()
-            marker.table.mark(self.id)
-            self._commit_locally(marker)
-            records.deadline += self.ledger.loop.clock() - began
+            with records.not_counting():
+                marker.table.mark(self.id)
+                self._commit_locally(marker)
             self._mirror(records, marker)
         elif state == COMMITTED:
             self._state = COMMITTED
@@ -157,14 +157,13 @@ class Commit:
         """Finish the branches as far as the outcome is known, and give the connections back. HeuristicMixed."""
         committed = self._state == COMMITTED
         finished: list[str] = []
-        try:
+        with ExitStack() as in_any_case:  # an interrupt in one step must not keep the other connections
+            for branch in reversed(self.branches):
+                in_any_case.callback(self._attempt, branch, partial(branch.participant.release, committed))
+            in_any_case.callback(self._tell_group, finished)
             for branch in self.branches:
                 if self._finish(branch) and committed and branch.guarantee == RECOVERABLE:
                     finished.append(branch.key)
-        finally:
-            self._tell_group(finished)
-            for branch in self.branches:
-                self._attempt(branch, partial(branch.participant.release, committed))
         if self._mixed is not None:
             raise self._mixed
 
@@ -182,9 +181,15 @@ class Commit:
         done = self._attempt(branch, participant.tpc_commit)
         if not done and guarantee == BEST_EFFORT:
             self._attempt(branch, participant.tpc_rollback)  # or its next commit would be of these changes too
-            names = (*(self._mixed.participants if self._mixed else ()), branch.name)
-            self._mixed = HeuristicMixed(self.id, names, "it has committed, but a commit of best effort failed")
+            self._note(HeuristicMixed(self.id, (branch.name,), "it has committed, but a commit of best effort failed"))
         return done
+
+    def _note(self, mixed: HeuristicMixed) -> None:
+        """The one error that is raised names all participants that may differ."""
+        if self._mixed is not None:
+            names = dict.fromkeys((*self._mixed.participants, *mixed.participants))
+            mixed = HeuristicMixed(self.id, tuple(names), mixed.why)
+        self._mixed = mixed
 
     def _clear_the_way(self, marker: Branch) -> None:
         """Transactions that wait for an intent keep SQLite's write lock, one after the other, and recovery needs it."""
@@ -209,7 +214,7 @@ class Commit:
         try:
             step()
         except HeuristicMixed as error:
-            self._mixed = error
+            self._note(error)
         except Exception as error:
             _log.warning(
                 "transaction %s is %s, and %r failed at its end: %s", self.id, self._state, branch.name, repr(error)

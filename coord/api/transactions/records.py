@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
@@ -47,6 +49,15 @@ class Records:
     @property
     def left(self) -> float:
         return max(0.0, self.deadline - self.ledger.loop.clock())
+
+    @contextmanager
+    def not_counting(self) -> Iterator[None]:
+        """For a wait for a database, which must leave the group its time."""
+        began = self.ledger.loop.clock()
+        try:
+            yield
+        finally:
+            self.deadline += self.ledger.loop.clock() - began
 
     def is_ours(self, id: str) -> bool:
         """Whether it began in this group, and not in one that shares the database or that this one was restored

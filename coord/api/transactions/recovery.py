@@ -22,6 +22,7 @@ from coord.machine import commands
 from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, INTENT
 from coord.participants.adapt import Mode, adapt
 from coord.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
+from coord.participants.orm import is_in_use
 from coord.security.permissions import TRANSACTIONS
 from coord.system.logs import Log, clean_up
 
@@ -74,13 +75,17 @@ class Branch:
         if self.guarantee == MARKABLE:
             if status.state != INTENT or status.marker != self.key:
                 return status.state
-            return records.resolve(id, self.key, self.table.decide(id))[0]
+            with records.not_counting():
+                committed = self.table.decide(id)
+            return records.resolve(id, self.key, committed)[0]
         state = records.resolve(id)[0]
         if state == COMMITTED:
-            self.participant.tpc_commit(self.xid(id))
+            with records.not_counting():
+                self.participant.tpc_commit(self.xid(id))
             records.acknowledge(id, self.key)
         elif state in (ABORTED, FORGOTTEN):
-            self.participant.tpc_rollback(self.xid(id))
+            with records.not_counting():
+                self.participant.tpc_rollback(self.xid(id))
         return state
 
 
@@ -101,6 +106,8 @@ class Resource:
     @contextmanager
     def connection(self) -> Iterator[Any]:
         connection = self.connect()
+        if is_in_use(connection):  # an ORM has one for each thread, and closing it would undo that thread's work
+            raise ConfigurationError("connect= has returned the connection of this thread, which is in a transaction")
         try:
             yield connection
         finally:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from typing import Any, Literal
 
@@ -11,7 +12,7 @@ from coord.api.transactions.records import Records, TransactionStatus
 from coord.api.transactions.recovery import Branch, Resolver, Resource, check_name, recovery_lock
 from coord.api.transactions.sites import BLOCKED, ID, SiteHost, status_at, unfinished_at
 from coord.engine.loop import Loop
-from coord.errors import ConfigurationError, Conflict, CoordError
+from coord.errors import ConfigurationError, Conflict
 from coord.machine.commands import fits
 from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, INTENT
 from coord.member.replica import Replica
@@ -108,6 +109,8 @@ class Transactions:
         """
         if outcome not in (None, COMMITTED, ABORTED):
             raise ValueError(f'outcome={outcome!r}: expected "committed", "aborted" or None')
+        if isinstance(finished, str):
+            raise TypeError(f"finished={finished!r}: expected a list of names")
         if fits(id, ID):
             if outcome or finished:
                 raise Conflict(f"{id} is a three-phase commit, which only its participants decide and finish")
@@ -124,6 +127,7 @@ class Transactions:
         for name in finished:
             if name not in pending:
                 raise Conflict(f"transaction {id} is {status.state}, and does not wait for a commit of {name!r}")
+        for name in finished:
             records.acknowledge(id, pending[name])
         if status.state == FORGOTTEN and not records.is_ours(id):
             return status
@@ -148,14 +152,13 @@ class Transactions:
             status = replace(status, state=records.resolve(status.id)[0])
         marker = status.marker.partition("@")[0]
         for resource in sorted(self._resources.values(), key=lambda resource: resource.name != marker):
-            began = records.ledger.loop.clock()
             try:
-                with resource.connected() as branch:
+                with ExitStack() as stack:
+                    with records.not_counting():
+                        branch = stack.enter_context(resource.connected())
                     state = branch.finish(records, status)
             except Exception as error:
                 _log.warning("%r cannot finish transaction %s now: %s", resource.name, status.id, repr(error))
-                if not isinstance(error, CoordError):
-                    records.deadline += records.ledger.loop.clock() - began
             else:
                 status = replace(status, state=state) if status.state == INTENT else status
         return status.state

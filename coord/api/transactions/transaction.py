@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import weakref
 from types import TracebackType
 from typing import Any, TypeVar
@@ -11,7 +12,7 @@ from coord.api.config_map import ConfigMap, Transaction, changes_of
 from coord.api.transactions.commit import Commit
 from coord.api.transactions.recovery import Branch, check_name
 from coord.api.transactions.registry import Transactions, warn_if_unattended
-from coord.errors import ConfigurationError, HeuristicMixed
+from coord.errors import ConfigurationError, ForkedError, HeuristicMixed
 from coord.machine.commands import BRANCHES_MAX
 from coord.participants.adapt import Mode, adapt
 from coord.participants.base import MARKABLE
@@ -33,6 +34,8 @@ class DistributedTransaction(Transaction):
         super().__init__(config, timeout)
         self._caller, self._transactions = caller, transactions
         self._commit: Commit | None = None
+        #: The process in which it has its participants.
+        self._pid = 0
 
     @property
     def id(self) -> str:
@@ -50,10 +53,11 @@ class DistributedTransaction(Transaction):
             `rollback()`. None: "prepare" if the kind of resource has it, else "marker".
         """
         self._check_open()
+        self._check_process()
         check_name(name)
         commit = self._commit or Commit(self._caller, self._timeout)
         if self._commit is None:
-            self._commit = commit
+            self._commit, self._pid = commit, os.getpid()
             self._if_dropped = weakref.finalize(self, commit.ledger.close, commit.id, known=False)
             self._if_dropped.atexit = False
         if len(commit.branches) >= BRANCHES_MAX or any(branch.name == name for branch in commit.branches):
@@ -80,7 +84,7 @@ class DistributedTransaction(Transaction):
         """
         if self._commit is None or not self._commit.branches:
             return super().commit()
-        self._caller.running_loop()  # a forked child must leave its parent's connections alone
+        self._check_process()
         changes = changes_of(self)
         self._if_dropped.detach()
         self._commit.run(*changes)
@@ -92,9 +96,21 @@ class DistributedTransaction(Transaction):
         itself."""
         done, self._done = self._done, True
         if not done and self._commit is not None:
-            self._caller.running_loop()
+            self._check_process()
             self._if_dropped.detach()
             self._commit.end()
+
+    @property
+    def _is_inherited(self) -> bool:
+        return self._pid not in (0, os.getpid())
+
+    def _check_process(self) -> None:
+        """Not left to the coordinator, which may serve a forked child too."""
+        if self._is_inherited:
+            raise ForkedError(
+                f"this transaction and its connections belong to process {self._pid}, and this is its forked child; "
+                "nothing was done; begin another, with new connections"
+            )
 
     def __enter__(self) -> DistributedTransaction:
         return self
@@ -104,6 +120,8 @@ class DistributedTransaction(Transaction):
     ) -> None:
         if kind is None and not self._done:
             self.commit()
+        if self._is_inherited:
+            return  # as by sys.exit(), which must stay what it is
         try:
             self.rollback()
         except HeuristicMixed as mixed:

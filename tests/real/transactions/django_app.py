@@ -48,3 +48,11 @@ with coord.Node() as here:
     with transaction.atomic(), pytest.raises(coord.ConfigurationError, match="outside atomic"):
         transact(f"{key}-aborted", bool)
     assert (called, here.config.keys(), connection.get_autocommit()) == (["written"], [key], True)
+    with here.transaction() as tx:
+        tx.enlist(connection, name="one", mode=mode)
+        tx.require_exists(key)
+    here.transactions.register("one", connect=lambda: connection, mode=mode)
+    with transaction.atomic():  # `connect` returns the connection of this block
+        here.transactions.resolve(tx.id)
+        Row.objects.create(key=f"{key}-atomic")
+    assert Row.objects.filter(key=f"{key}-atomic").exists()

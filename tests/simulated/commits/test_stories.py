@@ -171,6 +171,70 @@ def test_ctrl_c(group, markable, step):
     assert (database.prepared, group["b"].transactions.in_doubt()) == ({}, [])
 
 
+@pytest.mark.parametrize("step", ["before tpc_commit", "before release"])
+def test_after_ctrl_c_every_connection_is_given_back(group, step):
+    tx, _ = begin(group["a"], False, step, Mock(side_effect=KeyboardInterrupt))
+    mail, steps = Mock(["commit", "rollback"]), []
+    tx.enlist(mail, name="mail", mode="best effort")
+    tx.enlist(Watched(Database("last", "2", False).connect(), steps.append), name="last")
+    with pytest.raises(KeyboardInterrupt):
+        tx.commit()
+    assert (len(mail.method_calls), steps[-1]) == (1, "after release")
+
+
+@pytest.mark.parametrize(("error", "retryable"), [(ConnectionError, True), (TypeError, False)])
+def test_only_what_may_pass_is_retryable(group, error, retryable):
+    tx, _ = begin(group["a"], False, "before tpc_prepare", Mock(side_effect=error))
+    tx.put("k", 1)
+    with pytest.raises(coord.TransactionAborted) as caught:
+        tx.commit()
+    assert caught.value.retryable == retryable
+
+
+def test_an_intent_without_an_answer_is_retryable(group):
+    tx, _ = begin(group.leader(), True, "after tpc_prepare", lambda: group.partition([group.leader().name]))
+    tx.put("k", 1)
+    with pytest.raises(coord.TransactionAborted) as caught:
+        tx.commit()
+    assert (type(caught.value.__cause__), caught.value.retryable) == (coord.OutcomeUnknown, True)
+
+
+@pytest.mark.parametrize("markable", [False, True])
+@pytest.mark.parametrize("slow", ["connect", "statement"])
+def test_the_timeout_of_resolve_does_not_count_the_database(group, markable, slow):
+    tx, database = begin(group["a"], markable, "before tpc_commit")
+    tx.put("k", 1)
+    with suppress(coord.TransactionInDoubt):
+        tx.commit()
+    mine = []
+
+    def connect():
+        if not mine:  # the thread of recovery gets no connection
+            lose()
+        mine.clear()
+        if slow == "connect":
+            group.run(2)
+        return database.connect(lambda connection: slow == "statement" and group.run(2))
+
+    group["b"].transactions.register("db", connect=connect)
+    group.run(0.1)
+    mine.append(True)
+    status = group["b"].transactions.resolve(tx.id, timeout=1)
+    assert (status.state, status.pending) == ("aborted" if markable else "committed", ())
+
+
+def test_a_repair_with_a_wrong_name_changes_nothing(group):
+    transactions = group["b"].transactions
+    tx, _ = begin(group["a"], False, "before tpc_commit")
+    tx.put("k", 1)
+    tx.commit()
+    with pytest.raises(coord.Conflict):
+        transactions.resolve(tx.id, finished=["db", "other"])
+    with pytest.raises(TypeError, match="list"):
+        transactions.resolve(tx.id, finished="db")
+    assert transactions.status(tx.id).pending == ("db@1",)
+
+
 def test_neither_long_nor_dropped_transactions_keep_records(group):
     long, _ = begin(group["a"], False)
     many = [begin(group["a"], False)[0] for _ in range(400)]

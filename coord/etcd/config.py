@@ -85,7 +85,7 @@ class Write:
                 spans[compare] = {**kv.under(layout.key(compare[1])), "limit": 1}
             else:
                 spans[compare[1]] = kv.one(layout.key(compare[1]))
-        return dict(zip(spans, self._session.read(*spans.values())[1], strict=True))
+        return dict(zip(spans, self._session.read(*spans.values())[1], strict=True)) if spans else {}
 
     def _judge(self, seen: Seen) -> Reply | list[Json]:
         """The reply that refuses the write; or what etcd has to require, one compare for each key."""

@@ -92,7 +92,9 @@ _REFUSALS: tuple[tuple[str, type[CoordError], str], ...] = (
     ("invalid auth token", _LoggedOut, "it had no effect"),
     ("revision of auth store is old", _LoggedOut, "it had no effect"),
     ("revision in header is old", _LoggedOut, "it had no effect"),
-    ("authentication", AuthenticationError, _LOGIN),
+    # Not "authentication handshake failed", which is a gateway that cannot reach its own server.
+    ("authentication failed", AuthenticationError, _LOGIN),
+    ("authentication is not enabled", AuthenticationError, _LOGIN),
     ("user name is empty", AuthenticationError, _LOGIN),
     ("permission denied", AuthenticationError, _LOGIN),
     ("CommonName", AuthenticationError, "use a certificate without a common name, and log in by password"),
@@ -116,7 +118,8 @@ class Gateway:
         #: Why servers have failed, since the last answer.
         self._failures: dict[tuple[str, int], str] = {}
         self._idle: deque[tuple[tuple[str, int], HTTPConnection]] = deque()
-        self._open: set[HTTPConnection] = set()
+        #: With their sockets, once connected. A connection forgets its own when an answer says "Connection: close".
+        self._open: dict[HTTPConnection, socket.socket | None] = {}
         self._streams: set[HTTPConnection] = set()
         self._closed = Event()
 
@@ -159,8 +162,8 @@ class Gateway:
         until = min(deadline, clock() + self._patience * min(1 + rounds, _PATIENCE_TIMES))
         server, reached = self._server, self.revision
         try:
-            self._log_in(server, deadline)
-            answer = self._exchange(server, path, request, until, leaving)
+            token = self._log_in(server, deadline)
+            answer = self._exchange(server, path, request, token, until, leaving)
         except (Unavailable, OutcomeUnknown) as error:
             # A caller in a hurry says nothing about the server.
             if clock() < deadline and not isinstance(error, _LoggedOut):
@@ -181,15 +184,15 @@ class Gateway:
         """The answers to a watch. Unavailable or OutcomeUnknown when it breaks, after `silence` seconds without a byte,
         and when this gateway leaves the server. `opened` is given a function with which any thread can break it."""
         server = self._server
-        self._log_in(server, math.inf)
+        token = self._log_in(server, math.inf)
         connection = self._connect(server, clock() + self._patience)
         self._streams.add(connection)
         try:
-            opened(lambda: _interrupt(connection))
+            opened(lambda: self._interrupt(connection))
             if server != self._server:
-                _interrupt(connection)
-            wire = connection.sock
-            with self._post(connection, "watch", request, clock() + _PATIENCE_TIMES * self._patience) as response:
+                self._interrupt(connection)
+            wire, until = connection.sock, clock() + _PATIENCE_TIMES * self._patience
+            with self._post(connection, "watch", request, token, until) as response:
                 wire.settimeout(silence)
                 rest = bytearray()
                 for piece in response.stream(_PIECE_BYTES):
@@ -215,17 +218,17 @@ class Gateway:
         """Break all requests; later ones raise ClosedError. Idempotent."""
         self._closed.set()
         for connection in self._open.copy():
-            _interrupt(connection)
+            self._interrupt(connection)
         with suppress(IndexError):
             while True:
                 self._drop(self._idle.pop()[1])
 
     def abandon(self) -> None:
         """In a forked child: let go of the parent's connections without disturbing them."""
-        for connection in self._open.copy():
-            if connection.sock is not None:
+        for connection, wire in self._open.copy().items():
+            if (wire := wire or connection.sock) is not None:
                 with suppress(OSError):
-                    os.close(connection.sock.detach())
+                    os.close(wire.detach())
 
     # -- within
 
@@ -245,26 +248,37 @@ class Gateway:
             self._server = servers[(servers.index(server) + 1) % len(servers)]
             # A watch of a server that hangs looks like one of keys that do not change.
             for connection in self._streams.copy():
-                _interrupt(connection)
+                self._interrupt(connection)
 
-    def _log_in(self, server: tuple[str, int], deadline: float) -> None:
-        if self.address.user and not self._token:
+    def _log_in(self, server: tuple[str, int], deadline: float) -> str:
+        """The token for one request. Another thread may find it expired and forget it before that request leaves; and
+        to etcd a request without any is not a login that has expired, but a wrong one."""
+        token = self._token
+        if self.address.user and not token:
             login = {"name": self.address.user, "password": self.address.password}
             until = min(deadline, clock() + 2 * self._patience)  # checking a password is slow on purpose
             try:
-                self._token = str(self._exchange(server, "auth/authenticate", login, until, None).get("token", ""))
+                answer = self._exchange(server, "auth/authenticate", login, "", until, None)
             except OutcomeUnknown as error:
                 raise Unavailable(f"no login: {error}") from error
+            token = self._token = str(answer.get("token", ""))
+        return token
 
     def _exchange(
-        self, server: tuple[str, int], path: str, request: Json, until: float, leaving: Callable[[], None] | None
+        self,
+        server: tuple[str, int],
+        path: str,
+        request: Json,
+        token: str,
+        until: float,
+        leaving: Callable[[], None] | None,
     ) -> Json:
         connection, body, whole = self._connect(server, until), bytearray(), False
         try:
             if leaving is not None:
                 leaving()
             wire = connection.sock
-            with self._post(connection, path, request, until) as response:
+            with self._post(connection, path, request, token, until) as response:
                 while piece := response.read1(_PIECE_BYTES):
                     _gather(body, piece)
                     if not response.closed:
@@ -293,10 +307,11 @@ class Gateway:
             connection = HTTPConnection(*server, socket_options=_SOCKET_OPTIONS)
         else:
             connection = HTTPSConnection(*server, socket_options=_SOCKET_OPTIONS, ssl_context=self.address.tls)
-        self._open.add(connection)
+        self._open[connection] = None
         try:
             connection.timeout = _left(until)
             connection.connect()
+            self._open[connection] = connection.sock
             self._check_open()
         except BaseException as error:
             self._drop(connection)
@@ -307,11 +322,11 @@ class Gateway:
             raise
         return connection
 
-    def _post(self, connection: HTTPConnection, path: str, request: Json, until: float) -> HTTPResponse:
+    def _post(self, connection: HTTPConnection, path: str, request: Json, token: str, until: float) -> HTTPResponse:
         # With this header, a server without a leader refuses requests and ends watches instead of keeping silent.
         headers = {"Content-Type": "application/json", "Grpc-Metadata-Hasleader": "true"}
-        if self._token:
-            headers["Authorization"] = self._token
+        if token:
+            headers["Authorization"] = token
         connection.timeout = _left(until)
         connection.request("POST", f"/v3/{path}", json.dumps(request).encode(), headers, preload_content=False)
         connection.timeout = _left(until)
@@ -345,19 +360,18 @@ class Gateway:
         return OutcomeUnknown(f"{words:.200}")
 
     def _drop(self, connection: HTTPConnection) -> None:
-        self._open.discard(connection)
+        self._open.pop(connection, None)
         self._streams.discard(connection)
         connection.close()
 
-
-def _interrupt(connection: HTTPConnection) -> None:
-    """Wake the thread that uses it, which then closes it. Below TLS, whose state is that thread's."""
-    if (wire := connection.sock) is not None:
-        with suppress(OSError):
-            if isinstance(wire, ssl.SSLSocket):
-                super(ssl.SSLSocket, wire).shutdown(socket.SHUT_RDWR)
-            else:
-                wire.shutdown(socket.SHUT_RDWR)
+    def _interrupt(self, connection: HTTPConnection) -> None:
+        """Wake the thread that uses it, which then closes it. Below TLS, whose state is that thread's."""
+        if (wire := self._open.get(connection) or connection.sock) is not None:
+            with suppress(OSError):
+                if isinstance(wire, ssl.SSLSocket):
+                    super(ssl.SSLSocket, wire).shutdown(socket.SHUT_RDWR)
+                else:
+                    wire.shutdown(socket.SHUT_RDWR)
 
 
 def _left(until: float) -> float:

@@ -91,6 +91,8 @@ def _text(data: bytes) -> str:
 
 def read(gateway: Gateway, spans: Sequence[Json], deadline: float) -> tuple[int, list[list[Pair]]]:
     """A revision, and what each span had then."""
+    # A server answers a transaction without operations alone, and its revision may be an old one.
+    assert spans, "a read of nothing is not linearizable"
     answer = gateway.ask("kv/txn", txn((), [{"request_range": span} for span in spans]), deadline)
     return revision_of(answer), ranges_of(answer)
 

@@ -139,9 +139,9 @@ class EtcdView:
 
     # -- locks
 
-    def lock(self, name: str) -> LockFacts:
+    def lock(self, name: str, timeout: float | None = None) -> LockFacts:
         delays: dict[int, Delay] = {}
-        with self.asking(None) as deadline:
+        with self.asking(timeout) as deadline:
             state, now = self._lock(name, b"", deadline), time.time_ns()
             for claim, pair in state.delays.values():
                 until = now + (kv.lifetime(self.gateway, pair.lease, deadline)[0] + 1) * _NANOSECONDS

@@ -11,6 +11,7 @@ from dataclasses import replace
 from queue import SimpleQueue
 
 import pytest
+from urllib3.connection import HTTPConnection
 
 import coord
 from coord.etcd import feed, kv
@@ -93,6 +94,27 @@ def test_an_answer_lost_with_the_session_is_unknown(etcd, monkeypatch):
         client.config["k"] = 1
     client.config["later"] = 1
     never(client.config.entry("k").version != 1, "a write was doubled")
+
+
+def test_an_empty_write_that_is_tried_again_asks_nothing_that_a_server_answers_alone(etcd, monkeypatch):
+    """A server answers a transaction without operations from its own state. If that lags, it looks like a backup."""
+
+    def lagging(server, path, request, *more):
+        answer = exchange(server, path, request, *more)
+        if path == "kv/txn" and not request["success"] and not request["failure"]:
+            answer["header"]["revision"] = "1"
+        return answer
+
+    def lose(send, request):
+        raise coord.OutcomeUnknown("timed out")
+
+    client = etcd.connect()
+    exchange = client._gateway._exchange
+    monkeypatch.setattr(client._gateway, "_exchange", lagging)
+    lost = around_a_write(client, monkeypatch, lose)
+    with client.config.transaction():
+        pass
+    assert lost and client.config.put("k", 1)
 
 
 def test_unavailable_means_never(etcd):
@@ -256,6 +278,24 @@ def test_a_watch_that_falls_silent_is_made_anew(etcd, monkeypatch):
     until(lambda: swallowed)
     relay.judge = lambda sent, upward: True
     assert next(watch).value == 1
+
+
+@pytest.mark.parametrize("end", ["close", "stop"])
+def test_a_watch_ends_behind_a_proxy_that_will_close_its_connection(etcd, monkeypatch, end):
+    """After an answer with "Connection: close", the connection no longer knows the socket that is still being read."""
+    request = HTTPConnection.request
+
+    def closing(self, method, url, body, headers, **more):
+        request(self, method, url, body, {**headers, "Connection": "close"}, **more)
+
+    monkeypatch.setattr(HTTPConnection, "request", closing)
+    client = etcd.connect()
+    watch = client.config.watch(conflate=False, timeout=PATIENCE)
+    client.config["k"] = 1
+    next(watch)
+    (following,) = client._caller.loop.engine.watches
+    watch.close() if end == "close" else client.stop()
+    until(lambda: not following.thread.is_alive(), "the end of the watch's thread")
 
 
 # -- servers

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
+from contextlib import closing
 
 import pytest
 
 import coord
 from coord.etcd import kv
 from coord.etcd.address import parse
+from coord.etcd.gateway import Gateway
 from handles.holds import take
 from node.group import PATIENCE
 from on_etcd.servers import Etcd, program, soon
@@ -98,3 +101,24 @@ def test_a_watch_that_etcd_cancels_goes_on_or_says_why_not(guarded):
     relay.reset()
     with pytest.raises(coord.AuthenticationError):
         next(watch)
+
+
+def test_a_login_that_expires_under_two_requests_is_no_wrong_password(guarded):
+    def expire():
+        root.ask("auth/user/changepw", {"name": "app", "password": "secret"}, soon())
+        with pytest.raises(coord.Unavailable):
+            app.send("kv/range", request, soon())
+
+    root, app = (Gateway(parse(login(guarded.address, f"{name}:secret"))) for name in ("root", "app"))
+    request = kv.one(b"/coord/coord/k")
+    with closing(root), closing(app):
+        with pytest.raises(coord.Unavailable):
+            app.send("kv/range", request, soon(), leaving=expire)
+        app.ask("kv/range", request, soon())
+
+
+def test_a_gateway_that_cannot_reach_its_own_server_is_no_wrong_password(etcd, monkeypatch):
+    words = 'connection error: desc = "transport: authentication handshake failed: EOF"'
+    read, failures = etcd.gateway._read, [json.dumps({"error": words, "message": words, "code": 14}).encode()]
+    monkeypatch.setattr(etcd.gateway, "_read", lambda line: read(failures.pop() if failures else line))
+    assert etcd.ask("kv/range", **kv.one(b"k")) and not failures

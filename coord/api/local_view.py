@@ -136,8 +136,9 @@ class LocalView:
     def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> Following:
         return _LocalFollowing(self._loop, prefix, changed, ended)
 
-    def lock(self, name: str) -> LockFacts:
-        facts: LockFacts = self._loop.call(lambda: lock_facts(self._replica, name), self._caller.default_timeout)
+    def lock(self, name: str, timeout: float | None = None) -> LockFacts:
+        seconds = self._caller.default_timeout if timeout is None else timeout
+        facts: LockFacts = self._loop.call(lambda: lock_facts(self._replica, name), seconds)
         return facts
 
     def sighting(self, name: str) -> Sighting | None:

@@ -270,8 +270,8 @@ class RemoteView:
 
     # -- locks
 
-    def lock(self, name: str) -> LockFacts:
-        time, ready, permits, holders, queue, delays, _, _ = self.ask("lock", name).value
+    def lock(self, name: str, timeout: float | None = None) -> LockFacts:
+        time, ready, permits, holders, queue, delays, _, _ = self.ask("lock", name, timeout=timeout).value
         return LockFacts(
             time,
             ready,

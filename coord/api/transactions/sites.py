@@ -14,12 +14,12 @@ from typing import Any
 from coord.api.transactions.records import TransactionStatus
 from coord.api.transactions.recovery import Branch, Resource
 from coord.engine.loop import Loop
-from coord.errors import ConfigurationError
+from coord.errors import ConfigurationError, TransactionAborted
 from coord.machine.transaction_table import FORGOTTEN, UNDECIDED
 from coord.machine.values import decode_value
 from coord.member.replica import member_of
 from coord.participants.adapt import Mode, adapt
-from coord.participants.base import RECOVERABLE
+from coord.participants.base import RECOVERABLE, may_pass
 from coord.paxos.three_phase import ABORT, COMMIT
 from coord.system.logs import Log
 
@@ -39,6 +39,10 @@ def branch_id(loop: Loop, id: str) -> str:
 def must_prepare(branch: Branch) -> None:
     if branch.guarantee != RECOVERABLE:
         raise ConfigurationError(f"{branch.name!r} is {branch.guarantee}; three-phase commit needs a durable prepare")
+
+
+def is_retryable(error: Exception) -> bool:
+    return error.retryable if isinstance(error, TransactionAborted) else may_pass(error)
 
 
 def status_at(loop: Loop, id: str) -> TransactionStatus:
@@ -109,7 +113,8 @@ class SiteHost:
                 for branch in branches:
                     branch.participant.tpc_prepare()
         except Exception as error:
-            return (), f"member {self._loop.name!r} voted no: {error!r}"
+            # By these words the coordinator tells its caller whether to try again.
+            return (), f"member {self._loop.name!r} {'failed' if is_retryable(error) else 'voted no'}: {error!r}"
         return tuple(branch.key for branch in branches), ""
 
     def _begin(self, stack: ExitStack, id: str, name: str, arguments: list[Any]) -> Branch:

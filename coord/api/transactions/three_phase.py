@@ -13,10 +13,9 @@ from coord.api.register import check_frames
 from coord.api.transactions.ledger import ledger_of
 from coord.api.transactions.recovery import Branch, check_name
 from coord.api.transactions.registry import Transactions, is_registered
-from coord.api.transactions.sites import branch_id, must_prepare
+from coord.api.transactions.sites import branch_id, is_retryable, must_prepare
 from coord.errors import (
     ConfigurationError,
-    CoordError,
     HeuristicMixed,
     QuotaExceeded,
     TransactionAborted,
@@ -113,17 +112,15 @@ class ThreePhaseTransaction:
         except HeuristicMixed:
             raise
         except Exception as error:
-            retryable = getattr(
-                error, "retryable", isinstance(error, TimeoutError) or not isinstance(error, CoordError)
-            )
             if self._state == ABORT:
-                raise TransactionAborted(str(error).partition("; ")[0], retryable) from error
+                raise TransactionAborted(str(error).partition("; ")[0] or repr(error), is_retryable(error)) from error
             raise TransactionInDoubt(self.id, why=repr(error)) from error
         finally:
             self._end()
         if self._state == ABORT:
             raise TransactionAborted(
-                reason or "the participants took its coordinator for lost", "voted no" not in reason
+                reason or "a participant has given it up, as when it takes the coordinator for lost",
+                "voted no" not in reason,
             )
         if self._state != COMMIT:
             raise TransactionInDoubt(self.id, why="no majority of its participants has answered")

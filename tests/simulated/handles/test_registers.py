@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sqlite3
+
 import pytest
 
 import coord
@@ -187,6 +189,20 @@ def test_one_vote_against_aborts(group):
     assert not (caught.value.retryable or any(one.rows or one.prepared for one in databases))
 
 
+@pytest.mark.parametrize("where", ["coordinator", "participant"])
+@pytest.mark.parametrize(("error", "retryable"), [(ConnectionError(), True), (sqlite3.IntegrityError(), False)])
+def test_only_an_error_of_the_moment_is_worth_a_retry(group, where, error, retryable):
+    def fail(*arguments):
+        raise error
+
+    tx, _ = three_phase(group, fail) if where == "participant" else three_phase(group)
+    if where == "coordinator":
+        tx._branches[0].participant.tpc_prepare = fail
+    with pytest.raises(coord.TransactionAborted, match=type(error).__name__) as caught:
+        tx.commit()
+    assert caught.value.retryable == retryable
+
+
 def test_the_others_finish_the_branch_of_a_dead_coordinator(group):
     tx, databases = three_phase(group)
 
@@ -201,6 +217,27 @@ def test_the_others_finish_the_branch_of_a_dead_coordinator(group):
     group.wait_until(lambda: all(one.rows for one in databases))
     group.restart("a").transactions.register("db", connect=databases[0].connect)
     group.wait_until(lambda: not any(paxos(node).sites.records for node in group.running))
+
+
+def test_a_minority_keeps_its_branch_and_says_so(group):
+    tx, databases = three_phase(group)
+    b = group["b"]
+
+    def cut_off_after_the_votes():
+        record = paxos(group["a"]).sites.records.get(tx.id)
+        if record and record.site.cell[2]:
+            group.partition(["b"])
+        else:
+            group.after(0.0001, cut_off_after_the_votes)
+
+    cut_off_after_the_votes()
+    tx.commit()
+    assert [one.id for one in group.wait_until(b.transactions.blocked)] == [tx.id]
+    assert [one["state"] for one in report_of(member(b))["transactions"]] == ["blocked"]
+    assert databases[1].prepared and not databases[1].rows
+    group.heal()
+    group.wait_until(lambda: databases[1].rows)
+    assert not b.transactions.blocked()
 
 
 def test_a_commit_stays_known_for_its_branch_when_all_participants_lose_their_seats(group):

@@ -1,0 +1,65 @@
+"""Three-phase commits of whole members, which are killed and cut off at random moments."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from contextlib import suppress
+
+import coord
+from commits.databases import Database
+from coord.testing import Group
+
+
+def commits(seed):
+    """Returns what the callers were told."""
+    rng, told = random.Random(seed), {}
+    databases = {name: Database("db", name, False) for name in "abc"}
+
+    def offer(node):
+        node.transactions.register("db", connect=databases[node.name].connect, work=lambda at, row: at.rows.add(row))
+
+    def mend():
+        group.heal()
+        for name in sorted(databases.keys() - {node.name for node in group.running}):
+            offer(group.restart(name))
+
+    def strike(kind, name, other):
+        with suppress(RuntimeError, ValueError):  # it is dead already
+            (lambda: group.kill(name), lambda: group.partition([name]), lambda: group.cut(name, other))[kind]()
+
+    with Group(virtual=True, seed=seed, loss=rng.choice((0.0, 0.05))) as group:
+        for node in group.running:
+            offer(node)
+        group["a"].register("seats").get(timeout=60)
+        for row in range(4):
+            first, *others = rng.sample("abc", 3)
+            tx = group[first].transaction(protocol="3pc", participants=others, timeout=3)
+            tx.enlist(databases[first].connect(), name="db").rows.add(row)
+            for name in others:
+                tx.call(name, "db", row)
+            for _ in range(rng.randrange(3)):
+                group.after(rng.uniform(0, 0.015), strike, rng.randrange(3), *rng.sample("abc", 2))
+            try:
+                tx.commit()
+                told[row] = "committed"
+            except coord.TransactionAborted:
+                told[row] = "aborted"
+            except coord.TransactionInDoubt:
+                told[row] = "in doubt"
+            group.run(rng.choice((0.02, 3)))
+            mend()
+        sites = [node._caller.loop.engine.registers.paxos.sites for node in group.running]
+        group.wait_until(
+            lambda: not any([*(one.prepared for one in databases.values()), *(one.records for one in sites)]), 200
+        )
+    rows = databases["a"].rows
+    assert [one.rows for one in databases.values()] == [rows] * 3, seed
+    assert all(outcome in ("in doubt", "committed" if row in rows else "aborted") for row, outcome in told.items()), (
+        seed
+    )
+    return Counter(told.values())
+
+
+def test_all_databases_end_alike_and_nothing_stays_locked():
+    assert sum(map(commits, range(25)), Counter()).keys() == {"committed", "aborted", "in doubt"}

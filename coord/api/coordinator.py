@@ -126,8 +126,7 @@ class Coordinator:
         """Change databases and the config map, all or nothing: `with here.transaction() as tx: tx.enlist(...)`.
 
         protocol: "2pc": the group's log decides. "3pc": the members named in `participants` and this one decide, and
-        the
-            config map takes no part. ConfigurationError if they cannot.
+            the config map takes no part. ConfigurationError if they cannot.
         timeout: seconds for which its first `enlist`, and its commit, wait for the group; None: `default_timeout`.
         """
         if protocol == "3pc":

@@ -21,11 +21,11 @@ Adapt = Callable[[Any], Participant]
 
 def is_in_use(resource: Any) -> bool:
     """Whether this is a connection of Django, or a Session, in which its thread has begun something."""
-    orm = sys.modules.get("sqlalchemy.orm")
-    if isinstance(resource, getattr(orm, "scoped_session", ())):
-        resource = resource()
-    if isinstance(resource, getattr(orm, "Session", ())):
-        return bool(resource.in_transaction())
+    orm: Any = sys.modules.get("sqlalchemy.orm")
+    if hasattr(orm, "scoped_session") and hasattr(orm, "Session"):  # another thread may be importing it
+        session = resource() if isinstance(resource, orm.scoped_session) else resource
+        if isinstance(session, orm.Session):
+            return bool(session.in_transaction())
     return getattr(resource, "in_atomic_block", False) is True
 
 

@@ -6,6 +6,7 @@ nothing else depends on them.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -115,10 +116,6 @@ class Resource:
                 connection.close()
 
 
-def recovery_lock(caller: Caller, branch: str) -> Lock:
-    return Lock(caller, TRANSACTIONS + branch, fenced=True)
-
-
 def is_due(status: TransactionStatus, grace: float) -> bool:
     return not status.attended or status.state == ABORTED or status.age >= grace
 
@@ -138,6 +135,8 @@ class Resolver:
         self._rounds = 0
         #: When each prepared transaction was first seen.
         self._seen: dict[str, float] = {}
+        #: When each one of another group was first seen; infinite once that is logged.
+        self._foreign: dict[str, float] = {}
         self._executor.run(self._round)
 
     def _round(self) -> None:
@@ -160,7 +159,7 @@ class Resolver:
     def _has_lock(self) -> bool:
         if self._key and not (self._hold is not None and self._hold.held()):
             self._let_go()
-            lock = recovery_lock(self._caller, self._key)
+            lock = Lock(self._caller, TRANSACTIONS + self._key, fenced=True)
             with suppress(CoordError):
                 self._hold = None if lock.locked() else lock.acquire(blocking=False)
         return self._hold is not None
@@ -181,6 +180,7 @@ class Resolver:
         mirrored = [id for id in marked if id not in found and records.is_ours(id)]
         self._seen = {id: self._seen.get(id, now) for id in prepared if records.is_ours(id)}
         found.update({id: records.status(id) for id in self._seen if id not in found})
+        self._tell_of_foreign([id for id in prepared if id not in found], now)
         errors: list[Exception] = []
         for id, status in found.items():
             if status.state == INTENT and status.marker != branch.key:
@@ -201,3 +201,17 @@ class Resolver:
             branch.table.unmark(mirrored)
         if errors:
             raise errors[0]
+
+    def _tell_of_foreign(self, ids: list[str], now: float) -> None:
+        """Nothing else shows these, and their rows stay locked if their group is gone."""
+        self._foreign = {id: self._foreign.get(id, now) for id in ids if commands.fits(id, commands.TRANSACTION_ID)}
+        for id, since in self._foreign.items():
+            if now - since >= 2 * self._grace:
+                self._foreign[id] = math.inf
+                _log.warning(
+                    "%s: transaction %s stays prepared at %r, and only the group that began it knows its outcome; if "
+                    "that group was restored, or kept nothing on disk, compare the data and finish it by hand",
+                    self._loop.name,
+                    id,
+                    self._resource.name,
+                )

@@ -9,15 +9,16 @@ from typing import Any, Literal
 
 from coord.api.caller import Caller
 from coord.api.transactions.records import Records, TransactionStatus
-from coord.api.transactions.recovery import Branch, Resolver, Resource, check_name, recovery_lock
+from coord.api.transactions.recovery import Branch, Resolver, Resource, check_name
 from coord.api.transactions.sites import BLOCKED, ID, SiteHost, status_at, unfinished_at
 from coord.engine.loop import Loop
-from coord.errors import ConfigurationError, Conflict
+from coord.errors import ConfigurationError, Conflict, QueueFull, Unavailable
 from coord.machine.commands import fits
 from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, INTENT
 from coord.member.replica import Replica
 from coord.participants.adapt import Mode, check_mode
 from coord.participants.base import BEST_EFFORT
+from coord.security.permissions import TRANSACTIONS
 from coord.system.logs import Log
 
 _log = Log("coord.transactions")
@@ -168,11 +169,15 @@ def is_registered(transactions: Transactions, name: str) -> bool:
     return any((name, mode) in transactions._resources for mode in (None, "prepare"))
 
 
-def warn_if_unattended(transactions: Transactions, branch: Branch, mode: Mode) -> None:
+def warn_if_unattended(transactions: Transactions, branch: Branch, mode: Mode, timeout: float) -> None:
     """Once for each resource: say so if no worker would recover it."""
     known = (branch.name, mode) in transactions._resources or branch.key in transactions._looked_for
     if not known and branch.guarantee != BEST_EFFORT:
-        if not recovery_lock(transactions._caller, branch.key).locked():
+        try:
+            holders = transactions._caller.view.lock(TRANSACTIONS + branch.key, timeout).holders
+        except (Unavailable, QueueFull):
+            return  # a warning is no reason to fail; the next transaction looks again
+        if not holders:
             _log.warning(
                 "nobody recovers %r: if this process dies in a commit, rows, keys and locks stay held; call "
                 "transactions.register(%r, connect=...) in the workers",

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 from coord.api.caller import Caller
 from coord.api.config_map import ConfigMap, Transaction, changes_of
 from coord.api.transactions.commit import Commit
+from coord.api.transactions.records import Records
 from coord.api.transactions.recovery import Branch, check_name
 from coord.api.transactions.registry import Transactions, warn_if_unattended
 from coord.errors import ConfigurationError, ForkedError, HeuristicMixed
@@ -55,7 +56,9 @@ class DistributedTransaction(Transaction):
         self._check_open()
         self._check_process()
         check_name(name)
+        records = Records(self._caller, self._timeout)
         commit = self._commit or Commit(self._caller, self._timeout)
+        left = records.left
         if self._commit is None:
             self._commit, self._pid = commit, os.getpid()
             self._if_dropped = weakref.finalize(self, commit.ledger.close, commit.id, known=False)
@@ -69,7 +72,7 @@ class DistributedTransaction(Transaction):
                 'with mode="best effort"'
             )
         branch = Branch(name, participant)
-        warn_if_unattended(self._transactions, branch, mode)
+        warn_if_unattended(self._transactions, branch, mode, left)
         branch.begin(commit.id)
         commit.branches.append(branch)
         return resource

@@ -17,6 +17,8 @@ from sqlalchemy import orm
 
 import coord
 import coord.aio
+from commits.databases import Database
+from coord.api.remote_view import RemoteView
 from coord.system import logs
 from transactions.databases import PATIENCE, connect, make_sqlite, run, write
 from transactions.test_hosts import Row, leave_in_doubt
@@ -187,3 +189,21 @@ def test_a_task_ends_its_transaction_itself(here):
     asyncio.run(main("rollback"))
     asyncio.run(main("commit"))
     assert here.config.keys() == ["commit"]
+
+
+def test_the_look_for_a_recovering_worker_keeps_to_the_timeout(tmp_path, monkeypatch):
+    ask, given = RemoteView.ask, []
+
+    def unanswered(view, question, *arguments, **keywords):
+        if question != "lock":
+            return ask(view, question, *arguments, **keywords)
+        given.append(keywords.get("timeout"))
+        raise coord.Unavailable("no answer")
+
+    with coord.open(data_dir=tmp_path / "d", registry=None) as here:
+        monkeypatch.setattr(RemoteView, "ask", unanswered)
+        for _ in range(2):
+            with here.transaction(timeout=PATIENCE) as tx:
+                tx.enlist(Database("db", "1", markable=False).connect(), name="db")
+    assert len(given) == 2
+    assert max(given) <= PATIENCE

@@ -12,6 +12,7 @@ import pytest
 import coord
 from commits.databases import Database
 from coord.api.caller import caller_of
+from coord.participants.base import FORMAT_ID
 from coord.system import logs
 from coord.testing import Group
 from coord.testing.participants import Watched
@@ -171,6 +172,20 @@ def test_ctrl_c(group, markable, step):
     assert (database.prepared, group["b"].transactions.in_doubt()) == ({}, [])
 
 
+@pytest.mark.parametrize("markable", [False, True])
+@pytest.mark.parametrize("step", ["after tpc_begin", "after tpc_prepare", "before tpc_commit", "after tpc_commit"])
+def test_a_stop_of_the_coordinator(group, markable, step):
+    tx, database = begin(group["a"], markable, step, group["a"].stop)
+    tx.put("k", 1)
+    committed = False
+    with suppress(coord.TransactionAborted):
+        tx.commit()
+        committed = True
+    recover(group, database)
+    assert bool(database.rows) == ("k" in group["b"].config) == committed == ("commit" in step)
+    assert (database.prepared, group["b"].transactions.in_doubt()) == ({}, [])
+
+
 @pytest.mark.parametrize("step", ["before tpc_commit", "before release"])
 def test_after_ctrl_c_every_connection_is_given_back(group, step):
     tx, _ = begin(group["a"], False, step, Mock(side_effect=KeyboardInterrupt))
@@ -259,6 +274,15 @@ def test_enlist_warns_when_nobody_recovers(group, caplog):
     begin(group["a"], False), begin(group["c"], False)
     logs.flush(60)
     assert caplog.text.count("nobody recovers 'db'") == 1
+
+
+def test_recovery_tells_once_of_a_branch_that_another_group_has_left(group, caplog):
+    database, xid = Database("db", "1", False), coord.Xid(FORMAT_ID, "0123456789abcdef-1-1", "db")
+    database.prepared[xid] = {"row"}
+    recover(group, database)
+    group.run(60)
+    logs.flush(60)
+    assert (caplog.text.count(xid.gtrid), list(database.prepared)) == (1, [xid])
 
 
 @pytest.mark.parametrize(

@@ -316,6 +316,9 @@ def _check_addresses(addresses: object) -> tuple[str, ...]:
     if not isinstance(addresses, Sequence) or not addresses:
         raise ConfigurationError(f"addresses={addresses!r}: expected addresses of members, as ['tcp://10.0.0.1:7400']")
     for number, address in enumerate(addresses):
+        if isinstance(address, str) and address.startswith(("etcd://", "etcds://")):
+            # Not quoted: it may have a password.
+            raise ConfigurationError(f"addresses[{number}]: name the servers of etcd in one text, as 'etcd://a,b,c'")
         parse_peer(address, f"addresses[{number}]")
     return tuple(addresses)
 

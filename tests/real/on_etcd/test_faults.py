@@ -14,6 +14,7 @@ import pytest
 from urllib3.connection import HTTPConnection
 
 import coord
+from coord.api.once import records
 from coord.etcd import feed, kv
 from coord.etcd.epoch import raise_epoch
 from coord.etcd.layout import Layout
@@ -196,6 +197,20 @@ def test_a_hold_that_ends_while_a_write_is_on_its_way_stops_that_write(etcd, mon
     transaction.put("k", 1)
     with pytest.raises(coord.LockLost):
         transaction.commit()
+
+
+def test_a_job_whose_lock_is_lost_notes_nothing_and_is_taken_over(etcd):
+    first, second = etcd.connect(), etcd.connect()
+
+    @first.once("report", key="monday")
+    def report():
+        etcd.ask("kv/deleterange", **kv.under(LAYOUT.locks))
+
+    with pytest.raises(coord.LockLost):
+        report()
+    assert [record.state for record in records(second.config)] == ["running"]
+    assert second.once("report", key="monday")(lambda: "second")() == "second"
+    assert [(record.state, record.tries) for record in records(second.config)] == [("done", 2)]
 
 
 def test_a_short_ttl_passes_a_lock_on_before_the_session_of_its_lost_holder_ends(etcd):

@@ -296,11 +296,12 @@ class _Job:
 
     def _note(self, hold: Hold, key: str, state: str, error: str, tries: float = float("inf")) -> None:
         record = ended(self._running.pop(key), state, error)
-        newest = self._config.get(NEWEST + self._name)
         while True:
             try:
                 with self._config.transaction() as transaction:
                     transaction.require(hold)
+                    # A client asks for this, so it may fail as the write does.
+                    newest = self._config.get(NEWEST + self._name)
                     transaction.put(self._path(key), record, ttl=None if newest == key else self._keep)
                     if record["state"] == FAILED and self._retry:
                         transaction.put(self._rest(key), record["tries"], ttl=self._retry)

@@ -14,6 +14,7 @@ import pytest
 from urllib3.connection import HTTPConnection
 
 import coord
+from coord.api.job_records import NEWEST
 from coord.api.once import records
 from coord.etcd import feed, kv
 from coord.etcd.epoch import raise_epoch
@@ -211,6 +212,20 @@ def test_a_job_whose_lock_is_lost_notes_nothing_and_is_taken_over(etcd):
     assert [record.state for record in records(second.config)] == ["running"]
     assert second.once("report", key="monday")(lambda: "second")() == "second"
     assert [(record.state, record.tries) for record in records(second.config)] == [("done", 2)]
+
+
+def test_a_job_notes_its_end_though_a_read_gets_no_answer_just_then(etcd, monkeypatch):
+    client, outages = etcd.connect(), []
+    ask, newest = client._gateway.ask, kv.one(LAYOUT.key(NEWEST + "report"))
+
+    def failing(path, request, deadline):
+        if outages and request == newest:
+            raise outages.pop()
+        return ask(path, request, deadline)
+
+    monkeypatch.setattr(client._gateway, "ask", failing)
+    report = client.once("report", key="monday")(lambda: outages.append(coord.Unavailable("timed out")))
+    assert [report.run().outcome for _ in range(2)] == ["ran", "done"] and not outages
 
 
 def test_a_short_ttl_passes_a_lock_on_before_the_session_of_its_lost_holder_ends(etcd):

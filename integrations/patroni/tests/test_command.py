@@ -50,6 +50,7 @@ def test_the_guide_has_a_valid_file_and_all_settings(validate):
         ({"bind": "192.0.2.1:7400"}, "no keys"),
         ({"data_dir": None}, "bind needs coord.data_dir"),
         ({"data_dir": "pg/coord"}, "inside postgresql.data_dir"),
+        ({"data_dir": "."}, "postgresql.data_dir is inside"),
         ({"expect": True}, "how many"),
         ({"insecure": "perhaps"}, "true or false"),
         ({"dismiss_after": float("nan")}, "at least 1"),
@@ -79,6 +80,11 @@ def test_the_environment_wins():
     found = settings.read({"name": "a", **MEMBER}, {f"PATRONI_COORD_{name}": text for name, text in variables.items()})
     assert (found.seeds, found.leave_on_stop, found.mode) == (["tcp://x:1", "tcp://y:2"], False, "process")
     assert found.options.election_timeout == (1, 2)
+
+
+def test_an_empty_variable_is_not_set():
+    found = settings.read({"name": "a", **MEMBER}, {"PATRONI_COORD_ADVERTISE": "", "PATRONI_COORD_SEEDS": ""})
+    assert (found.advertise, found.seeds) == (None, ["tcp://127.0.0.1:7400"])
 
 
 def test_the_environment_is_enough(monkeypatch, capsys):

@@ -1,6 +1,7 @@
-"""Whom the steward dismisses, and what the judge of failovers finds."""
+"""Whom the steward dismisses, what a dismissed Patroni does, and what the judge of failovers finds."""
 
 import math
+from contextlib import nullcontext
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -8,7 +9,7 @@ import pytest
 
 import coord
 from judge import Write, of_second_primaries
-from patroni_coord import steward
+from patroni_coord import joining, steward
 from patroni_coord.settings import Settings
 
 
@@ -40,3 +41,30 @@ def test_the_judge_finds_a_second_primary():
     assert not of_second_primaries(orderly)
     for wrong in (Write(4, 5, "a", 1), Write(4, 5, "c", 2)):
         assert of_second_primaries([*orderly, wrong]) == [wrong]
+
+
+@pytest.mark.parametrize(
+    ("answers", "gets_in"),
+    [("UI", True), ("IUI", True), ("II", False)],
+    ids=["dismissed, and the group comes up late", "the group is down in between", "refused for good"],
+)
+def test_a_refusal_is_final_only_after_another_look(monkeypatch, answers, gets_in):
+    errors = {"U": coord.Unavailable("no leader"), "I": coord.IdentityError("removed")}
+    monkeypatch.setattr(joining, "time", Mock())
+    monkeypatch.setattr(joining, "_as_member", Mock(side_effect=[*map(errors.get, answers), "handle"]))
+    with nullcontext() if gets_in else pytest.raises(coord.IdentityError):
+        assert joining.enter(Settings("a", [], bind="tcp://127.0.0.1:7400")) == "handle"
+
+
+@pytest.mark.parametrize("inside", ["15/orders/PG_VERSION", "coord.key", "allowed"])
+def test_a_dismissal_moves_away_nothing_that_is_still_needed(monkeypatch, tmp_path, inside):
+    folder = tmp_path / "postgresql"
+    (folder / inside).parent.mkdir(parents=True)
+    (folder / inside).touch()
+    (folder / "patroni-group").write_text("id")
+    files = {"key" if inside == "coord.key" else "allowed": str(folder / inside)} if "/" not in inside else {}
+    monkeypatch.setattr(Settings, "for_member", lambda self: {})
+    monkeypatch.setattr(joining, "_look", lambda *_: SimpleNamespace(members=[], cluster_id="id"))
+    with pytest.raises(coord.ConfigurationError, match="nothing was moved"):
+        joining.enter(Settings("a", [], bind="tcp://127.0.0.1:7400", data_dir=str(folder), **files))
+    assert list(tmp_path.iterdir()) == [folder] and (folder / inside).exists()

@@ -73,9 +73,17 @@ def _load(file: str) -> dict[str, Any]:
 
 
 def _check_place(own: str | None, postgres: object) -> None:
-    if own and isinstance(postgres, str) and Path(own).resolve().is_relative_to(Path(postgres).resolve()):
+    if not own or not isinstance(postgres, str):
+        return
+    ours, theirs = Path(own).resolve(), Path(postgres).resolve()
+    if ours.is_relative_to(theirs):
         raise coord.ConfigurationError(
             "coord.data_dir is inside postgresql.data_dir, which Patroni copies and deletes: put it beside that"
+        )
+    if theirs.is_relative_to(ours):
+        raise coord.ConfigurationError(
+            "postgresql.data_dir is inside coord.data_dir, which is moved away after a dismissal: give coord a folder "
+            "of its own"
         )
 
 

@@ -6,6 +6,7 @@ import logging
 import os
 import tempfile
 import time
+from itertools import chain
 from pathlib import Path
 
 import coord
@@ -31,16 +32,19 @@ def connect(settings: Settings, timeout: float) -> coord.Client:
 def enter(settings: Settings) -> coord.Client:
     """Get into the group. Blocks until it answers, as Patroni does with every store; raises what waiting cannot
     mend."""
-    look = _FIRST_LOOK
+    look, refused = _FIRST_LOOK, False
     while True:
         try:
             return _as_member(settings, look) if settings.bind else connect(settings, _ATTEMPT)
         except (coord.Unavailable, coord.OutcomeUnknown) as error:
             _log.warning("waiting on coord: %s", error)
+            refused = False
             time.sleep(1)
         except coord.IdentityError:
-            if look == _LATER_LOOK:  # else the look may have missed a dismissal or a duplicate
+            # The group may have come up only after the look, which then missed a dismissal or a duplicate.
+            if refused:
                 raise
+            refused = True
         look = _LATER_LOOK
 
 
@@ -51,7 +55,7 @@ def _as_member(settings: Settings, look: float) -> coord.Client:
     if (group := _look(settings, look)) is not None:
         listed = next((member for member in group.members if member.name == settings.name), None)
         if listed is None:
-            _set_aside(directory, group.cluster_id)
+            _set_aside(settings, directory, group.cluster_id)
         elif _runs_elsewhere(settings, listed, look):
             # As a client Patroni gets to its own check of the name, which ends a duplicate.
             _log.error("member %r runs at %s already; this Patroni runs no member", listed.name, listed.address)
@@ -92,10 +96,17 @@ def _runs_elsewhere(settings: Settings, listed: coord.Member, timeout: float) ->
         return False
 
 
-def _set_aside(directory: Path, group_id: str) -> None:
+def _set_aside(settings: Settings, directory: Path, group_id: str) -> None:
     """Make room for a new member, if `directory` is that of one which this very group has dismissed."""
     mark = directory / _GROUP_ID
     if mark.exists() and mark.read_text() == group_id:
+        keys = [Path(file).resolve() for file in (settings.key, settings.allowed) if file]
+        for needed in chain(keys, (file.parent for file in directory.rglob("PG_VERSION"))):
+            if needed.is_relative_to(directory):
+                raise coord.ConfigurationError(
+                    f"this member was dismissed, and its data_dir {directory} also holds {needed}; nothing was moved; "
+                    "give coord.data_dir an empty folder of its own"
+                )
         aside = tempfile.mkdtemp(prefix=f"{directory.name}.dismissed-", dir=directory.parent)
         os.replace(directory, aside)
         _log.warning("this member was dismissed, and joins anew; its old data is in %s, and may be deleted", aside)

@@ -60,7 +60,9 @@ def read(section: Mapping[str, Any], environment: Mapping[str, str] = os.environ
     """The settings of `section`, which has Patroni's `name` too; the environment wins. Raises ConfigurationError with
     a line for each mistake."""
     given = {str(name): value for name, value in section.items() if name not in _FROM_PATRONI and value is not None}
-    given |= {name[len(_PREFIX) :].lower(): text for name, text in environment.items() if name.startswith(_PREFIX)}
+    # An empty variable counts as not set, as Patroni's own do.
+    variables = {name: text for name, text in environment.items() if name.startswith(_PREFIX) and text}
+    given |= {name.removeprefix(_PREFIX).lower(): text for name, text in variables.items()}
     values, mistakes = {}, []
     for name, value in given.items():
         if name not in _READERS:

@@ -81,7 +81,9 @@ class HomeConnection(Turn):
         self._ping_at = float("inf")
         self._unheard = 0
         self._renewals_sent = 0
-        #: How old the home's copy was when the home last answered a ping; nanoseconds.
+        #: The answer to the last renewal told all that a ping would, so the next renewal goes without one.
+        self._spares_ping = False
+        #: How old the home's copy was when the home last told that; nanoseconds.
         self._home_age = 0
 
     def _welcomed(self) -> None:
@@ -134,8 +136,11 @@ class HomeConnection(Turn):
     def _ping(self, now: float) -> None:
         """Ask the home how old its copy is."""
         self._ping_at = now + self.options.keepalive
-        self._ping_number += 1
         self._unheard += 1
+        if self._spares_ping:
+            self._spares_ping = False
+            return
+        self._ping_number += 1
         self._pings[self._ping_number] = now
         if len(self._pings) > _PINGS_MAX:
             del self._pings[next(iter(self._pings))]
@@ -207,7 +212,7 @@ class HomeConnection(Turn):
         self.home_name, self.settings = sender.name, message.settings
         self._learn(message.leader, message.term, message.members)
         _log.info("%s: its home is %s, %s", self.identity.name, self.home_name, address)
-        self._ping_at, self._renewals_sent, self._home_age = self.now, 0, 0
+        self._ping_at, self._renewals_sent, self._home_age, self._spares_ping = self.now, 0, 0, False
         if self.process is not None:
             self._say(Alive(*self.process))
         self._welcomed()
@@ -220,10 +225,14 @@ class HomeConnection(Turn):
         """Whether this is the answer to a ping."""
         sent_at = self._pings.pop(message.number, None)
         if sent_at is not None and message.status == OK:
-            self._home_age = age = message.value[1]
-            if age < _NEVER:
-                self.fresh_at = max(self.fresh_at, sent_at - age / _NANOSECONDS)
+            self._note_age(sent_at, message.value[1])
         return message.number > _PINGS
+
+    def _note_age(self, asked_at: float, age: int) -> None:
+        """The home's copy was `age` nanoseconds old, at some time after `asked_at`."""
+        self._home_age = age
+        if age < _NEVER:
+            self.fresh_at = max(self.fresh_at, asked_at - age / _NANOSECONDS)
 
     def _say(self, message: Any) -> bool:
         home = self.selector.home

@@ -50,6 +50,7 @@ from coord.wire.client_messages import (
     LockNews,
     Renew,
     Renewed,
+    RenewedWithAge,
     Replies,
     Sighted,
     Submit,
@@ -119,6 +120,8 @@ class Remote(HomeConnection):
         self._replied_at = now
         #: How many Attach messages in a row brought no missing reply.
         self._fruitless = 0
+        #: Its number, and when it was sent.
+        self._last_renewal = 0, now
         self._housekeeping_due = now
         self._due = now
         self._submitted = False
@@ -188,6 +191,7 @@ class Remote(HomeConnection):
 
     def send_renewal(self, session: int, number: int) -> None:
         self._renewals_sent += 1
+        self._last_renewal = number, self.now
         self._say(Renew(session, number))
 
     @property
@@ -328,6 +332,13 @@ class Remote(HomeConnection):
         self.core.clock_base = message.time
         if message.session == self.machine.session and (message.news > self.machine.news or not message.alive):
             self._attach()
+
+    def _on_renewed_with_age(self, message: RenewedWithAge) -> None:
+        number, sent_at = self._last_renewal
+        if message.number == number:
+            self._note_age(sent_at, message.age)
+            self._spares_ping = True
+        self._on_renewed(message)
 
     def _on_answer(self, message: Answer) -> None:
         if self._ponged(message):
@@ -551,6 +562,7 @@ _HANDLERS: dict[type[Any], Callable[[Remote, Any], None]] = {
     Attached: Remote._on_attached,
     LockNews: Remote._on_news,
     Renewed: Remote._on_renewed,
+    RenewedWithAge: Remote._on_renewed_with_age,
     Answer: Remote._on_answer,
     Changes: Remote._on_changes,
     Sighted: Remote._on_sighted,

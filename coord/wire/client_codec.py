@@ -61,6 +61,7 @@ from coord.wire.client_messages import (
     Observe,
     Renew,
     Renewed,
+    RenewedWithAge,
     Replies,
     Seen,
     Sighted,
@@ -307,6 +308,7 @@ _FROM_HOME: dict[int, _Kind] = {
         _kind(72, Changes, _count, _place, _place, _keys),
         _kind(73, Sighted, _count, _count, _holder),
         _kind(74, Busy, _one_of(FRAME, SUBMIT, ASK, WATCH), _unsigned, _one_of(*REASONS)),
+        _kind(75, RenewedWithAge, _session, _count, _flag, _count, _count, _count),
     )
 }
 _KIND_OF: dict[type[Any], _Kind] = {

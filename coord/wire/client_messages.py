@@ -353,6 +353,14 @@ class Renewed:
 
 
 @dataclass(slots=True)
+class RenewedWithAge(Renewed):
+    """A Renewed that spares the client its next ping, and both sides a wake-up. Since version 2."""
+
+    #: Of the home's copy, nanoseconds.
+    age: int
+
+
+@dataclass(slots=True)
 class Answer:
     """The answer to the Ask of that number, as of `index`."""
 
@@ -405,7 +413,20 @@ class Busy:
 
 
 FromClient = Hello | Alive | Bye | Submit | Attach | Renew | Ask | LongAsk | Watch | Observe | Seen | Unwatch
-FromHome = Welcome | Leader | Taken | Replies | Attached | LockNews | Renewed | Answer | Changes | Sighted | Busy
+FromHome = (
+    Welcome
+    | Leader
+    | Taken
+    | Replies
+    | Attached
+    | LockNews
+    | Renewed
+    | RenewedWithAge
+    | Answer
+    | Changes
+    | Sighted
+    | Busy
+)
 ClientMessage = FromClient | FromHome
 
 

@@ -19,7 +19,14 @@ NEWEST = 2
 
 #: The features that only some versions in OLDEST to NEWEST allow, and the first that does: commands, kinds of messages
 #: and batches, formats on disk, new meanings of old things. Remove an entry once OLDEST has reached its version.
-features: dict[str, int] = {"member processes": 2, "transactions": 2, "registers": 2, "seeds": 2, "long names": 2}
+features: dict[str, int] = {
+    "member processes": 2,
+    "transactions": 2,
+    "registers": 2,
+    "seeds": 2,
+    "long names": 2,
+    "renewals with age": 2,
+}
 
 
 def active(feature: str, version_in_force: int) -> bool:

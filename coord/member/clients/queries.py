@@ -222,12 +222,13 @@ class QueryService:
     # ----------------------------------------------------------------------------------------------------------------
     # The config map.
 
-    def _age(self) -> int:
+    def age(self) -> int:
+        """Of this member's copy, as clients are told it; nanoseconds."""
         age = self._replica.age(self._replica.now)
         return min(int(age * _NANOSECONDS), (1 << 62)) if age != float("inf") else 1 << 62
 
     def _revision(self, pending: _Pending) -> Reply:
-        return OK, (self._replica.machine.store.revision, self._age())
+        return OK, (self._replica.machine.store.revision, self.age())
 
     def _get(self, pending: _Pending, key: object) -> Reply:
         row = self._replica.machine.store.row(_text(key))
@@ -339,7 +340,7 @@ class QueryService:
         core, machine = replica.core, replica.machine
         return OK, (
             *(core.name, core.role, core.term, core.leader or "", core.commit, machine.applied_index),
-            *(core.log.last_index, core.log.first_index, machine.state_hash, replica.quorum_ok(), self._age()),
+            *(core.log.last_index, core.log.first_index, machine.state_hash, replica.quorum_ok(), self.age()),
             len(self._serving.clients),
         )
 

@@ -67,6 +67,7 @@ from coord.wire.client_messages import (
     Observe,
     Renew,
     Renewed,
+    RenewedWithAge,
     Replies,
     Seen,
     Submit,
@@ -76,6 +77,7 @@ from coord.wire.client_messages import (
     pages_of,
 )
 from coord.wire.frame import BadFrame, Identity, group_hash
+from coord.wire.version import active
 
 _log = Log("coord.net")
 
@@ -421,10 +423,12 @@ class Service:
         self._renewed(self._replica.core.cluster_time(), rows)
 
     def _renewed(self, time: int, renewals: Iterable[tuple[int, int, bool]]) -> None:
+        age = self.queries.age()
         for session, number, alive in renewals:
-            client = self.sessions.get(session)
-            if client is not None:
-                self.send(client, Renewed(session, number, alive, time, client.news))
+            if (client := self.sessions.get(session)) is not None:
+                told = session, number, alive, time, client.news
+                with_age = active("renewals with age", self._version_for(client))
+                self.send(client, RenewedWithAge(*told, age) if with_age else Renewed(*told))
 
     # ----------------------------------------------------------------------------------------------------------------
     # What the replica calls.
@@ -558,13 +562,16 @@ class Service:
             client.name,
             message,
             recipient_incarnation=client.incarnation,
-            version=min(client.version, replica.core.membership.protocol),
+            version=self._version_for(client),
         )
         replica.counters.frames_sent += 1
         sent = self.reply(client.route, frame)
         if not sent:
             self.shed["unsent"] += 1
         return sent
+
+    def _version_for(self, client: Client) -> int:
+        return min(client.version, self._replica.core.membership.protocol)
 
     def refuse(self, client: Client, what: str, number: int, reason: str) -> None:
         """Tell the client that its request `number` had no effect, and why."""

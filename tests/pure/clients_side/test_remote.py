@@ -40,6 +40,7 @@ from coord.wire.client_messages import (
     LockNews,
     Renew,
     Renewed,
+    RenewedWithAge,
     Replies,
     Submit,
     Taken,
@@ -340,6 +341,53 @@ def test_while_it_is_idle_it_hardly_speaks() -> None:
         assert due > lab.now
         lab.now = min(due, end)
     assert said <= 2 * 60 / OPTIONS.keepalive + 4, f"{said} messages in a minute"
+
+
+def _renew_with_age(lab: Lab, session: int, seconds: float) -> int:
+    """Let the next renewal fall due, and answer it. Returns how many pings went with it."""
+    lab.turn(OPTIONS.keepalive)
+    (renew,) = lab.heard(Renew)
+    lab.hear(RenewedWithAge(session, renew.number, True, 1, 0, int(seconds * 1e9)))
+    return len(lab.heard(Ask))
+
+
+def test_a_renewal_that_tells_the_age_spares_the_next_ping() -> None:
+    lab = Lab()
+    session = lab.open()
+    _renew_with_age(lab, session, 0.25)
+    assert [_renew_with_age(lab, session, 0.25) for _ in range(10)] == [0] * 10
+    assert lab.remote.age(lab.now) == pytest.approx(0.25) and lab.remote.selector.settled
+    lab.turn(OPTIONS.keepalive)
+    lab.turn(OPTIONS.keepalive)
+    assert len(lab.heard(Ask)) == 1, "without an answer, only a ping tells whether the home or its leader is gone"
+
+
+def test_the_age_in_a_late_answer_does_not_count_from_a_newer_renewal() -> None:
+    lab = Lab()
+    session = lab.open()
+    _renew_with_age(lab, session, 0.0)
+    lab.turn(OPTIONS.keepalive)
+    lab.turn(OPTIONS.keepalive)
+    lab.hear(RenewedWithAge(session, lab.heard(Renew)[0].number, True, 1, 0, 0))
+    assert lab.remote.age(lab.now) >= OPTIONS.keepalive
+
+
+def test_renewals_alone_show_a_home_that_stays_behind() -> None:
+    lab = Lab()
+    session = lab.open()
+    for age in range(8):
+        _renew_with_age(lab, session, age)
+    assert list(lab.peers) == [A, B]
+
+
+def test_a_silent_home_is_left_as_soon_without_pings() -> None:
+    lab = Lab()
+    _renew_with_age(lab, lab.open(), 0.0)
+    for _ in range(3):
+        lab.turn(OPTIONS.keepalive)
+    assert lab.remote.selector.home == A
+    lab.turn(OPTIONS.keepalive)
+    assert lab.remote.selector.home is None
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -33,6 +33,7 @@ from coord.wire.client_messages import (
     Observe,
     Renew,
     Renewed,
+    RenewedWithAge,
     Replies,
     Seen,
     Sighted,
@@ -84,4 +85,5 @@ FROM_HOME: dict[str, FromHome] = {
     ),
     "sighted": Sighted(4, 95, ("web~00ab12cd", 99, b"host", 1_000)),
     "busy": Busy(SUBMIT, 0xABCD << 48, BYTES),
+    "renewed with age": RenewedWithAge(SESSION, 77, True, 123_000, 93, 2_000_000),
 }

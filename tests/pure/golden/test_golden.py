@@ -95,13 +95,13 @@ def test_frames_of_clients(version: int, rewrite: bool) -> None:
     }
     assert {type(message) for _, message in said.values()} == set(get_args(ClientMessage)), "a sample of each"
     if version < 2:
-        del said["long ask"]
+        del said["long ask"], said["renewed with age"]
     now = "".join(f"{name}: {frame.hex()}\n" for name, (frame, _) in said.items())
     read = {name: bytes.fromhex(frame) for name, frame in lines(agrees(f"client_v{version}.txt", now, rewrite)).items()}
     for name in FROM_CLIENT.keys() & said.keys():
         assert client_codec.decode_from_client(read[name], HOME) == (client, FROM_CLIENT[name])
-    for name, answer in FROM_HOME.items():
-        assert client_codec.decode_from_home(read[name], CLIENT_IDENTITY) == (home, answer)
+    for name in FROM_HOME.keys() & said.keys():
+        assert client_codec.decode_from_home(read[name], CLIENT_IDENTITY) == (home, FROM_HOME[name])
 
 
 @pytest.mark.parametrize("version", VERSIONS)

@@ -122,14 +122,14 @@ class RawClient:
 
     def all(self, kind: type[M], home: str = "") -> list[M]:
         """Every message of this kind heard so far, from one home or all."""
-        return [message for where, message in self.heard if type(message) is kind and home in ("", where)]
+        return [message for where, message in self.heard if isinstance(message, kind) and home in ("", where)]
 
     def next(self, kind: type[M], where: Callable[[M], bool] = lambda message: True) -> M:
         """The first one of this kind from now on."""
         start = len(self.heard)
 
         def found() -> M | None:
-            return next((m for _, m in self.heard[start:] if type(m) is kind and where(m)), None)
+            return next((m for _, m in self.heard[start:] if isinstance(m, kind) and where(m)), None)
 
         message: M = self.until(found, f"a {kind.__name__}")
         return message

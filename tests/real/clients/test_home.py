@@ -25,6 +25,7 @@ from coord.wire.client_messages import (
     LockNews,
     Renew,
     Renewed,
+    RenewedWithAge,
     Replies,
     Submit,
     Taken,
@@ -155,6 +156,26 @@ def test_the_order_holds_across_a_change_of_leader(three: Group, make_client: Ma
     assert revisions == sorted(revisions), "not in order"
     entry = three.nodes[other].config.entry("k", linearizable=True)
     assert entry is not None and entry.version == 300, "not each was done once"
+
+
+@pytest.mark.parametrize(("speaks", "kind"), [(1, Renewed), (NEWEST, RenewedWithAge)])
+def test_a_renewal_tells_the_age_to_clients_that_know_of_it(
+    three: Group, make_client: Maker, speaks: int, kind: type[Renewed]
+) -> None:
+    _, home, _ = homes(three)
+    core = three.nodes[home]._caller.running_loop().engine.core
+    until(lambda: core.membership.protocol == NEWEST, "the newest version is in force")
+    client = make_client()
+    client.identity = client.identity._replace(speaks=speaks)
+    client.open(home, ttl=60.0)
+
+    def renewed() -> list[Renewed]:
+        client.say(home, Renew(client.session, 1))  # again and again: a change of the leader loses it
+        client.hear_for(0.05)
+        return client.all(Renewed)
+
+    until(renewed, "a renewal is acknowledged")
+    assert {type(message) for message in client.all(Renewed)} == {kind}
 
 
 def test_renewals_share_a_message_and_keep_sessions_alive(three: Group, make_client: Maker) -> None:

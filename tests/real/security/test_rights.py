@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -79,6 +82,45 @@ def test_locks_and_elections(enter: Callable[..., coord.Client]) -> None:
     with pytest.raises(coord.LockTimeout, match="does not let it lock 'election:other'"), one.election("other").lead(1):
         raise AssertionError("it leads")
     refused("write 'k'", lambda: one.config.put("k", 1))
+
+
+def _await_newest(locked: Locked) -> None:
+    replicas = [node._caller.running_loop().engine for node in locked.nodes.values()]
+    until(lambda: all(one.machine.protocol == NEWEST for one in replicas), "all members are known to speak it")
+
+
+def test_registers_and_decisions(locked: Locked, enter: Callable[..., coord.Client]) -> None:
+    _await_newest(locked)
+    locked.nodes["a"].register("config/url").set("x")
+    jobs = enter("jobs", "read=config/", "write=jobs/")
+    assert (jobs.register("jobs/count").increment(), jobs.decide("jobs/1", "me")) == (1, "me")
+    refused("write 'config/url'", lambda: jobs.register("config/url").set("y"))
+    refused("write 'config/url'", jobs.register("config/url").delete)
+    refused("write 'config/1'", lambda: jobs.decide("config/1", "me"))
+    refused("write 'config/1'", lambda: jobs.forget("config/1"))
+    refused("read 'other'", jobs.register("other").get)
+    refused("read 'other'", lambda: jobs.decided("other"))
+    assert jobs.register("config/url").get() == "x"
+
+
+def test_two_phase_commits(locked: Locked, enter: Callable[..., coord.Client], tmp_path: Path) -> None:
+    def order(client: coord.Client, key: str) -> None:
+        with client.transaction() as tx:
+            tx.enlist(database, name="orders")
+            database.execute("INSERT INTO orders VALUES (?)", (key,))
+            tx.put(key, 1)
+
+    _await_newest(locked)
+    may, may_not = enter("may", "write=jobs/", "lock=coord/transactions/"), enter("not", "write=jobs/")
+    with closing(sqlite3.connect(tmp_path / "orders.db")) as database:
+        database.execute("CREATE TABLE orders (key)")
+        order(may, "jobs/1")
+        for client, key in (may, "other"), (may_not, "jobs/2"):
+            with pytest.raises(coord.CoordError, match="does not let it"):
+                order(client, key)
+        assert database.execute("SELECT key FROM orders").fetchall() == [("jobs/1",)]
+    assert may.config.keys("jobs/") == ["jobs/1"]
+    refused("lock 'coord/transactions/'", may_not.transactions.in_doubt)
 
 
 def test_one_who_only_reads_observes(locked: Locked, enter: Callable[..., coord.Client]) -> None:

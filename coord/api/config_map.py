@@ -10,8 +10,10 @@ What must not live here: what a command does (`coord.machine`), sending it (`coo
 from __future__ import annotations
 
 import logging
+import weakref
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any
@@ -365,8 +367,8 @@ class ConfigMap(MutableMapping[str, Any]):
         on a thread for callbacks, one at a time; an exception is logged and the watch goes on.
 
         `exact`: only the key `prefix` itself. `on_end`: called once when the watch has ended, on the thread for
-        callbacks, after the last `callback`: with None after `close`, else with the reason, such as `Compacted` or
-        `ClosedError`. It is not called if this call raises.
+        callbacks, after the last `callback`: with None after `close`, or once nobody keeps a watch that has no
+        `callback`; else with the reason, such as `Compacted` or `ClosedError`. It is not called if this call raises.
         """
         if on_end is not None and not callable(on_end):
             raise TypeError(f"on_end={on_end!r}: expected a function of one argument, or None")
@@ -376,7 +378,15 @@ class ConfigMap(MutableMapping[str, Any]):
         notify = None if callback is None else lambda watch: deliver_soon(dispatcher, watch, callback)
         watch = open_watch(self._caller, prefix, from_revision, initial, conflate, timeout, notify, exact)
         if on_end is not None:
-            watch.when_over(lambda error: dispatcher.run(partial(on_end, error)))
+            untold = [on_end]
+
+            def tell(error: CoordError | None) -> None:
+                with suppress(IndexError):
+                    dispatcher.run(partial(untold.pop(), error))
+
+            watch.when_over(tell)
+            # Without a callback it also ends by being dropped, as when a `for` over it is left.
+            weakref.finalize(watch, tell, None).atexit = False
         return watch
 
     # -- within
@@ -556,7 +566,7 @@ class Transaction:
 
     def _check_open(self) -> None:
         if self._done:
-            raise RuntimeError("this transaction has been committed; begin another")
+            raise RuntimeError("this transaction is over; begin another")
 
 
 def changes_of(transaction: Transaction) -> tuple[Any, ...]:

@@ -113,6 +113,8 @@ def outcome(reply: Any, config: Reader) -> tuple[int, int, int]:
         )
     if reply[:2] == (replies.QUOTA, "prefix_keys"):
         raise QuotaExceeded(f"more than {reply[2]} keys have this prefix; nothing was changed; use longer prefixes")
+    if reply[:2] == (replies.QUOTA, "transactions"):
+        raise QuotaExceeded(f"the group has {reply[2]} unfinished transactions; nothing was changed; see coord txn ls")
     if status == replies.QUOTA:
         raise QuotaExceeded(f"the write would exceed the limit max_{reply[1]}={reply[2]}; nothing was changed")
     if status == replies.HOLD_GONE:

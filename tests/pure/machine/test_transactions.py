@@ -7,6 +7,8 @@ from itertools import permutations
 import msgpack
 import pytest
 
+from coord import QuotaExceeded
+from coord.api.config_writes import outcome
 from coord.machine import command_checks, commands, replies
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import MAGIC, DamagedState, read_state
@@ -60,6 +62,14 @@ def test_no_command_leaves_a_state_that_cannot_be_read_back(number):
     for command in spoiled(command_checks.decode(COMMANDS[number])):
         machine = machine_after(*COMMANDS[:number], msgpack.packb(command))
         assert read_state(machine.cut().chunks()).digest() == machine.state_hash
+
+
+def test_too_many_unfinished_transactions(monkeypatch):
+    monkeypatch.setattr("coord.machine.transaction_commands.RECORDS_MAX", 0)
+    machine = machine_after()
+    with pytest.raises(QuotaExceeded, match=r"unfinished transactions; nothing was changed; see coord txn ls"):
+        outcome(apply(machine, COMMANDS[0]), machine.store)
+    assert not machine.transactions.records
 
 
 def test_a_snapshot_keeps_held_keys_and_locks():

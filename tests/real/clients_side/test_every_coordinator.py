@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from contextlib import suppress
 from queue import SimpleQueue
 
@@ -108,6 +109,18 @@ def test_the_end_of_a_watch_is_told_once(here, callback):
     assert isinstance(ends.get(timeout=PATIENCE), coord.ClosedError)
     stopped.close()
     assert ends.empty()
+
+
+def test_the_end_of_a_watch_that_nobody_keeps_is_told(here):
+    ends = SimpleQueue()
+    assert list(here.config.watch("none/", timeout=0.01, on_end=ends.put)) == []
+
+    def is_told():
+        gc.collect()
+        return not ends.empty()
+
+    until(is_told, "its end is told")
+    assert ends.get() is None
 
 
 def test_a_watch_that_falls_behind_ends_after_its_last_event(here, monkeypatch):

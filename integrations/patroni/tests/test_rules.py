@@ -68,3 +68,12 @@ def test_a_dismissal_moves_away_nothing_that_is_still_needed(monkeypatch, tmp_pa
     with pytest.raises(coord.ConfigurationError, match="nothing was moved"):
         joining.enter(Settings("a", [], bind="tcp://127.0.0.1:7400", data_dir=str(folder), **files))
     assert list(tmp_path.iterdir()) == [folder] and (folder / inside).exists()
+
+
+def test_a_folder_that_cannot_be_moved_aside_is_refused_with_advice(monkeypatch, tmp_path):
+    (tmp_path / "patroni-group").write_text("id")
+    monkeypatch.setattr(Settings, "for_member", lambda self: {})
+    monkeypatch.setattr(joining, "_look", lambda *_: SimpleNamespace(members=[], cluster_id="id"))
+    monkeypatch.setattr(joining.Path, "rename", Mock(side_effect=OSError("Device or resource busy")))
+    with pytest.raises(coord.ConfigurationError, match="resource busy; empty it"):
+        joining.enter(Settings("a", [], bind="tcp://127.0.0.1:7400", data_dir=str(tmp_path)))

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import logging
-import os
-import tempfile
+import secrets
 import time
 from itertools import chain
 from pathlib import Path
@@ -107,6 +106,12 @@ def _set_aside(settings: Settings, directory: Path, group_id: str) -> None:
                     f"this member was dismissed, and its data_dir {directory} also holds {needed}; nothing was moved; "
                     "give coord.data_dir an empty folder of its own"
                 )
-        aside = tempfile.mkdtemp(prefix=f"{directory.name}.dismissed-", dir=directory.parent)
-        os.replace(directory, aside)
+        aside = directory.with_name(f"{directory.name}.dismissed-{secrets.token_hex(4)}")
+        try:
+            directory.rename(aside)
+        except OSError as error:  # as for a mount point
+            raise coord.ConfigurationError(
+                f"this member was dismissed, and its data_dir cannot be moved aside: {error}; empty it, or give "
+                "coord.data_dir a folder within one that Patroni may write"
+            ) from error
         _log.warning("this member was dismissed, and joins anew; its old data is in %s, and may be deleted", aside)

@@ -351,7 +351,7 @@ class Replica(ShortTurn):
             return
         if self._outbox_term != core.term:
             self.restart_outbox()
-        self.service.flush()
+        self.service.renewals.flush()
         if self.outbox and core.role == LEADER:
             if core.accepting:
                 self.outbox.local(lambda entries: core.propose(self.now, entries))

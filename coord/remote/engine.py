@@ -248,13 +248,13 @@ class Remote(HomeConnection):
         try:
             envelope = decode_from_home(frame, self.identity)
         except BadFrame as error:
-            if self.counters.dropped(error.reason):
-                _log.warning("%s: dropped a frame: %s (first of its kind)", self.identity.name, error)
             if error.reason == "cluster" and address == selector.home and not self.identity.group_number:
                 # The home was of no group yet, and has since been taken into one.
                 self._lose_home("it was taken into a group", first=address)
                 self.identity = self.identity._replace(fingerprint=0)
                 return
+            if self.counters.dropped(error.reason):
+                _log.warning("%s: dropped a frame: %s (first of its kind)", self.identity.name, error)
             if error.reason == "cluster":
                 self.strangers.add(address)
                 selector.failed(address, "a member of another group, or of this one founded anew", self.now)

@@ -41,6 +41,7 @@ class Client:
         "version",
         "wants_room",
         "watches",
+        "welcomed_as",
     )
 
     def __init__(self, route: bytes, sender: Identity, now: float) -> None:
@@ -55,6 +56,8 @@ class Client:
         #: The process it runs in, if that is on this member's host.
         self.process: Process | None = None
         self.heard_at = now
+        #: The group's fingerprint in the Welcome that it was sent.
+        self.welcomed_as = 0
         #: 0: no session is attached.
         self.session = 0
         #: Whether the session was open when this member last looked.

@@ -18,6 +18,11 @@ class ClientService(Protocol):
         """Clients by the route to them."""
         ...
 
+    @property
+    def sessions(self) -> Mapping[int, Client]:
+        """Clients by their attached session."""
+        ...
+
     def send(self, client: Client, message: ClientMessage) -> bool: ...
 
     def refuse(self, client: Client, what: str, number: int, reason: str) -> None:

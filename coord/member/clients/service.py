@@ -1,21 +1,20 @@
 """What a member does for its attached clients: it takes their commands, answers their questions, and sends them news.
 
 A client's *home* is to it what a leader is to its followers. It takes commands in order, and passes them on in order
-through the member's own outbox. It sends session renewals to the leader, those of one heartbeat together, and only the
-leader acknowledges them. Linearizable questions share the member's one question to the leader.
+through the member's own outbox. Linearizable questions share the member's one question to the leader.
 
 A home keeps nothing for long, and nothing that anybody but the client needs, so any other member can replace it. What
 it has not answered is lost without harm. What it keeps for each client is bounded: commands on their way by number and
 bytes, questions by number, watches by number and by bytes not yet acknowledged. It refuses more than that, and says so.
 
 All of it runs on the loop's thread, without a clock or a socket: `Replica.now` tells the time, `reply` sends.
-What must not live here: answers to questions (`queries`), what watches are told (`subscriptions`).
+What must not live here: answers to questions (`queries`), what watches are told (`subscriptions`), the way of a
+session's renewal (`renewals`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
 from typing import Any
 
 from coord.machine import command_checks, commands, replies
@@ -25,12 +24,12 @@ from coord.member.clients.connections import Client
 from coord.member.clients.dead_owners import DeadOwners
 from coord.member.clients.queries import Asked, QueryService
 from coord.member.clients.rate_limit import Admission
+from coord.member.clients.renewals import Renewals
 from coord.member.clients.subscriptions import SubscriptionService
 from coord.member.clients.welcome import members_of, welcome
 from coord.options import Options
 from coord.raft.batch import ENTRY_OVERHEAD_BYTES, encode_entry
 from coord.raft.messages import AnyMessage, KeepaliveResponses, Keepalives, MemberAlive
-from coord.raft.roles import LEADER
 from coord.security.permissions import Rights
 from coord.system.logs import Log
 from coord.wire.client_codec import decode_from_client, encode, is_client_kind, kind_number
@@ -66,8 +65,6 @@ from coord.wire.client_messages import (
     LongAsk,
     Observe,
     Renew,
-    Renewed,
-    RenewedWithAge,
     Replies,
     Seen,
     Submit,
@@ -77,7 +74,6 @@ from coord.wire.client_messages import (
     pages_of,
 )
 from coord.wire.frame import BadFrame, Identity, group_hash
-from coord.wire.version import active
 
 _log = Log("coord.net")
 
@@ -115,12 +111,10 @@ class Service:
         replica.counters.clients_shed = self.shed
         self.queries: QueryService = QueryService(replica, self)
         self.subscriptions: SubscriptionService = SubscriptionService(replica, self)
+        self.renewals: Renewals = Renewals(replica, self, self.queries.age)
         self.dead_owners: DeadOwners = DeadOwners(replica, self)
         #: Bytes of all clients' entries in the outbox or on their way from there.
         self._bytes = 0
-        #: By session: the number of its newest renewal, for the leader. None is sent before `_renewals_due`.
-        self._renewals: dict[int, int] = {}
-        self._renewals_due = 0.0
         #: What is said of a single command with its reply, or within a heartbeat: the client wakes once for both.
         self._taken: dict[Client, Taken] = {}
         #: The leader, the term and the log index of the membership, as clients were last told.
@@ -132,11 +126,11 @@ class Service:
         self._full_logged = False
 
     def is_busy(self) -> bool:
-        """Whether something waits for `housekeep`, or for a later `flush`."""
+        """Whether something waits for `housekeep`, or for a later `Renewals.flush`."""
         if not self.clients:
             return bool(len(self.dead_owners))
-        waiting = self._renewals or self.queries.is_busy() or self.subscriptions.is_busy() or len(self.dead_owners)
-        return bool(waiting or self._taken) or self._told != self._news()
+        waiting = self.renewals.waiting or self.queries.is_busy() or self.subscriptions.is_busy()
+        return bool(waiting or len(self.dead_owners) or self._taken) or self._told != self._news()
 
     # ----------------------------------------------------------------------------------------------------------------
     # What arrives.
@@ -163,15 +157,16 @@ class Service:
         return self._admission.due()
 
     def _read(self, route: bytes, frame: bytes) -> None:
-        replica = self._replica
+        replica, client = self._replica, self.clients.get(route)
         try:
             sender, message = decode_from_client(frame, replica.identity)
         except BadFrame as error:
-            if replica.counters.dropped(error.reason):
+            # No fault of a client that was welcomed before this member was taken into a group: it says Hello again.
+            is_early = client is not None and client.welcomed_as != replica.identity.fingerprint
+            if not (is_early and error.reason == "cluster") and replica.counters.dropped(error.reason):
                 _log.warning("%s: dropped a client's frame: %s (first of its kind)", replica.identity.name, error)
             self._admission.was_bad(replica.now, route)
             return
-        client = self.clients.get(route)
         if type(message) is Hello:
             self._hello(route, sender, message, len(frame))
         elif client is None or (client.name, client.incarnation) != (sender.name, sender.incarnation):
@@ -183,14 +178,9 @@ class Service:
     def step(self, sender: Identity, message: AnyMessage) -> bool:
         """Take a message between members, if it is about clients; False: it is about something else."""
         if type(message) is Keepalives:
-            if message.term == self._replica.core.term and self._replica.leader_tasks is not None:
-                numbers = dict(message.renewals)
-                self._replica.leader_tasks.renew_all(list(numbers), partial(self._acknowledge, sender.name, numbers))
+            self.renewals.on_keepalives(sender.name, message)
         elif type(message) is KeepaliveResponses:
-            core = self._replica.core
-            if (sender.name, message.term) == (core.leader, core.term) and core.role != LEADER:
-                core.clock_base = max(core.clock_base, message.time)
-            self._renewed(message.time, message.renewals)
+            self.renewals.on_responses(sender.name, message)
         elif type(message) is MemberAlive:
             self.dead_owners.member_alive(sender, message)
         else:
@@ -217,7 +207,7 @@ class Service:
                     self._full_logged = True
                     _log.warning("%s: no room for client %s: max_clients", self._replica.identity.name, sender.name)
         client = known or Client(route, sender, self._replica.now)
-        client.heard_at = self._replica.now
+        client.heard_at, client.welcomed_as = self._replica.now, self._replica.identity.fingerprint
         client.rights = self.rights_of(route, client.name)
         if state == ATTACHED:
             self.clients[route] = client
@@ -406,50 +396,14 @@ class Service:
     def _renew(self, client: Client, message: Renew) -> None:
         if message.session != client.session:
             return
-        self._renewals[message.session] = message.number
+        self.renewals.add(message)
         if message.session not in self._replica.machine.sessions and client.attach is None:
             # The leader may not answer for a session that it ended. It is still asked: this member may be behind.
             index = self._replica.machine.applied_index
             self.send(client, Attached(client.session, index, OVER, [], []))
 
-    def _acknowledge(self, home: str, numbers: dict[int, int], alive: dict[int, bool]) -> None:
-        """Leader: answer the renewals that the member `home` passed on for its clients."""
-        core = self._replica.core
-        rows = [(session, numbers[session], lives) for session, lives in alive.items()]
-        self._replica.send(home, KeepaliveResponses(core.term, core.cluster_time(), rows))
-
-    def _acknowledge_own(self, numbers: dict[int, int], alive: dict[int, bool]) -> None:
-        rows = [(session, numbers[session], lives) for session, lives in alive.items()]
-        self._renewed(self._replica.core.cluster_time(), rows)
-
-    def _renewed(self, time: int, renewals: Iterable[tuple[int, int, bool]]) -> None:
-        age = self.queries.age()
-        for session, number, alive in renewals:
-            if (client := self.sessions.get(session)) is not None:
-                told = session, number, alive, time, client.news
-                with_age = active("renewals with age", self._version_for(client))
-                self.send(client, RenewedWithAge(*told, age) if with_age else Renewed(*told))
-
     # ----------------------------------------------------------------------------------------------------------------
     # What the replica calls.
-
-    def flush(self) -> None:
-        """Send the renewals to the leader. Called while there is one.
-
-        A single renewal goes at once. Those that arrive within a heartbeat after it go together, so that any number of
-        clients costs the leader a few messages and rounds each second. A lease counts from when the client sent its
-        renewal, so the wait never makes it too long.
-        """
-        replica, core = self._replica, self._replica.core
-        if not self._renewals or replica.now < self._renewals_due:
-            return
-        self._renewals_due = replica.now + self._options.heartbeat
-        numbers, self._renewals = self._renewals, {}
-        if core.role != LEADER:
-            assert core.leader is not None
-            replica.send(core.leader, Keepalives(core.term, list(numbers.items())))
-        elif replica.leader_tasks is not None:
-            replica.leader_tasks.renew_all(list(numbers), partial(self._acknowledge_own, numbers))
 
     def publish(self, changed: bool, events: Sequence[LockEvent]) -> None:
         """After each step of the replicated state: tell the clients that it concerns."""
@@ -562,16 +516,13 @@ class Service:
             client.name,
             message,
             recipient_incarnation=client.incarnation,
-            version=self._version_for(client),
+            version=min(client.version, replica.core.membership.protocol),
         )
         replica.counters.frames_sent += 1
         sent = self.reply(client.route, frame)
         if not sent:
             self.shed["unsent"] += 1
         return sent
-
-    def _version_for(self, client: Client) -> int:
-        return min(client.version, self._replica.core.membership.protocol)
 
     def refuse(self, client: Client, what: str, number: int, reason: str) -> None:
         """Tell the client that its request `number` had no effect, and why."""

@@ -70,6 +70,13 @@ def test_one_call_founds_joins_returns_and_replaces(hosts, way, keys):
     hosts.await_voters(c, "abcd")
 
 
+def test_founding_under_attached_clients_warns_of_no_strangers(hosts, caplog):
+    with ThreadPoolExecutor() as pool:
+        for here in list(pool.map(lambda place: hosts.start(place, "open"), "abc")):
+            here.config["k"] = 1
+    assert not [line for line in caplog.messages if "does not belong" in line and "~" in line]
+
+
 @pytest.mark.parametrize("founded_by", ["seeds", "peers"])
 def test_names_are_as_free_as_those_of_hosts(hosts, founded_by):
     hosts.names = {place: f"1{place}.Db_x-y.".ljust(253, "n") for place in "abcd"}

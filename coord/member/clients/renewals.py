@@ -1,0 +1,74 @@
+"""Carries the renewals of clients' sessions from their home to the leader, and its answers back.
+
+Only the leader acknowledges a renewal. A single one goes to it at once. Those that arrive within a heartbeat after that
+go together, so that any number of clients costs the leader a few messages and rounds each second. A lease counts from
+when the client sent its renewal, so the wait never makes it too long.
+
+What must not live here: when the leader may acknowledge one (`coord.member.leader_tasks`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from coord.member.clients.context import ClientService
+from coord.member.clients.queries import Asked
+from coord.raft.messages import KeepaliveResponses, Keepalives
+from coord.raft.roles import LEADER
+from coord.wire.client_messages import Renew, Renewed, RenewedWithAge
+from coord.wire.version import active
+
+
+class Renewals:
+    def __init__(self, replica: Asked, serving: ClientService, age: Callable[[], int]) -> None:
+        """age: returns that of this member's copy, nanoseconds."""
+        self._replica, self._serving, self._age = replica, serving, age
+        #: By session: the number of its newest renewal, for the leader. None is sent before `_due`.
+        self.waiting: dict[int, int] = {}
+        self._due = 0.0
+
+    def add(self, message: Renew) -> None:
+        self.waiting[message.session] = message.number
+
+    def flush(self) -> None:
+        """Send those that wait to the leader, if it is time. Called while there is one."""
+        replica, core = self._replica, self._replica.core
+        if not self.waiting or replica.now < self._due:
+            return
+        self._due = replica.now + replica.options.heartbeat
+        numbers, self.waiting = self.waiting, {}
+        if core.role != LEADER:
+            assert core.leader is not None
+            replica.send(core.leader, Keepalives(core.term, list(numbers.items())))
+        elif replica.leader_tasks is not None:
+            replica.leader_tasks.renew_all(list(numbers), partial(self._acknowledge, None, numbers))
+
+    def on_keepalives(self, home: str, message: Keepalives) -> None:
+        replica = self._replica
+        if message.term == replica.core.term and replica.leader_tasks is not None:
+            numbers = dict(message.renewals)
+            replica.leader_tasks.renew_all(list(numbers), partial(self._acknowledge, home, numbers))
+
+    def on_responses(self, sender: str, message: KeepaliveResponses) -> None:
+        core = self._replica.core
+        if (sender, message.term) == (core.leader, core.term) and core.role != LEADER:
+            core.clock_base = max(core.clock_base, message.time)
+        self._tell(message.time, message.renewals)
+
+    def _acknowledge(self, home: str | None, numbers: dict[int, int], alive: dict[int, bool]) -> None:
+        """Leader: answer the renewals that the member `home` passed on; None: those of its own clients."""
+        core = self._replica.core
+        rows = [(session, numbers[session], lives) for session, lives in alive.items()]
+        if home is None:
+            self._tell(core.cluster_time(), rows)
+        else:
+            self._replica.send(home, KeepaliveResponses(core.term, core.cluster_time(), rows))
+
+    def _tell(self, time: int, renewals: Iterable[tuple[int, int, bool]]) -> None:
+        age, version = self._age(), self._replica.core.membership.protocol
+        for session, number, alive in renewals:
+            if (client := self._serving.sessions.get(session)) is not None:
+                told = session, number, alive, time, client.news
+                with_age = active("renewals with age", min(client.version, version))
+                self._serving.send(client, RenewedWithAge(*told, age) if with_age else Renewed(*told))

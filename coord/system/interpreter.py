@@ -18,7 +18,10 @@ import time
 _USUAL, _SHORT = 0.005, 0.0005
 #: Seconds a long piece of work pauses, some thousand times a second: enough for a waiting thread to take over.
 _BREATH = 50e-6
-#: Seconds after which a pause has ended late, and how many pauses are looked at.
+#: Seconds of a pause that looks for a computing thread. On a crowded machine that thread needs some milliseconds to get
+#: a processor, and only then takes the interpreter.
+_PAUSE = 0.005
+#: Seconds by which such a pause has to end late, and how many are looked at.
 _LATE, _PAUSES = _SHORT * 0.8, 9
 #: The share of a processor that a computing thread gets at least, also where several compete for each.
 _SHARE = 0.25
@@ -61,14 +64,14 @@ class Rivals:
         now, used = time.perf_counter(), time.process_time()
         share = (used - self._used) / max(now - self._looked_at, 1e-9)
         self._looked_at, self._used = now, used
-        return share > _SHARE and sum(_pause() > _LATE for _ in range(_PAUSES)) > _PAUSES / 2
+        return share > _SHARE and sum(_lateness() > _LATE for _ in range(_PAUSES)) > _PAUSES / 2
 
 
-def _pause() -> float:
-    """Seconds that a pause took."""
+def _lateness() -> float:
+    """Seconds by which a pause ended late."""
     began = time.perf_counter()
-    breathe()
-    return time.perf_counter() - began
+    time.sleep(_PAUSE)
+    return time.perf_counter() - began - _PAUSE
 
 
 def forget_all() -> None:

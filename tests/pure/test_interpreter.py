@@ -1,5 +1,6 @@
 """Whoever waits for coord gets the interpreter sooner, and the host's setting is back when nobody does."""
 
+import math
 import sys
 import threading
 
@@ -89,3 +90,32 @@ def test_threads_that_come_and_go_leave_it_as_it_was():
     for thread in threads:
         thread.join()
     assert sys.getswitchinterval() == USUAL
+
+
+class Machine:
+    """Stands in for `time`, in a process with a thread that takes the interpreter once that was free for `delay`."""
+
+    def __init__(self, share, delay):
+        self.now, self.share, self.delay = 0.0, share, delay
+
+    def perf_counter(self):
+        return self.now
+
+    def process_time(self):
+        return self.now * self.share
+
+    def sleep(self, seconds):
+        self.now += seconds + (0.005 if seconds > self.delay else 0.0001)
+
+
+@pytest.mark.parametrize(
+    ("share", "delay", "found"),
+    [(1.0, 0.0, True), (0.6, 0.003, True), (1.0, math.inf, False), (0.05, 0.0, False)],
+    ids=["it computes", "it waits for a processor first", "it computes in C", "only the machine is busy"],
+)
+def test_a_computing_thread_is_found(monkeypatch, share, delay, found):
+    machine = Machine(share, delay)
+    monkeypatch.setattr(interpreter, "time", machine)
+    rivals = interpreter.Rivals()
+    machine.now += 2.0
+    assert rivals.compute() == found

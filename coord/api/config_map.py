@@ -566,7 +566,7 @@ class Transaction:
 
     def _check_open(self) -> None:
         if self._done:
-            raise RuntimeError("this transaction is over; begin another")
+            raise RuntimeError("this transaction has been committed or rolled back; begin another")
 
 
 def changes_of(transaction: Transaction) -> tuple[Any, ...]:

@@ -273,10 +273,10 @@ class Client(Coordinator):
 def _stop_forgotten(loop: Loop) -> None:
     """Nobody refers to a client any more, or to anything that it has made, and its session holds nothing."""
     if loop.running:
+        loop.stop_soon(_FORGOTTEN_SECONDS)  # first, because the warning may be raised as an error
         warnings.warn(
             f"client {loop.name!r} was never stopped; use it in a with statement", ResourceWarning, stacklevel=2
         )
-        loop.stop_soon(_FORGOTTEN_SECONDS)
 
 
 def _member(

@@ -12,6 +12,7 @@ import threading
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -72,10 +73,11 @@ def test_probes_follow_what_happens_to_a_group() -> None:
         early = group.make("a")
         assert look(early, "/livez") == (200, "ok\n")
         assert look(early, "/readyz") == (503, "'a' is not started\n")
-        try:
+        with ExitStack() as stack:
+            stack.callback(group.close)
             group.start()
             leader, (follower, other) = group.leader(), group.followers()
-            client = coord.connect([group.peers[follower.name]])
+            client = stack.enter_context(coord.connect([group.peers[follower.name]]))
             assert [look(leader, path)[0] for path in ("/livez", "/readyz", "/leader")] == [200, 200, 200]
             assert look(follower, "/readyz") == (200, "ok\n")
             assert look(follower, "/leader") == (503, f"{leader.name} leads\n")
@@ -83,8 +85,8 @@ def test_probes_follow_what_happens_to_a_group() -> None:
             assert look(client, "/leader") == (503, f"{leader.name} leads\n")
 
             group.stop(leader.name, other.name)
-            until(lambda: look(follower, "/readyz")[0] == 503, "it misses the others")
-            assert look(follower, "/leader")[0] == 503
+            # The leader may have handed over to it, and then it leads until it misses its majority.
+            until(lambda: look(follower, "/readyz")[0] == look(follower, "/leader")[0] == 503, "it misses the others")
             assert look(follower, "/livez") == (200, "ok\n"), "to start it again would help nobody"
             assert look(client, "/livez") == (200, "ok\n")
 
@@ -92,9 +94,6 @@ def test_probes_follow_what_happens_to_a_group() -> None:
             assert "stopped" in look(follower, "/livez")[1]
             until(lambda: look(client, "/readyz")[0] == 503, "it misses its member")
             assert look(client, "/livez") == (200, "ok\n")
-            client.stop()
-        finally:
-            group.close()
 
 
 def test_a_report_says_what_the_group_holds(alone: coord.Node) -> None:

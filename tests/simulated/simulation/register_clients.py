@@ -6,6 +6,7 @@ from functools import partial
 from itertools import count
 
 from coord.engine.engine import Submission
+from coord.machine.roster import Roster, is_majority
 from coord.machine.values import pack
 from coord.paxos.operations import ANY, COLLECT, GET, INCREMENT, OK, SET, Call
 from coord.testing.chance import stream
@@ -44,7 +45,13 @@ class RegisterClients:
 
     def unfinished(self):
         """In peace every key is read once more."""
-        if not any(process.replica.machine.roster.epoch for process in self._world.alive()):
+        alive = [process.replica for process in self._world.alive()]
+        roster = max((replica.machine.roster for replica in alive), default=Roster())
+        running = {replica.identity.incarnation for replica in alive}
+        left = [seat.number for seat in roster.seats if seat.incarnation in running]
+        # Faults spare a majority of the voters. While the acceptors change to those, the old ones may lose theirs for
+        # good, and then the registers stand still, as docs/registers.md says.
+        if not roster.epoch or (roster.incoming and not is_majority(left, roster.acceptors)):
             return []
         unread = []
         for key in self.history:

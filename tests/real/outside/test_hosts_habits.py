@@ -51,7 +51,7 @@ def test_a_client_that_nobody_refers_to_ends(address: str) -> None:
     assert [warning.category for warning in said] == [ResourceWarning]
 
 
-FORGOTTEN = """
+DROPPED = """
 import gc, sys, coord
 client = coord.connect(sys.argv[1])
 loop = client._caller.loop
@@ -62,7 +62,7 @@ while not loop.outlast(0.05):
 
 
 def test_also_where_warnings_are_errors(address: str) -> None:
-    command = [sys.executable, "-W", "error::ResourceWarning", "-c", FORGOTTEN, address]
+    command = [sys.executable, "-W", "error::ResourceWarning", "-c", DROPPED, address]
     environment = {**os.environ, "PYTHONPATH": search_path()}
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE)
     assert done.returncode == 0 and "never stopped" in done.stderr, done.stderr

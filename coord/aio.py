@@ -61,6 +61,9 @@ T = TypeVar("T")
 #: Threads for calls that block; further calls queue.
 _THREADS = 32
 
+# Programs know it by this name, and tools that list what a module offers go by `__module__`.
+Watch.__module__ = __name__
+
 
 def Node(*arguments: Any, **settings: Any) -> Coordinator:
     """A member of a group; takes the arguments of `coord.Node`. `async with`, or `start`, starts it."""
@@ -307,7 +310,7 @@ class ConfigMap:
         ends it, the `async for` raises the reason."""
         return Watch(
             partial(open_watch, self._coordinator.caller, prefix, from_revision, initial, conflate, None, exact=exact),
-            self._coordinator.call,
+            self._coordinator,
         )
 
     async def _write(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None) -> tuple[int, int, int]:

@@ -9,10 +9,17 @@ import asyncio
 import weakref
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import Protocol
 
 from coord.engine import watches
 from coord.engine.watches import Event
 from coord.system.event_loops import tell
+
+
+class _Coordinator(Protocol):
+    def call(self, function: Callable[[], watches.Watch], /) -> Awaitable[watches.Watch]:
+        """Run it on a thread."""
+        ...
 
 
 class _Feed:
@@ -39,10 +46,8 @@ class Watch:
     """An asynchronous iterator of events. If a wait for an event is cancelled, the next one goes on from there.
     `close`, or the end of an `async with`, ends the watch; so does the garbage collector."""
 
-    def __init__(
-        self, begin: Callable[[Callable[[object], None]], watches.Watch], call: Callable[..., Awaitable[watches.Watch]]
-    ) -> None:
-        self._call = call
+    def __init__(self, begin: Callable[[Callable[[object], None]], watches.Watch], of: _Coordinator) -> None:
+        self._call = of.call
         self._news = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._feed = _Feed(partial(begin, partial(_tell_of_news, weakref.ref(self))))

@@ -437,3 +437,7 @@ def test_no_thread_is_left_behind() -> None:
     before = set(threading.enumerate())
     run(main())
     until(lambda: not [thread for thread in threading.enumerate() if thread not in before and "coord" in thread.name])
+
+
+def test_its_watch_has_the_name_that_it_was_released_with() -> None:
+    assert repr(coord.aio.Watch) == "<class 'coord.aio.Watch'>"

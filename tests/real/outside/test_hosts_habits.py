@@ -167,6 +167,8 @@ def test_no_handle_can_be_pickled(tmp_path: Path) -> None:
 BELOW = """
 import ctypes, os, sys, coord
 here = coord.open(data_dir=sys.argv[1], registry=None, on_fork=sys.argv[2])
+# If another thread has asked for the interpreter, the child would wait for ever for it to take over.
+sys.setswitchinterval(60)
 here.config["x"] = 0
 if not ctypes.PyDLL(None).fork():
     for ask in (lambda: here.config["x"], lambda: here.config.update("x", lambda x: x + 1)):
@@ -189,6 +191,7 @@ def test_a_fork_that_python_does_not_know_of(tmp_path: Path, on_fork: str, said:
         capture_output=True,
         text=True,
         check=False,
+        timeout=PATIENCE,
     )
     assert done.stdout == said, done.stderr
 

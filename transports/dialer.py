@@ -14,12 +14,14 @@ from typing import Any
 
 import zmq
 
+from coord.system.green_threads import instead_of_threads
 from coord.transports import contexts
 from coord.transports.address import Target
 from coord.transports.base import Arrival
 from coord.transports.link import Link, Services
 from coord.transports.poller import Poller
 from coord.transports.router import RECEIVE_BYTES
+from coord.transports.side import Side, SideConnection
 from coord.transports.zeromq import ZeroMQTransport
 
 
@@ -38,6 +40,7 @@ class Dialer(ZeroMQTransport):
         #: Links that may have something to read; and links used for sending since they were last checked for that.
         self._heard: dict[Link, None] = {}
         self._used: dict[Link, None] = {}
+        self.side = Side(self._max_frame_bytes, self._clock)
 
     def _take_context(self) -> zmq.Context[zmq.Socket[bytes]]:
         return contexts.take()
@@ -74,6 +77,17 @@ class Dialer(ZeroMQTransport):
 
     def reply(self, route: bytes, frame: bytes) -> bool:
         return self.send(route.decode(errors="replace"), frame)
+
+    def take_side(self, peer: str) -> SideConnection | None:
+        """From any thread: the side connection to the peer, if it has a direct one. Put it back to `side`."""
+        link = self._links.get(peer)
+        # Greenlets do not wait for the interpreter, and so gain nothing.
+        if link is None or instead_of_threads():
+            return None
+        direct, target = link.direct, link.reached
+        if direct is None or direct.socket is None or target is None:
+            return None
+        return self.side.take(direct, target.endpoint)
 
     def patience(self, timeout: float) -> float:
         # Sending to a socket may clear its descriptor's signal that something has arrived, so check here.
@@ -119,10 +133,12 @@ class Dialer(ZeroMQTransport):
         return arrived
 
     def close(self) -> None:
+        self.side.close()
         super().close()
         self._heard, self._used = {}, {}
 
     def abandon(self) -> None:
+        self.side.close()
         super().abandon()
         contexts.abandon()
         self._heard, self._used = {}, {}

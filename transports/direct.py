@@ -28,7 +28,7 @@ from coord.transports.room import is_plenty
 #: The only frame on a connection of libzmq beside a direct one. Without it, that would pass for a stranger's.
 BESIDE = b"\0direct"
 
-_LENGTH = struct.Struct("<I")
+LENGTH = struct.Struct("<I")
 _CREDENTIALS = struct.Struct("=iII")
 #: Linux gives this number to all users of other user namespaces, so it proves nothing.
 _NOBODY = 65534
@@ -54,7 +54,7 @@ class Connection:
     def send(self, frame: bytes) -> bool:
         """False: it is dropped, because too much waits or the peer is gone. Only while there is a `socket`."""
         assert self.socket is not None
-        data = _LENGTH.pack(len(frame)) + frame
+        data = LENGTH.pack(len(frame)) + frame
         if self._unsent:
             if len(self._unsent) > _BACKLOG_FRAMES * self._direct.longest:
                 return False
@@ -91,9 +91,9 @@ class Connection:
         if (not unread or not self._cut(limit, arrived)) and self.socket is not None:
             data = self._direct.read(self.socket)
             if data:
-                size = len(data) - _LENGTH.size
-                if not unread and 0 <= size <= self._direct.longest and _LENGTH.unpack_from(data)[0] == size:
-                    arrived.append((self.route, data[_LENGTH.size :]))
+                size = len(data) - LENGTH.size
+                if not unread and 0 <= size <= self._direct.longest and LENGTH.unpack_from(data)[0] == size:
+                    arrived.append((self.route, data[LENGTH.size :]))
                     return False
                 unread += data
                 return self._cut(limit, arrived) == limit
@@ -105,15 +105,15 @@ class Connection:
     def _cut(self, limit: int, arrived: list[Arrival]) -> int:
         """Move whole frames from what was read to `arrived`; returns how many."""
         unread, count = self._unread, 0
-        while count < limit and len(unread) >= _LENGTH.size:
-            (size,) = _LENGTH.unpack_from(unread)
+        while count < limit and len(unread) >= LENGTH.size:
+            (size,) = LENGTH.unpack_from(unread)
             if size > self._direct.longest:
                 self._direct.dropped["oversize"] += 1
                 self.close()
-            end = _LENGTH.size + size
+            end = LENGTH.size + size
             if len(unread) < end:
                 break
-            arrived.append((self.route, bytes(unread[_LENGTH.size : end])))
+            arrived.append((self.route, bytes(unread[LENGTH.size : end])))
             del unread[:end]
             count += 1
         return count
@@ -147,10 +147,17 @@ class Direct:
         self.readable: dict[Connection, None] = {}
         #: Those that others made, by route.
         self.accepted: dict[bytes, Connection] = {}
+        #: The routes of the side connections among them.
+        self._sides: set[bytes] = set()
         self._wanted = wanted and sys.platform == "linux"
         self._connections: set[Connection] = set()
         self._listeners: list[socket.socket] = []
         self._numbers = itertools.count()
+
+    @property
+    def beside(self) -> int:
+        """How many of libzmq's connections to this end have a direct one beside them."""
+        return len(self.accepted) - len(self._sides)
 
     def listen(self, endpoint: str, paths: Paths) -> None:
         """Accept connections beside those to this endpoint of libzmq, if that can be. A path must be claimed."""
@@ -168,7 +175,7 @@ class Direct:
 
     def _accept(self, listener: socket.socket) -> None:
         try:
-            accepted, _ = listener.accept()
+            accepted, name = listener.accept()
         except BlockingIOError:
             return
         except OSError:
@@ -176,33 +183,26 @@ class Direct:
             self._stop_listening(listener)
             return
         # libzmq's own routes have 5 bytes, and it lets no peer choose one of more than 255.
-        connection = self._adopt(accepted, b"%256d" % next(self._numbers))
-        if connection is not None:
+        if _set_up(accepted) and (connection := self._adopt(accepted, b"%256d" % next(self._numbers))) is not None:
             self.accepted[connection.route] = connection
             self.readable[connection] = None
+            if name:
+                self._sides.add(connection.route)
 
     def dial(self, endpoint: str, route: bytes) -> Connection | None:
         """Connect to the process at this endpoint of libzmq; None if that cannot be. route: of what comes back."""
-        if not self._wanted:
-            return None
-        try:
-            return self._adopt(socket.socket(socket.AF_UNIX), route, _name_beside(endpoint))
-        except OSError:
-            return None
+        connected = _dial(endpoint, named=False) if self._wanted else None
+        return None if connected is None else self._adopt(connected, route)
 
-    def _adopt(self, opened: socket.socket, route: bytes, connect_to: str = "") -> Connection | None:
+    def _adopt(self, connected: socket.socket, route: bytes) -> Connection | None:
         """Make a connection of the socket, or close it."""
-        with suppress(OSError):
-            if is_plenty(opened.fileno()):
-                opened.setblocking(False)
-                if connect_to:
-                    opened.connect(connect_to)
-                if user_of(opened) == os.geteuid() != _NOBODY:
-                    connection = Connection(self, opened, route)
-                    self._connections.add(connection)
-                    return connection
-        opened.close()
-        return None
+        try:
+            connection = Connection(self, connected, route)
+        except OSError:
+            connected.close()
+            return None
+        self._connections.add(connection)
+        return connection
 
     def receive(self, limit: int) -> list[Arrival]:
         """Up to `limit` frames, with a fair share for each connection."""
@@ -231,6 +231,7 @@ class Direct:
         self._connections.discard(connection)
         self.readable.pop(connection, None)
         self.accepted.pop(connection.route, None)
+        self._sides.discard(connection.route)
 
     def _stop_listening(self, listener: socket.socket) -> None:
         self._listeners.remove(listener)
@@ -250,6 +251,39 @@ class Direct:
                 opened.close()
         self.readable.clear()
         self.accepted.clear()
+
+
+def dial_side(endpoint: str) -> socket.socket | None:
+    """A socket for a side connection to the process at this endpoint of libzmq; None if that cannot be. It has a name,
+    by which that process tells it from a connection that is beside one of libzmq."""
+    return _dial(endpoint, named=True)
+
+
+def _dial(endpoint: str, *, named: bool) -> socket.socket | None:
+    try:
+        opened = socket.socket(socket.AF_UNIX)
+    except OSError:
+        return None
+    return opened if _set_up(opened, _name_beside(endpoint), named=named) else None
+
+
+def _set_up(opened: socket.socket, connect_to: str = "", *, named: bool = False) -> bool:
+    """False: the socket is closed, since descriptors are scarce, or no process of this user is at its other end."""
+    is_fit = False
+    try:
+        if is_plenty(opened.fileno()):
+            opened.setblocking(False)
+            if named:
+                opened.bind("")  # the system draws a name
+            if connect_to:
+                opened.connect(connect_to)
+            is_fit = user_of(opened) == os.geteuid() != _NOBODY
+    except OSError:
+        is_fit = False
+    finally:
+        if not is_fit:
+            opened.close()
+    return is_fit
 
 
 def user_of(connected: socket.socket) -> int:

@@ -98,7 +98,6 @@ class Link:
         "_probe_at",
         "_probe_pause",
         "_probes_left",
-        "_reached",
         "_resolve_at",
         "_resolve_pause",
         "_services",
@@ -108,6 +107,7 @@ class Link:
         "due",
         "key",
         "peer",
+        "reached",
         "resolved",
         "send",
         "up",
@@ -128,7 +128,7 @@ class Link:
         self._monitor: zmq.Socket[bytes] | None = None
         self._target: Target | None = None
         #: Where the last connection led.
-        self._reached: Target | None = None
+        self.reached: Target | None = None
         self._probe: Probe | None = None
         self._probe_at = math.inf
         self._probe_pause = PROBE_PAUSE
@@ -177,7 +177,7 @@ class Link:
     def doubt(self, patience: float) -> None:
         """As `Transport.doubt`. Only at a target where the peer was reached: elsewhere silence proves nothing. It need
         not be connected now, since libzmq takes a connection for lost after some seconds of silence."""
-        if self._target is None or self._target != self._reached:
+        if self._target is None or self._target != self.reached:
             return
         self._end_inquiry()
         self._inquiry = Inquiry(
@@ -370,7 +370,7 @@ class Link:
         assert self._dealer is not None
         self._stop_probing()
         self.up = True
-        self._reached = self._target
+        self.reached = self._target
         self._denied.clear()
         self._denied_why = ""
         self.send = sender(self._dealer)

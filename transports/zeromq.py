@@ -406,7 +406,7 @@ class ZeroMQTransport:
             timeout = 0.0
         if router is not None and callers is not None:
             if now >= callers.due:
-                timeout = min(timeout, callers.mind(now, router.messages_wait, len(self._direct.accepted)))
+                timeout = min(timeout, callers.mind(now, router.messages_wait, self._direct.beside))
                 self._paths.mind(now)
                 self._direct.make_room(callers.newest)
             if router.readable:

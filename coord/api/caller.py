@@ -16,7 +16,7 @@ from typing import Any, NoReturn, Protocol
 from coord.api.config_writes import check_revision
 from coord.api.status import Status
 from coord.engine.loop import Loop
-from coord.engine.proposals import EXPIRED, WITHDRAWN, Maker
+from coord.engine.proposals import EXPIRED, WITHDRAWN, Maker, Proposal
 from coord.engine.reads import Read
 from coord.engine.view import Reader, View
 from coord.errors import ClosedError, CoordError, ForkedError, QueueFull
@@ -50,6 +50,8 @@ class Caller:
 
     #: What handles read the group's state through; set once there is a loop.
     view: View
+    #: A client's way to make a side call: `coord.api.side_caller.call_aside`.
+    aside: Callable[[Loop, Proposal, float], Any] | None = None
 
     def __init__(
         self, name: str, group: str, options: Options, status: Callable[[], Status], owner: str | None = None
@@ -181,10 +183,15 @@ class Caller:
         seconds = self._seconds(timeout)
         deadline = loop.clock() + seconds
         waiter = loop.waiter()
-        proposal = loop.propose(maker, arguments, waiter.done, seconds)
+        aside = self.aside
+        proposal = (loop.propose if aside is None else loop.begin)(maker, arguments, waiter.done, seconds)
         if proposal is None:
             raise QueueFull(_QUEUE_FULL.format(loop.engine.unanswered))
         try:
+            if aside is not None:
+                if (reply := aside(loop, proposal, deadline)) is not None:
+                    return reply
+                loop.send(proposal)
             answered = waiter.wait(deadline - loop.clock())
         except BaseException:
             # KeyboardInterrupt, or an exception some library throws into threads: leave nothing waiting behind.

@@ -17,6 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord.api.caller import Caller
+from coord.api.side_caller import call_aside
 from coord.engine.proposals import Proposal
 from coord.engine.view import Answered, Following, HoldName, Later, LockFacts, Reader, Sighting, late, too_stale
 from coord.engine.watches import Watch
@@ -41,7 +42,7 @@ from coord.remote.engine import Remote
 from coord.remote.queries import Query
 from coord.remote.subscriptions import BEGINNING, Mirror, WatchSink
 from coord.security.permissions import not_allowed
-from coord.system.threads import fresh
+from coord.system.threads import Highest, fresh
 from coord.wire.client_messages import COMPACTED, DENIED, LATE, NOT_LEADER, OK, REFUSED, Answer, KeyRow
 from coord.wire.owner_names import shown
 
@@ -61,7 +62,7 @@ class Cache:
     def __init__(self, prefix: str) -> None:
         self.prefix = prefix
         self.mirror = Mirror(_nothing, _ignored)
-        self.must_see = 0
+        self.must_see = Highest()
 
     def covers(self, text: str) -> bool:
         return text.startswith(self.prefix)
@@ -82,6 +83,7 @@ class RemoteView:
         """Must not be used before the loop runs."""
         self._caller = caller
         self._loop = loop
+        caller.aside = call_aside
         self.caches = [Cache(prefix) for prefix in caches]
         self.config: Reader = RemoteReader(self, None)
         self._tickets = itertools.count(1)
@@ -136,19 +138,17 @@ class RemoteView:
             arguments,
             waiter.done,
             linearizable=linearizable,
-            min_index=max(min_index, remote.seen),
+            min_index=max(min_index, remote.seen.value),
             expires_at=deadline,
             once=once,
         )
-        loop.post(partial(remote.queries.add, asked))
-        try:
-            answered = waiter.wait(deadline - loop.clock())
-        except BaseException:
-            asked.abandoned = True
-            raise
-        if not answered:
-            asked.abandoned = True
-        answer = waiter.answer
+        if (answer := call_aside(loop, asked, deadline)) is None:
+            loop.post(partial(remote.queries.add, asked))
+            try:
+                waiter.wait(deadline - loop.clock())
+            finally:
+                asked.abandoned = True
+            answer = waiter.answer
         if answer is None or (isinstance(answer, Answer) and answer.status == LATE):
             raise caller.no_answer(not once or asked.sent is None, timeout)
         if isinstance(answer, CoordError):
@@ -199,15 +199,15 @@ class RemoteView:
     def cached(self, text: str, revision: int) -> Reader | None:
         """The copy that has all keys that start with `text`, if it includes `revision`."""
         for cache in self.caches:
-            if cache.covers(text) and cache.mirror.includes(max(revision, cache.must_see)):
+            if cache.covers(text) and cache.mirror.includes(max(revision, cache.must_see.value)):
                 return cache.mirror.copy
         return None
 
     def saw(self, key: str, revision: int) -> None:
         """This client has seen `revision` of `key`: from now on it reads no copy that is older."""
         for cache in self.caches:
-            if revision > cache.must_see and cache.covers(key):
-                cache.must_see = revision
+            if cache.covers(key):
+                cache.must_see.raise_to(revision)
 
     def _wrote(self, proposal: Proposal, reply: Reply) -> None:
         for cache in self.caches:
@@ -215,7 +215,7 @@ class RemoteView:
                 self.saw(key, reply[3])
                 cache.mirror.renewed(key, *reply[3:])
             elif reply[2] and cache.is_written_by(proposal):
-                cache.must_see = max(cache.must_see, reply[1])
+                cache.must_see.raise_to(reply[1])
 
     # -- watching
 

@@ -23,6 +23,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from coord.engine.conditions import Conditions
 from coord.engine.engine import Engine, Submission
 from coord.engine.proposals import Maker, Proposal
 from coord.engine.reads import Read
@@ -96,9 +97,7 @@ class Loop:
         self._proposals: deque[Proposal] = deque()
         self._reads: deque[Read] = deque()
         self._calls: deque[Callable[[], None]] = deque()
-        #: Conditions that `when` waits for, and those given up. Only the loop's thread touches the first.
-        self._conditions: list[tuple[Callable[[], Any], Waiter]] = []
-        self._abandoned: deque[tuple[Callable[[], Any], Waiter]] = deque()
+        self._conditions = Conditions()
         #: (when, a number to tell equals apart, function). Only the loop's thread touches it.
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._timer_numbers = itertools.count()
@@ -206,6 +205,21 @@ class Loop:
     ) -> Proposal | None:
         """Put a command on its way; None when there is no room for more within `patience` seconds. See `Proposal` for
         `done` and `expires_at`."""
+        proposal = self.begin(maker, arguments, done, patience, expires_at)
+        if proposal is not None:
+            self._proposals.append(proposal)
+            self._wake()
+        return proposal
+
+    def begin(
+        self,
+        maker: Maker,
+        arguments: tuple[Any, ...],
+        done: Callable[[Any], None],
+        patience: float,
+        expires_at: float = float("inf"),
+    ) -> Proposal | None:
+        """`propose`, but the caller has to `send` the proposal, end it or give it up."""
         engine = self._engine
         if engine is None or engine.failure is not None or self._closed:
             self.check()
@@ -225,18 +239,19 @@ class Loop:
         finally:
             if proposal is None and engine.numbering.lags:
                 self.post(engine.numbering.advance)
-        if proposal is not None:
-            self._proposals.append(proposal)
-            self._wake()
-            if self._ended.is_set():
-                self._sweep()
         return proposal
 
+    def send(self, proposal: Proposal) -> None:
+        self._proposals.append(proposal)
+        self._wake()
+
     def _wake(self) -> None:
-        """Have the thread look at what it was given."""
+        """Have the thread look at what it was given; or answer that, if the thread has ended."""
         if not self._many:
             hurry(self)
         self.transport.wake()
+        if self._ended.is_set():
+            self._sweep()
 
     def disk_progressed(self) -> None:
         """Called by the thread that syncs the disk."""
@@ -253,8 +268,6 @@ class Loop:
         self.check()
         self._reads.append(read)
         self._wake()
-        if self._ended.is_set():
-            self._sweep()
 
     def call(self, function: Callable[[], Any], timeout: float) -> Any:
         """Run `function` on the loop thread and return its result, or raise what it raised."""
@@ -271,8 +284,6 @@ class Loop:
 
         self._calls.append(run)
         self._wake()
-        if self._ended.is_set():
-            self._sweep()
         if not waiter.wait(timeout):
             raise Unavailable(f"member {self.name!r} did not answer within {timeout:g} s: its thread is starved")
         result, error = waiter.answer
@@ -285,9 +296,9 @@ class Loop:
         when `deadline` has passed. Raises the reason if the member stops meanwhile."""
         waiter = self.waiter()
         entry = (condition, waiter)
-        self.call(lambda: self._conditions.append(entry), max(0.0, deadline - self.clock()))
+        self.call(partial(self._conditions.add, entry), max(0.0, deadline - self.clock()))
         if not waiter.wait(deadline - self.clock()):
-            self._abandoned.append(entry)
+            self._conditions.abandoned.append(entry)
             return None
         if isinstance(waiter.answer, CoordError):
             raise fresh(waiter.answer)
@@ -297,8 +308,6 @@ class Loop:
         """Run `function` on the loop's thread soon, and wait for nothing. After the end, the caller itself runs it."""
         self._calls.append(function)
         self._wake()
-        if self._ended.is_set():
-            self._sweep()
 
     def later(self, seconds: float, function: Callable[[], None]) -> None:
         """Like `post`, but `seconds` from now; never, if the loop ends before."""
@@ -508,24 +517,12 @@ class Loop:
         due = engine.turn(now, frames, transport.events(), proposals, reads)
         if now >= self._chores_due:
             self._do_chores(now)
-        if self._conditions:
-            self._look()
+        if self._conditions.awaited:
+            self._conditions.look()
         self._flooded = len(frames) == _FRAMES_PER_TURN
         if self._flooded or self._proposals or self._reads or self._calls or engine.failure is not None:
             return None
         return min(due, timers[0][0]) if timers else due
-
-    def _look(self) -> None:
-        """Wake the callers of `when` whose condition has come true."""
-        gone = [self._abandoned.popleft() for _ in range(len(self._abandoned))]
-        waiting = []
-        for entry in self._conditions:
-            value = entry[0]()
-            if value is not None:
-                entry[1].done(value)
-            elif entry not in gone:
-                waiting.append(entry)
-        self._conditions = waiting
 
     def _leave(self) -> Iterator[float]:
         """End the session and hand leadership over, as long as there is time. Yields seconds to sleep."""
@@ -563,20 +560,18 @@ class Loop:
         self._gone.set()
 
     def _sweep(self) -> None:
-        """Answer what came too late. Nothing of it was sent."""
+        """Answer what came too late. Nothing of it was sent, except as a side call."""
         error = (self._engine and self._engine.failure) or ClosedError(f"member {self.name!r} has been stopped")
         # The loop's thread and late callers may come here at the same time.
         with self._sweeping:
             for proposal in _drain(self._proposals):
                 self.engine.numbering.end(proposal.sequence)
-                proposal.done(error)
+                proposal.done(proposal.error_at_end(error))
             for read in _drain(self._reads):
                 read.done(error)
             while self._calls:
                 self._calls.popleft()()
-            conditions, self._conditions = self._conditions, []
-            for _, waiter in conditions:
-                waiter.done(error)
+            self._conditions.end(error)
         relax(self)
 
 

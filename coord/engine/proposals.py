@@ -18,7 +18,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from coord.errors import QuotaExceeded
+from coord.errors import CoordError, OutcomeUnknown, QuotaExceeded
 from coord.machine.commands import WINDOW, kind_of
 from coord.raft.batch import encode_entry
 from coord.system.clock import clock
@@ -97,6 +97,12 @@ class Proposal:
             self.sent = True
         return True
 
+    def error_at_end(self, error: CoordError) -> CoordError:
+        """What its caller is told if the member or client stops with `error`."""
+        if not self.sent:
+            return error
+        return OutcomeUnknown(f"on its way when this happened: {error}; read before repeating it")
+
     def give_up(self) -> bool:
         """The caller stops waiting. True: it was never sent and never will be."""
         self.abandoned = True
@@ -108,7 +114,7 @@ class Proposal:
 
 
 class Numbering:
-    """Session, sequence numbers and low water. Callers begin proposals; all else is for the loop's thread.
+    """Session, sequence numbers and low water. Callers begin proposals; most else is for the loop's thread.
 
     Nothing here waits for a lock: a signal handler that calls the API may have interrupted `begin` anywhere, on the
     thread that the loop would wait for. So each step that callers take is one call that is done as a whole.
@@ -198,22 +204,32 @@ class Numbering:
         if proposal is not None:
             if sequence == self._low_water + 1:
                 self._low_water = sequence
-            else:
+            elif sequence > self._low_water:  # or `end_oldest` was interrupted
                 self._ended.add(sequence)
             if self._ended or self._crowd:
                 self.advance()
         return proposal
 
+    def is_oldest(self, proposal: Proposal) -> bool:
+        """Whether all earlier proposals have ended. From any thread."""
+        return proposal.sequence == self._low_water + 1
+
+    def end_oldest(self, proposal: Proposal) -> None:
+        """`end` a proposal that `is_oldest`, on its caller's thread, if the loop's thread was never given it: nobody
+        else can raise the low water now. Have the loop's thread call `advance` if it `lags` then."""
+        self._low_water = proposal.sequence
+        del self._open[proposal.sequence]
+
     @property
     def lags(self) -> bool:
-        """Whether the low water can be raised."""
-        return self._low_water + 1 in self._ended
+        """Whether `advance` has something to do."""
+        return self._low_water + 1 in self._ended or bool(self._crowd)
 
     def advance(self) -> None:
         """Raise the low water to the oldest open number, and wake those who wait for room."""
-        while self._low_water + 1 in self._ended:
-            self._low_water += 1
-            self._ended.discard(self._low_water)
+        while (following := self._low_water + 1) in self._ended:
+            self._low_water = following
+            self._ended.discard(following)
         while self._crowd:
             self._crowd.popleft().done(None)
 
@@ -221,6 +237,7 @@ class Numbering:
         """`end` a proposal that got no answer in time."""
         if self.end(sequence) is not None:
             self.given_up += 1
+        self.advance()  # its caller may have been interrupted after `end_oldest`
 
     def find(self, sequence: int) -> Proposal | None:
         """The open proposal of that number."""

@@ -23,6 +23,7 @@ from coord.wire.owner_names import shown
 
 if TYPE_CHECKING:
     from coord.engine.context import Context
+    from coord.engine.proposals import Proposal
 
 _NANOSECONDS = 1_000_000_000
 #: How many unanswered renewals are remembered.
@@ -240,11 +241,14 @@ class OwnSession:
 
     def lose_sent(self) -> None:
         """Answer the commands sent in the ended session: they may have happened, and their replies are lost."""
-        context = self._context
-        for proposal in context.numbering.unanswered():
+        for proposal in self._context.numbering.unanswered():
             if proposal.sent:
-                context.numbering.end(proposal.sequence)
-                context.defer(proposal.done, OutcomeUnknown(_LOST))
+                self.lose(proposal)
+
+    def lose(self, proposal: Proposal) -> None:
+        """The same for one command."""
+        self._context.numbering.end(proposal.sequence)
+        self._context.defer(proposal.done, OutcomeUnknown(_LOST))
 
     def close(self) -> bool:
         """End the session now instead of letting its ttl run out, and open no other. True while this is under way: give

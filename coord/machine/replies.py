@@ -81,6 +81,11 @@ def is_too_new(reply: Reply) -> bool:
     return bool(reply[0] == BAD_COMMAND and reply[1].startswith("no operation has the number"))
 
 
+def lacks_value(reply: Reply) -> bool:
+    """Whether this is a conflict with a value that was too large to remember."""
+    return bool(reply[0] == CONFLICT and reply[2] is not None and reply[2][0] is None)
+
+
 def remembered_value_bytes(reply: Reply) -> int:
     """How many bytes of a config value the conflict `reply` keeps in memory."""
     current = reply[2]

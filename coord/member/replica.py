@@ -23,7 +23,7 @@ from coord.engine.proposals import EXPIRED, WITHDRAWN, Numbering, Outbox, Propos
 from coord.engine.reads import Read, Reads
 from coord.engine.session import OwnSession
 from coord.engine.watches import Watches
-from coord.errors import CoordError, IdentityError, OutcomeUnknown, StorageError
+from coord.errors import CoordError, IdentityError, StorageError
 from coord.machine.state_machine import Machine
 from coord.member import joining
 from coord.member.absence import Absence
@@ -283,8 +283,7 @@ class Replica(ShortTurn):
         self.core.halt(str(error))
         for proposal in self.numbering.unanswered():
             self.numbering.end(proposal.sequence)
-            unknown = OutcomeUnknown(f"on its way when this happened: {error}; read before repeating it")
-            self._answers.append((proposal.done, unknown if proposal.sent else error))
+            self._answers.append((proposal.done, proposal.error_at_end(error)))
         self._answers += [(read.done, error) for read in self.reads.drop()]
         self.own.stop(error)
         self.membership_requests.end(error)

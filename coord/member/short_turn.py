@@ -39,7 +39,7 @@ from coord.raft.progress import REPLICATE
 from coord.raft.roles import FOLLOWER, LEADER
 from coord.storage.base import Storage
 from coord.transports.base import Arrival
-from coord.wire.client_codec import SUBMIT_KIND, kind_number
+from coord.wire.client_codec import SIDE_SUBMIT_KIND, SUBMIT_KIND, kind_number
 from coord.wire.frame import NUMBER_LIMIT, BadFrame, Identity, common_header
 from coord.wire.peer_codec import decode, number_of
 from coord.wire.ways import Way, beginning_of
@@ -332,7 +332,7 @@ class ShortTurn(Applying):
 
     def _take_submit(self, route: bytes, frame: bytes) -> bool:
         """Commands of a client only go to the outbox, or wait for its rate limit."""
-        if kind_number(frame) != SUBMIT_KIND:
+        if kind_number(frame) not in (SUBMIT_KIND, SIDE_SUBMIT_KIND):
             return False
         self.service.receive(route, frame)
         self._due_by(self.service.due())

@@ -19,6 +19,7 @@ from coord.transports.base import DENIED, DOWN, GONE, PeerEvent
 from coord.wire.client_codec import encode
 from coord.wire.client_messages import ATTACHED, CLIENT, FULL, OK, Alive, Answer, Ask, Bye, Hello, Welcome, group_hash
 from coord.wire.frame import Identity
+from coord.wire.version import OLDEST
 
 _NANOSECONDS = 1_000_000_000
 
@@ -62,6 +63,8 @@ class HomeConnection(Turn):
         #: What the present home said of itself: its name, and what clients must know of its options.
         self.home_name = ""
         self.settings: dict[str, int] = {}
+        #: The version of the protocol in which the home last spoke: it is in force.
+        self.protocol = OLDEST
         #: The group, as last told: its leader's name, "" if unknown, and its members.
         self.leader = ""
         self.term = 0

@@ -30,6 +30,7 @@ from coord.remote.queries import Queries, Query
 from coord.remote.session_state import Attachment, SessionState
 from coord.remote.subscriptions import Subscriptions
 from coord.system.logs import Log
+from coord.system.threads import Highest
 from coord.transports.base import UP, Arrival, PeerEvent
 from coord.wire.client_codec import decode_from_home
 from coord.wire.client_messages import (
@@ -57,7 +58,7 @@ from coord.wire.client_messages import (
     Taken,
     Welcome,
 )
-from coord.wire.frame import BadFrame, Identity
+from coord.wire.frame import BadFrame, Identity, version_of
 
 _log = Log("coord.net")
 
@@ -92,8 +93,9 @@ class Remote(HomeConnection):
         """identity: the client's, with fingerprint and group number 0; its name is the owner of its sessions."""
         super().__init__(identity, group, selector, options, send, set_peers, now)
         #: The newest log index this client has heard of: all later answers must include it.
-        self.seen = 0
+        self.seen = Highest()
         #: Called with each command of this client that has succeeded, and its reply, before the caller is answered.
+        #: On the caller's own thread after a side call.
         self.wrote: Callable[[Proposal, replies.Reply], None] | None = None
         #: Why the home last refused something, and until when it is sent no commands.
         self.shed_reason = ""
@@ -109,7 +111,7 @@ class Remote(HomeConnection):
         self.requests = Requests(self)
         self.outbox = Outbox(lambda: rng.getrandbits(64), self._pause, options.max_batch_bytes)
         self.queries = Queries(max(1.0, options.keepalive), options.max_pending)
-        self.subscriptions = Subscriptions(self._say, self._note, max(1.0, options.keepalive))
+        self.subscriptions = Subscriptions(self._say, self.seen.raise_to, max(1.0, options.keepalive))
 
         self._events: list[LockEvent] = []
         self._parts: list[Attached] = []
@@ -175,6 +177,14 @@ class Remote(HomeConnection):
         self._due = self._deadline()
         return self._due
 
+    def enqueue(self, proposals: Sequence[Proposal]) -> None:
+        """A proposal that is sent already was a side call. Only its own session can tell whether it was done."""
+        for proposal in proposals:
+            if proposal.sent and (self.own.leaving or proposal.session != self.numbering.session):
+                self.own.lose(proposal)
+            else:
+                super().enqueue((proposal,))
+
     def _ping(self, now: float) -> None:
         super()._ping(now)
         # A renewal is due as often, so both go in one turn.
@@ -225,8 +235,7 @@ class Remote(HomeConnection):
         self.failure = error
         for proposal in self.numbering.unanswered():
             self.numbering.end(proposal.sequence)
-            unknown = OutcomeUnknown(f"on its way when this happened: {error}; read before repeating it")
-            self._answers.append((proposal.done, unknown if proposal.sent else error))
+            self._answers.append((proposal.done, proposal.error_at_end(error)))
         for question in self.queries.end(error):
             unknown = OutcomeUnknown(f"asked for when this happened: {error}; look before repeating it")
             self._answers.append((question.done, unknown if question.once and question.sent is not None else error))
@@ -265,7 +274,7 @@ class Remote(HomeConnection):
         elif type(message) is Busy:
             self._on_busy(address, message)
         elif address == selector.home:
-            self._unheard = 0
+            self._unheard, self.protocol = 0, version_of(frame)
             if not self.identity.group_number:
                 self.identity = self.identity._replace(group_number=envelope.sender.group_number)
             _HANDLERS[type(message)](self, message)
@@ -299,7 +308,7 @@ class Remote(HomeConnection):
             self.restart_outbox()
 
     def _on_replies(self, message: Replies) -> None:
-        self._note(message.index)
+        self.seen.raise_to(message.index)
         if message.session != self.numbering.session:
             return
         self._replied_at = self.now
@@ -317,7 +326,7 @@ class Remote(HomeConnection):
             self._attach()
             return
         # News that comes twice does no harm: it says how the requests stand, not what was done to them.
-        self._note(message.index)
+        self.seen.raise_to(message.index)
         known.news = message.index
         known.told(message.index)
         self._events += known.locks.change(message.locks)
@@ -345,7 +354,7 @@ class Remote(HomeConnection):
             return
         question = self.queries.answered(message, self.now)
         if question is not None:
-            self._note(message.index)
+            self.seen.raise_to(message.index)
             self._answers.append((question.done, message))
 
     def _on_changes(self, message: Changes) -> None:
@@ -353,11 +362,6 @@ class Remote(HomeConnection):
 
     def _on_sighted(self, message: Sighted) -> None:
         self.subscriptions.on_sighted(message, self.defer)
-
-    def _note(self, index: int) -> None:
-        """From now on, every answer must include log index `index`."""
-        if index > self.seen:
-            self.seen = index
 
     # ----------------------------------------------------------------------------------------------------------------
     # The session at the home.
@@ -367,7 +371,7 @@ class Remote(HomeConnection):
         self._attach()
 
     def _may_move(self, index: int) -> bool:
-        return index + _BEHIND_MAX >= self.seen and not self.queries.cannot_move
+        return index + _BEHIND_MAX >= self.seen.value and not self.queries.cannot_move
 
     def _left(self) -> None:
         self.core.leader = None
@@ -386,7 +390,7 @@ class Remote(HomeConnection):
         wanted = [proposal.sequence for proposal in self.numbering.unanswered() if proposal.sent]
         self._parts = []
         self._attach_at = self.now + max(1.0, self.options.keepalive)
-        self._say(Attach(session, self.seen, wanted[: commands.WINDOW]))
+        self._say(Attach(session, self.seen.value, wanted[: commands.WINDOW]))
 
     def _on_attached(self, message: Attached) -> None:
         if message.session != self.numbering.session:
@@ -403,7 +407,7 @@ class Remote(HomeConnection):
 
     def _take_attached(self, message: Attached, parts: list[Attached]) -> None:
         known, index = self.machine, message.index
-        self._note(index)
+        self.seen.raise_to(index)
         self._replied_at = self.now
         if message.state == OVER:
             if known.opened_at and index > known.opened_at:
@@ -448,8 +452,8 @@ class Remote(HomeConnection):
             self.own.opened(reply)
             return
         proposal = self.numbering.find(sequence)
-        if proposal is None:
-            return
+        if proposal is None or not proposal.queued:
+            return  # that of a side call is its caller's to end
         if reply[0] == replies.SESSION_ENDED:
             # No answer for the caller: the command had no effect. Ask the home what has become of the session.
             if self.own.is_open:
@@ -466,7 +470,7 @@ class Remote(HomeConnection):
             locks.answered(sequence)
         elif proposal.kind == commands.CLOSE_SESSION:
             known.ended()
-        if reply[0] == replies.CONFLICT and reply[2] is not None and reply[2][0] is None:
+        if replies.lacks_value(reply):
             self._fetch(sequence, reply)
             return
         self.numbering.end(sequence)
@@ -488,7 +492,7 @@ class Remote(HomeConnection):
             current = None if row is None else tuple(row[1:])
             proposal.done((replies.CONFLICT, reply[1], current))
 
-        self.queries.add(Query("get", (reply[1],), fetched, min_index=self.seen))
+        self.queries.add(Query("get", (reply[1],), fetched, min_index=self.seen.value))
 
     # ----------------------------------------------------------------------------------------------------------------
     # One turn.
@@ -520,7 +524,7 @@ class Remote(HomeConnection):
             if not read.abandoned:
                 read.done(answer if isinstance(answer, CoordError) else None)
 
-        self.queries.add(Query("confirm", (), done, linearizable=True, min_index=self.seen))
+        self.queries.add(Query("confirm", (), done, linearizable=True, min_index=self.seen.value))
 
     def _housekeep(self) -> None:
         """Once a heartbeat, while there is something under way."""

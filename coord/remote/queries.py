@@ -63,7 +63,8 @@ class Queries:
     def __init__(self, retry_after: float, most: int) -> None:
         self._retry_after = retry_after
         self._most = most
-        self._numbers = count(1)
+        #: Any thread may draw one.
+        self.numbers = count(1)
         self._waiting: deque[Query] = deque()
         self._asked: dict[int, Query] = {}
         self._not_before = 0.0
@@ -76,7 +77,7 @@ class Queries:
         if self._error is not None:
             question.done(self._error)
             return
-        question.number = next(self._numbers)
+        question.number = next(self.numbers)
         self._waiting.append(question)
 
     @property

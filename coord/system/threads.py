@@ -6,6 +6,7 @@ What must not live here: what the background thread does (`coord.engine.loop`).
 from __future__ import annotations
 
 import copy
+import heapq
 import math
 import os
 import queue
@@ -123,6 +124,25 @@ class Bell:
             if not waiter.wait(deadline - clock()):
                 return predicate()
         return True
+
+
+class Highest:
+    """The highest of the numbers that any threads have noted. It has no lock, for the same reason as `Bell`."""
+
+    __slots__ = ("_negated",)
+
+    def __init__(self) -> None:
+        self._negated = [0]
+
+    @property
+    def value(self) -> int:
+        return -self._negated[0]
+
+    def raise_to(self, number: int) -> None:
+        # A comparison and a store would be two steps, between which another thread may note a higher one.
+        if -number < self._negated[0]:
+            heapq.heappush(self._negated, -number)
+            del self._negated[1:]
 
 
 def start_thread(thread: threading.Thread, deadline: float) -> None:

@@ -40,6 +40,7 @@ from coord.wire.client_messages import (
     PATIENCE_MAX,
     REASONS,
     ROWS_MAX,
+    SIDE_ENTRY_BYTES_MAX,
     STATUSES,
     SUBMIT,
     WAITING,
@@ -64,6 +65,8 @@ from coord.wire.client_messages import (
     RenewedWithAge,
     Replies,
     Seen,
+    SideAsk,
+    SideSubmit,
     Sighted,
     Submit,
     Taken,
@@ -238,6 +241,7 @@ _session = _number(UNSIGNED_MAX, 1)
 _key_or_none = _text(KEY_BYTES_MAX, 0)
 _name = _text(NAME_BYTES_MAX)
 _lock_name = _text(LOCK_NAME_BYTES_MAX)
+_ask = _count, _text(QUESTION_BYTES_MAX), _arguments, _flag, _count, _number(PATIENCE_MAX)
 _place = _row(_count, _key_or_none, _flag)
 _members = _list(_row(_name, _text(ADDRESS_BYTES_MAX, 0), _flag))
 _replies = _list(_row(_count, _reply))
@@ -280,13 +284,15 @@ _FROM_CLIENT: dict[int, _Kind] = {
         _kind(34, Submit, _unsigned, _count, _list(_bytes())),
         _kind(35, Attach, _session, _count, _list(_count)),
         _kind(36, Renew, _session, _count),
-        _kind(37, Ask, _count, _text(QUESTION_BYTES_MAX), _arguments, _flag, _count, _number(PATIENCE_MAX)),
+        _kind(37, Ask, *_ask),
         _kind(38, Watch, _count, _key_or_none, _place),
         _kind(39, Observe, _count, _lock_name),
         _kind(40, Seen, _count, _place),
         _kind(41, Unwatch, _count),
         _kind(42, Alive, _text(128), _count, _count),
         _kind(43, LongAsk, _count, _text(QUESTION_BYTES_MAX), _long_arguments, _flag, _count, _number(PATIENCE_MAX)),
+        _kind(44, SideSubmit, _session, _bytes(SIDE_ENTRY_BYTES_MAX)),
+        _kind(45, SideAsk, *_ask, _session),
     )
 }
 _FROM_HOME: dict[int, _Kind] = {
@@ -316,6 +322,7 @@ _KIND_OF: dict[type[Any], _Kind] = {
     for kind in (*_FROM_CLIENT.values(), *_FROM_HOME.values())
 }
 SUBMIT_KIND = _KIND_OF[Submit].number
+SIDE_SUBMIT_KIND = _KIND_OF[SideSubmit].number
 _LONG_ASK_KIND = _KIND_OF[LongAsk].number
 HELLO_KIND = _KIND_OF[Hello].number
 #: Messages whose last field is a long list of plain values.
@@ -417,7 +424,7 @@ def _unpack(body: memoryview, kind: _Kind) -> Any:
         if len(body) > _HARMLESS_BYTES:
             return _unpack_long(body, len(kind.readers))
         longest = ROWS_MAX
-    elif len(body) > _PLAIN_BYTES_MAX + MESSAGE_BYTES_MAX * (kind.number == _LONG_ASK_KIND):
+    elif len(body) > _PLAIN_BYTES_MAX + MESSAGE_BYTES_MAX * (kind.number in (_LONG_ASK_KIND, SIDE_SUBMIT_KIND)):
         raise ValueError(f"{len(body)} bytes, more than a message of its kind has")
     else:
         longest = ARGUMENTS_MAX

@@ -10,6 +10,8 @@ The transport, and each side, may lose, repeat or reorder any of these messages,
 - News of locks: LockNews comes by itself. `after` in the next one, and `Renewed.news`, show whether some was lost; then
   Attach brings the present state.
 - Questions: an Ask that is not answered is asked again, under the same number.
+- Side calls: SideSubmit and SideAsk come over a second connection, which needs no Hello, and are answered over it.
+  After Busy, or without an answer, the client sends the same by Submit or Ask.
 - Watches: each Changes names the place where it begins and the place where it ends. The client takes it only if the
   first of the two is its own place, and says by Seen which place it has reached. The home goes on from there, and goes
   back to there if no Seen comes.
@@ -42,6 +44,8 @@ CLIENT_NAME_BYTES_MAX = 63 - 1 - INSTANCE_DIGITS
 ROWS_MAX = WINDOW
 #: A message is closed once its rows have so many bytes. The last row may be large: a frame has up to `max_frame_bytes`.
 PAGE_BYTES = 128 << 10
+#: The longest entry of a SideSubmit.
+SIDE_ENTRY_BYTES_MAX = 16 << 10
 #: The most watches and observations of one client.
 WATCHES_MAX = 1024
 #: The longest `Ask.patience`, milliseconds.
@@ -209,6 +213,22 @@ class Ask:
 @dataclass(slots=True)
 class LongAsk(Ask):
     """An Ask with the value of a register, which may be longer than other arguments. Since version 2."""
+
+
+@dataclass(slots=True)
+class SideAsk(Ask):
+    """An Ask over a side connection, of the client that has attached `session`. Since version 2."""
+
+    session: int = 0
+
+
+@dataclass(slots=True)
+class SideSubmit:
+    """One command over a side connection, of the client that has attached `session`; all its earlier commands have
+    ended. Answered by Replies. Since version 2."""
+
+    session: int
+    entry: bytes
 
 
 @dataclass(slots=True)
@@ -412,7 +432,22 @@ class Busy:
     reason: str
 
 
-FromClient = Hello | Alive | Bye | Submit | Attach | Renew | Ask | LongAsk | Watch | Observe | Seen | Unwatch
+FromClient = (
+    Hello
+    | Alive
+    | Bye
+    | Submit
+    | Attach
+    | Renew
+    | Ask
+    | LongAsk
+    | SideAsk
+    | SideSubmit
+    | Watch
+    | Observe
+    | Seen
+    | Unwatch
+)
 FromHome = (
     Welcome
     | Leader

@@ -143,6 +143,11 @@ def same_cluster(one: Identity, other: Identity) -> bool:
     )
 
 
+def version_of(frame: bytes) -> int:
+    """The version of the protocol in which a frame is written, once it is decoded."""
+    return frame[len(MAGIC)]
+
+
 def write_header(
     kind: int, sender: Identity, recipient: str, recipient_incarnation: int, term: int, body_bytes: int
 ) -> bytes:

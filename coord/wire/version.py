@@ -26,6 +26,7 @@ features: dict[str, int] = {
     "seeds": 2,
     "long names": 2,
     "renewals with age": 2,
+    "side calls": 2,
 }
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import deque
 
 from coord.machine import replies
+from coord.member.clients.side_calls import SideCall
 from coord.security.permissions import Rights
 from coord.system.processes import Process
 from coord.wire.client_messages import Attach
@@ -36,6 +37,7 @@ class Client:
         "route",
         "seen_open",
         "session",
+        "side",
         "subscriptions",
         "told_bytes",
         "version",
@@ -73,6 +75,8 @@ class Client:
         self.bytes = 0
         #: (sequence, reply), to be sent at the end of this step of the state.
         self.outcomes: list[tuple[int, replies.Reply]] = []
+        #: Its side call that has no answer yet.
+        self.side: SideCall | None = None
         #: How many of its questions are not answered.
         self.queries = 0
         #: Numbers of its watches and observations.

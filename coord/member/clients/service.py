@@ -25,6 +25,7 @@ from coord.member.clients.dead_owners import DeadOwners
 from coord.member.clients.queries import Asked, QueryService
 from coord.member.clients.rate_limit import Admission
 from coord.member.clients.renewals import Renewals
+from coord.member.clients.side_calls import SideCall
 from coord.member.clients.subscriptions import SubscriptionService
 from coord.member.clients.welcome import members_of, welcome
 from coord.options import Options
@@ -67,6 +68,8 @@ from coord.wire.client_messages import (
     Renew,
     Replies,
     Seen,
+    SideAsk,
+    SideSubmit,
     Submit,
     Taken,
     Unwatch,
@@ -169,6 +172,8 @@ class Service:
             return
         if type(message) is Hello:
             self._hello(route, sender, message, len(frame))
+        elif type(message) is SideSubmit or type(message) is SideAsk:
+            self._side_call(route, sender, message)
         elif client is None or (client.name, client.incarnation) != (sender.name, sender.incarnation):
             self._stranger(route, sender)
         else:
@@ -219,6 +224,28 @@ class Service:
         if self._strangers <= _STRANGERS_TOLD:
             self.shed[HELLO] += 1
             self.send(Client(route, sender, self._replica.now), Busy(FRAME, 0, HELLO))
+
+    def _side_call(self, route: bytes, sender: Identity, message: SideSubmit | SideAsk) -> None:
+        client = self.sessions.get(message.session)
+        is_known = client is not None and (client.name, client.incarnation) == (sender.name, sender.incarnation)
+        # The client's own rights count below, so a connection that may do less must not speak for it.
+        if client is None or not is_known or self.rights_of(route, client.name) is not None:
+            self._stranger(route, sender)
+            return
+        self._send_back(client)
+        if isinstance(message, SideAsk):
+            client.side = SideCall(route, number=message.number)
+            self.queries.ask(client, message)
+            return
+        client.side = SideCall(route, sequence=self._sender(client, message.entry)[1])
+        if self._take(client, message.entry):
+            self._send_back(client)
+
+    def _send_back(self, client: Client) -> None:
+        """The client's side call gets no answer, so have it go the general way at once."""
+        side, client.side = client.side, None
+        if side is not None:
+            self._send(side.route, client, Busy(FRAME, 0, HELLO))
 
     def _bye(self, client: Client, message: Bye) -> None:
         self.forget(client)
@@ -307,6 +334,7 @@ class Service:
         are gone, so tell clients to send them again."""
         for client in self.clients.values():
             self._tell_taken(client)
+            self._send_back(client)
             streams, client.subscriptions = client.subscriptions, {}
             client.in_flight.clear()
             client.bytes = 0
@@ -350,6 +378,7 @@ class Service:
     def _detach(self, client: Client) -> None:
         if self.sessions.get(client.session) is client:
             del self.sessions[client.session]
+        self._send_back(client)
         # The client's entries stay in the outbox, and `_bytes` counts them until that is empty.
         client.session = client.bytes = client.news = 0
         client.attach, client.seen_open = None, False
@@ -510,6 +539,14 @@ class Service:
 
     def send(self, client: Client, message: ClientMessage) -> bool:
         """False: the message is lost. The client will ask for it again."""
+        side = client.side
+        if side is not None and side.is_answered_by(message):
+            client.side = None
+            if self._send(side.route, client, message) and (type(message) is not Replies or len(message.replies) == 1):
+                return True
+        return self._send(client.route, client, message)
+
+    def _send(self, route: bytes, client: Client, message: ClientMessage) -> bool:
         replica = self._replica
         frame = encode(
             replica.identity,
@@ -519,7 +556,7 @@ class Service:
             version=min(client.version, replica.core.membership.protocol),
         )
         replica.counters.frames_sent += 1
-        sent = self.reply(client.route, frame)
+        sent = self.reply(route, frame)
         if not sent:
             self.shed["unsent"] += 1
         return sent

@@ -37,6 +37,8 @@ from coord.wire.client_messages import (
     RenewedWithAge,
     Replies,
     Seen,
+    SideAsk,
+    SideSubmit,
     Sighted,
     Submit,
     Taken,
@@ -92,6 +94,8 @@ FROM_CLIENT: st.SearchStrategy[ClientMessage] = st.one_of(
     st.builds(
         Ask, count, some_key, st.lists(argument, max_size=6).map(tuple), flag, count, st.integers(0, 600_000)
     ).filter(lambda ask: len(ask.question.encode()) <= 32),
+    st.builds(SideSubmit, session, blob),
+    st.builds(SideAsk, count, st.just("get"), st.tuples(key), flag, count, st.integers(0, 600_000), session),
     st.builds(Watch, count, key, place),
     st.builds(Observe, count, some_key),
     st.builds(Seen, count, place),

@@ -58,8 +58,10 @@ HASH = group_hash("coord")
 class Lab:
     """A client, and what it says; the test is whoever answers."""
 
-    def __init__(self, *addresses: str, options: coord.Options = OPTIONS) -> None:
+    def __init__(self, *addresses: str, options: coord.Options = OPTIONS, version: int = 1) -> None:
         self.now = 100.0
+        #: In which the home speaks.
+        self.version = version
         self.said: list[tuple[str, Any]] = []
         self.peers: dict[str, str] = {}
         self.told: list[Any] = []
@@ -96,7 +98,7 @@ class Lab:
         """The home there says these, and the client takes a turn."""
         name = {A: "a", B: "b"}[address]
         for message in messages:
-            frame = encode(member(name), "me~00000001", message, recipient_incarnation=77)
+            frame = encode(member(name), "me~00000001", message, recipient_incarnation=77, version=self.version)
             self._frames.append((address.encode(), frame))
         self.turn()
 
@@ -183,7 +185,7 @@ def test_hello_welcome_attach_and_only_then_commands() -> None:
     assert (opening[0], opening[1], opening[2]) == (commands.OPEN_SESSION, attach.session, "me~00000001")
     assert (put[0], put[1]) == (commands.PUT, attach.session)
     lab.hear(Replies(attach.session, 6, [(0, (replies.OK, 5, 0)), (1, (replies.OK, 6, 1))]))
-    assert lab.told == [(replies.OK, 6, 1)] and lab.remote.session_open and lab.remote.seen == 6
+    assert lab.told == [(replies.OK, 6, 1)] and lab.remote.session_open and lab.remote.seen.value == 6
 
 
 @pytest.mark.parametrize(
@@ -664,13 +666,13 @@ def test_what_is_read_next_is_at_least_as_new_as_anything_seen() -> None:
     lab = Lab()
     session = lab.open()
     lab.hear(LockNews(session, 0, 50, []))
-    asked = Query("get", ("k",), lab.told.append, min_index=lab.remote.seen)
+    asked = Query("get", ("k",), lab.told.append, min_index=lab.remote.seen.value)
     lab.remote.queries.add(asked)
     lab.turn()
     (ask,) = [ask for ask in lab.heard(Ask) if ask.question == "get"]
     assert ask.min_index == 50
     lab.hear(Answer(ask.number, 61, OK, None))
-    assert lab.remote.seen == 61 and [type(told) for told in lab.told] == [Answer]
+    assert lab.remote.seen.value == 61 and [type(told) for told in lab.told] == [Answer]
 
 
 def test_an_unanswered_question_goes_to_the_next_home() -> None:

@@ -36,6 +36,8 @@ from coord.wire.client_messages import (
     RenewedWithAge,
     Replies,
     Seen,
+    SideAsk,
+    SideSubmit,
     Sighted,
     Submit,
     Taken,
@@ -65,6 +67,8 @@ FROM_CLIENT: dict[str, FromClient] = {
     "observe": Observe(4, "leader"),
     "seen": Seen(3, (13, "", False)),
     "unwatch": Unwatch(3),
+    "side submit": SideSubmit(SESSION, encode_entry(b"one")),
+    "side ask": SideAsk(9, "get", ("db/a",), True, 90, 2_500, SESSION),
 }
 FROM_HOME: dict[str, FromHome] = {
     "welcome": Welcome(0xFEDC << 48, CLIENT, "b", 5, MEMBERS, 1, {"session_ttl": 10_000_000_000, "max": 7}, 90),

@@ -95,7 +95,7 @@ def test_frames_of_clients(version: int, rewrite: bool) -> None:
     }
     assert {type(message) for _, message in said.values()} == set(get_args(ClientMessage)), "a sample of each"
     if version < 2:
-        del said["long ask"], said["renewed with age"]
+        del said["long ask"], said["renewed with age"], said["side submit"], said["side ask"]
     now = "".join(f"{name}: {frame.hex()}\n" for name, (frame, _) in said.items())
     read = {name: bytes.fromhex(frame) for name, frame in lines(agrees(f"client_v{version}.txt", now, rewrite)).items()}
     for name in FROM_CLIENT.keys() & said.keys():

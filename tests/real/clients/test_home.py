@@ -10,6 +10,7 @@ import pytest
 from clients.raw import RawClient
 from coord.machine import commands, replies
 from coord.raft.messages import Keepalive, Keepalives
+from coord.security.permissions import NONE
 from coord.wire.client_messages import (
     ATTACHED,
     GONE,
@@ -18,6 +19,7 @@ from coord.wire.client_messages import (
     OPEN,
     OTHER_GROUP,
     OVER,
+    Answer,
     Attached,
     Busy,
     Bye,
@@ -27,6 +29,8 @@ from coord.wire.client_messages import (
     Renewed,
     RenewedWithAge,
     Replies,
+    SideAsk,
+    SideSubmit,
     Submit,
     Taken,
     Welcome,
@@ -295,3 +299,21 @@ def test_a_welcome_is_the_same_however_often_it_is_asked_for(three: Group, make_
     one, other = client.hello("a"), client.hello("a")
     assert (one.state, other.state, len(client.all(Welcome))) == (ATTACHED, ATTACHED, 2)
     assert len(three.nodes["a"]._caller.running_loop().engine.service.clients) == 1
+
+
+@pytest.mark.parametrize("fault", ["", "no such session", "another client", "fewer rights"])
+def test_a_side_call_is_taken_only_from_the_owner_of_the_session(three: Group, make_client: Maker, fault: str) -> None:
+    three.leader()
+    owner, side = make_client().open("a"), make_client()
+    side.identity = owner.identity._replace(incarnation=owner.identity.incarnation + 2 * (fault == "another client"))
+    session = owner.session + 2 * (fault == "no such session")
+    if fault == "fewer rights":
+        service = three.nodes["a"]._caller.running_loop().engine.service
+        service.rights_of = lambda route, name: None if route in service.clients else NONE
+    sequence = owner.put("k")
+    side.say("a", SideSubmit(session, owner.unanswered[sequence]))
+    side.next(Busy if fault else Replies)
+    side.say("a", SideAsk(1, "get", ("k",), session=session))
+    side.next(Busy if fault else Answer)
+    assert (owner.ask("a", "get", "k", linearizable=True).value is None) == bool(fault)
+    assert sequence not in owner.replies, "the background thread was woken for it"

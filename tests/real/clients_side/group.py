@@ -12,6 +12,7 @@ import coord
 from coord.system.clock import clock
 from coord.transports.base import Arrival
 from coord.transports.dialer import Dialer
+from coord.transports.side import SideConnection
 from node.group import Group, until
 
 
@@ -23,6 +24,9 @@ class CuttableDialer(Dialer):
 
     def send(self, peer: str, frame: bytes) -> bool:
         return True if self.mute else super().send(peer, frame)
+
+    def take_side(self, peer: str) -> SideConnection | None:
+        return None if self.deaf or self.mute else super().take_side(peer)
 
     def receive(self, limit: int) -> list[Arrival]:
         arrived = super().receive(limit)

@@ -14,10 +14,13 @@ from functools import partial
 from typing import Any
 
 import coord
+from coord.api.side_caller import PATIENCE
 from coord.engine.lock_requests import GRANTED, HELD, OVER, Request
+from coord.engine.proposals import Proposal
 from coord.machine import commands, replies
 from coord.machine.records import Change
 from coord.machine.values import decode_value, encode_value
+from coord.remote import side_calls
 from coord.remote.engine import Remote
 from coord.remote.member_selector import MemberSelector
 from coord.remote.queries import Query
@@ -41,6 +44,8 @@ OPTIONS = replace(
     history_revisions=60,
 )
 COUNTER, LOCK = "p/counter", "lock"
+#: What the places of side connections begin with.
+SIDE = "side-"
 
 
 class _Disks(Watcher):
@@ -68,7 +73,11 @@ class World(Simulation):
             hardware=Hardware(sync_time=0.002, snapshot_time=0.01, segment_bytes=1 << 16),
             watcher=_Disks(),
         )
-        self.clients = {name: SimClient(self, name) for name in (f"client-{number}" for number in range(clients))}
+        self.clients = {
+            name: SimClient(self, name, rough) for name in (f"client-{number}" for number in range(clients))
+        }
+        #: Who waits at each side connection.
+        self.side_calls: dict[str, Callable[[bytes | None], None]] = {}
         #: Every token granted, in the order of being told.
         self.tokens: list[int] = []
         for name in NAMES:
@@ -76,7 +85,9 @@ class World(Simulation):
 
     def _arrived(self, target: str, source: str, frame: bytes) -> None:
         client = self.clients.get(target)
-        if client is not None:
+        if target.startswith(SIDE):
+            self.side_calls.pop(target, lambda frame: None)(frame)
+        elif client is not None:
             client.receive(source, frame)
         else:
             super()._arrived(target, source, frame)
@@ -122,12 +133,14 @@ class World(Simulation):
 class SimClient:
     """One client, and what it wants."""
 
-    def __init__(self, world: World, name: str) -> None:
+    def __init__(self, world: World, name: str, rough: bool) -> None:
         self.world = world
+        self._stalls = 0.01 if rough else 0.0
         self.name = name
         self.rng = random.Random(f"{world.seed} {name}")
         self.inbox: list[tuple[bytes, bytes]] = []
         self.events: list[PeerEvent] = []
+        self.proposals: list[Proposal] = []
         self.still_until = 0.0
         self._planned: float | None = None
         self._peers: frozenset[str] = frozenset()
@@ -147,7 +160,9 @@ class SimClient:
         self.request: Request | None = None
         self.busy = False
         self.wants = True
-        self.read_last = 0
+        self.read_last = self.wrote_last = 0
+        #: Side calls that were answered, and that went the general way after all.
+        self.aside = self.handed_over = 0
         self.watched: list[int] = []
         self.restarts = 0
         self.mirror = Mirror(lambda: None, lambda error: None)
@@ -192,7 +207,8 @@ class SimClient:
             return
         frames, self.inbox = self.inbox, []
         events, self.events = self.events, []
-        due = self.remote.turn(now, frames, events)
+        proposals, self.proposals = self.proposals, []
+        due = self.remote.turn(now, frames, events, proposals)
         assert due > now - 1e-9, f"{self.name} wants turns without end"
         holders = self.world.holders()
         assert len(holders) <= 1, f"{holders} all rely on one lock"
@@ -218,6 +234,40 @@ class SimClient:
 
         self.world.timeline.after(self.rng.uniform(0.0, longest), act)
 
+    # A caller's side call. The turns go on meanwhile, however long the caller stands still.
+
+    def _call(self, call: Proposal | Query) -> None:
+        home = side_calls.home_for(self.remote, call) if self.rng.random() < 0.7 else None
+        if home is None:
+            self._hand_over(call)
+            return
+        world, place = self.world, f"{SIDE}{self.rng.getrandbits(64)}"
+
+        def came(frame: bytes | None) -> None:
+            pause = self.rng.choice((1.0, 3.0)) if not world.network.calm and self.rng.random() < self._stalls else 0.0
+            world.timeline.after(pause, self._came, call, frame)
+
+        world.side_calls[place] = came
+        world.network.send(place, world.place_at(home), side_calls.frame_of(self.remote, call, world.timeline.now))
+        world.timeline.after(PATIENCE, lambda: world.side_calls.pop(place, lambda frame: None)(None))
+
+    def _came(self, call: Proposal | Query, frame: bytes | None) -> None:
+        answer = None if frame is None else side_calls.answer_in(self.remote, call, frame)
+        if answer is None:
+            self.handed_over += 1
+            self._hand_over(call)
+            return
+        self.aside += 1
+        self.remote.numbering.advance()
+        call.done(answer)
+
+    def _hand_over(self, call: Proposal | Query) -> None:
+        if isinstance(call, Query):
+            self.remote.queries.add(call)
+        else:
+            self.proposals.append(call)
+        self.want_turn()
+
     # Adding one, again and again, by compare and set.
 
     def _add(self) -> None:
@@ -232,10 +282,14 @@ class SimClient:
         value, revision = (0, 0) if row is None else (decode_value(row[1]), row[2])
         assert isinstance(value, int)
         arguments = (COUNTER, encode_value(value + 1), False, 0, revision)
-        if not self.remote.submit(commands.put, arguments, self._put):
+        limits = {"most": 100, "max_bytes": 1 << 20, "patience": 0.0, "expires_at": float("inf")}
+        proposal = self.remote.numbering.begin(commands.put, arguments, partial(self._put, value + 1), **limits)
+        if proposal is None:
             self.later(self._add)
+        else:
+            self._call(proposal)
 
-    def _put(self, reply: Any) -> None:
+    def _put(self, value: int, reply: Any) -> None:
         self.busy = False
         if isinstance(reply, coord.OutcomeUnknown):
             self.unknown += 1
@@ -244,6 +298,7 @@ class SimClient:
         else:
             assert reply[0] == replies.OK, reply
             self.added += 1
+            self.wrote_last = value
         self.later(self._add)
 
     # The lock.
@@ -282,19 +337,19 @@ class SimClient:
 
     def _read(self) -> None:
         if self.wants:
-            self._ask("get", (COUNTER,), self._seen)
+            self._ask("get", (COUNTER,), partial(self._seen, self.wrote_last))
 
-    def _seen(self, answer: Any) -> None:
+    def _seen(self, wrote: int, answer: Any) -> None:
         assert isinstance(answer, Answer), answer
         value = 0 if answer.value is None else decode_value(answer.value[1])
         assert isinstance(value, int)
         assert value >= self.read_last, f"read {value} after {self.read_last}"
+        assert value >= wrote, f"read {value} after it wrote {wrote}"
         self.read_last = value
         self.later(self._read)
 
     def _ask(self, question: str, arguments: tuple[Any, ...], done: Any, *, linearizable: bool = False) -> None:
-        remote = self.remote
-        remote.queries.add(Query(question, arguments, done, linearizable=linearizable, min_index=remote.seen))
+        self._call(Query(question, arguments, done, linearizable=linearizable, min_index=self.remote.seen.value))
 
     # Being told, without a gap.
 

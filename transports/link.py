@@ -33,11 +33,13 @@ _zmq_send: Any = nonblocking.find(_extension, "zmq_send") if _extension else Non
 
 _EVENTS, _POLLIN, _NOBLOCK = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.NOBLOCK)
 _EVENT = struct.Struct("=Hi")
+_KEYS_AT_ONE_END = "it has keys, and this process has none, or the other way round"
+_ANOTHER_KEY = "it has another key than is known for it here"
 #: Why there will be no connection, as a sentence about the peer. After the first two libzmq does not try again.
 _DENIALS = {
     zmq.Event.HANDSHAKE_FAILED_AUTH: "it does not know this process's key",
-    zmq.Event.HANDSHAKE_FAILED_PROTOCOL: "it has keys, and this process has none, or the other way round",
-    zmq.Event.HANDSHAKE_FAILED_NO_DETAIL: "it has another key than is known for it here",
+    zmq.Event.HANDSHAKE_FAILED_PROTOCOL: _KEYS_AT_ONE_END,
+    zmq.Event.HANDSHAKE_FAILED_NO_DETAIL: _ANOTHER_KEY,
 }
 _MONITORED = zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.DISCONNECTED | sum(_DENIALS)
 
@@ -308,18 +310,14 @@ class Link:
         """The two ends do not agree on keys, or so it seems. True: the sockets are closed, and new ones will follow."""
         known = self._services.keys_of(self.peer)
         first = self.key not in self._denied
-        if kind == zmq.Event.HANDSHAKE_FAILED_NO_DETAIL:
-            if not self.key:
-                return False  # the connection ended in the middle of the handshake
-            if first and known == [self.key]:
-                self._denied.add(self.key)  # perhaps it only ended in the middle; but not twice in a row
-                return False
         self._denied.add(self.key)
+        if kind == zmq.Event.HANDSHAKE_FAILED_NO_DETAIL and first and known == [self.key]:
+            return False  # perhaps the connection only ended in the middle of the handshake; but not twice in a row
         self._close_sockets()
         if self._denied.issuperset(known):
             self._denied.clear()
             if kind == zmq.Event.HANDSHAKE_FAILED_NO_DETAIL:
-                self._ask_who_answers(_DENIALS[zmq.Event(kind)])
+                self._ask_who_answers()
             else:
                 self._give_up(_DENIALS[zmq.Event(kind)])
         else:
@@ -327,24 +325,28 @@ class Link:
             self._update_due()
         return True
 
-    def _ask_who_answers(self, why: str) -> None:
-        """A proxy that has nobody behind it hangs up, too, and says nothing of keys: see whether a member greets."""
+    def _ask_who_answers(self) -> None:
+        """The other end hung up without a reason. It may be a proxy that has nobody behind it, or a member that has
+        noticed first that only one end has keys: see who greets there."""
         assert self._target is not None
         self._dial_later()
         greeting = self._greeting = Greeting(self._target)
         if greeting.is_open:
-            self._services.poller.watch(greeting.fileno(), lambda: self._read_greeting(why))
+            self._services.poller.watch(greeting.fileno(), self._read_greeting)
             # After so long, that is an answer, too.
             self._dial_at = self._services.clock() + PROBE_TIMEOUT
             self._update_due()
 
-    def _read_greeting(self, why: str) -> None:
+    def _read_greeting(self) -> None:
         assert self._greeting is not None
-        heard = self._greeting.heard()
+        mechanism = self._greeting.mechanism()
+        if mechanism is None:
+            return
         self._drop_greeting()
-        if heard:
+        has_keys = mechanism == b"CURVE"
+        if mechanism and (has_keys or self.key):
             self._dial_at = math.inf
-            self._give_up(why)
+            self._give_up(_ANOTHER_KEY if has_keys and self.key else _KEYS_AT_ONE_END)
         else:
             self._dial_later()
 

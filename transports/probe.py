@@ -11,6 +11,7 @@ import errno
 import socket
 
 from coord.transports.address import Target
+from coord.transports.nonblocking import NO_SIGNAL
 
 #: The answer is not there yet.
 PENDING = "pending"
@@ -22,6 +23,8 @@ NO_EVIDENCE = "no evidence"
 _REFUSALS = (errno.ECONNREFUSED, errno.ENOENT)
 #: The first bytes of a connection of libzmq's.
 _HELLO = b"\xff" + bytes(7) + b"\x01\x7f"
+#: What follows them, and where a whole greeting names its security mechanism (ZMTP 3, rfc.zeromq.org/spec/23).
+_VERSION, _MECHANISM = b"\x03", slice(12, 32)
 
 
 class _Attempt:
@@ -72,6 +75,8 @@ class Probe(_Attempt):
 class Greeting(_Attempt):
     """Whether libzmq answers at a target: it greets whoever connects, before that one has said anything."""
 
+    _heard = b""
+
     @property
     def may_come(self) -> bool:
         """Whether the connection is made, or on its way."""
@@ -86,13 +91,20 @@ class Greeting(_Attempt):
         except OSError:
             return False
 
-    def heard(self) -> bool:
-        """The descriptor is ready for reading: was that a greeting?"""
+    def mechanism(self) -> bytes | None:
+        """The descriptor is ready for reading. Returns the security mechanism that the greeting names, as b"CURVE";
+        None: more is to come; b"": that was no greeting. The other end is never told one, so it does not hang up."""
         assert self._socket is not None
         try:
-            return self._socket.recv(1) == b"\xff"
+            piece = self._socket.recv(_MECHANISM.stop)
+            if piece.startswith(b"\xff") and not self._heard:
+                self._socket.send(_HELLO + _VERSION, NO_SIGNAL)  # the rest comes only after that
         except OSError:
-            return False
+            return b""
+        self._heard += piece
+        if not piece or not self._heard.startswith(b"\xff"):
+            return b""
+        return self._heard[_MECHANISM].rstrip(b"\0") if len(self._heard) >= _MECHANISM.stop else None
 
 
 def somebody_listens(target: Target) -> bool:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import select
 import socket
+import socketserver
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -68,6 +70,31 @@ def test_a_stranger_is_told_so_at_once_and_the_group_goes_on(
     locked.nodes["a"].config["after"] = True
     if who == "an unknown key":
         assert sum(locked.dropped(name, "unknown_key") for name in "abc") >= 1
+
+
+class HangsUpFirst(socketserver.BaseRequestHandler):
+    """Greets as libzmq does on a busy machine: it hangs up on another mechanism before it has named its own."""
+
+    def handle(self) -> None:
+        with suppress(OSError):
+            self.request.sendall(b"\xff" + bytes(7) + b"\x01\x7f\x03")
+            self.request.recv(11, socket.MSG_WAITALL)
+            if not select.select([self.request], [], [], 0.2)[0]:
+                self.request.sendall(b"\x01" + self.server.mechanism.ljust(52, b"\0"))
+
+
+@pytest.mark.parametrize("mechanism", [b"CURVE", b"NULL"])
+def test_keys_at_one_end_only_are_told_whoever_notices_first(folder: Path, connect: Connect, mechanism: bytes) -> None:
+    generate(str(folder / "key"))
+    keys = None if mechanism == b"CURVE" else coord.Keys.load(folder / "key")
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), HangsUpFirst) as server:
+        server.mechanism = mechanism
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            with pytest.raises(coord.AuthenticationError, match="this process has none, or the other way round"):
+                connect(f"tcp://127.0.0.1:{server.server_address[1]}", keys=keys, timeout=30)
+        finally:
+            server.shutdown()
 
 
 def test_a_key_of_one_name_does_not_speak_as_another(locked: Locked) -> None:

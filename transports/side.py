@@ -41,7 +41,7 @@ class SideConnection:
         if nonblocking.send(self._socket, data) < len(data):
             return None
         deadline, unread = self._clock() + seconds, bytearray()
-        while seconds > 0 and self._poll.poll(seconds * 1000) and (piece := self._read(self._socket)):
+        while seconds > 0 and (piece := self._next_piece(seconds)):
             unread += piece
             if len(unread) >= LENGTH.size:
                 (size,) = LENGTH.unpack_from(unread)
@@ -51,6 +51,12 @@ class SideConnection:
                     return bytes(unread[LENGTH.size :])
             seconds = deadline - self._clock()
         return None
+
+    def _next_piece(self, seconds: float) -> bytes | None:
+        try:
+            return self._read(self._socket) if self._poll.poll(seconds * 1000) else None
+        except OSError:
+            return None
 
     def __del__(self) -> None:
         self._socket.close()
@@ -77,8 +83,11 @@ class Side:
         self._dial_at = now + REST
         if taken is not None and taken.beside is beside:
             return taken
-        connected = dial_side(endpoint)
-        return None if connected is None else SideConnection(connected, beside, self._longest, self._clock)
+        try:
+            connected = dial_side(endpoint)
+            return None if connected is None else SideConnection(connected, beside, self._longest, self._clock)
+        except OSError:
+            return None
 
     def put_back(self, connection: SideConnection) -> None:
         """After a whole exchange."""

@@ -67,14 +67,6 @@ class Cache:
     def covers(self, text: str) -> bool:
         return text.startswith(self.prefix)
 
-    def is_written_by(self, proposal: Proposal) -> bool:
-        kind, arguments = proposal.kind, proposal.arguments
-        if kind == commands.TRANSACTION:
-            return any(self.covers(operation[1]) for operation in arguments[1])
-        if kind == commands.DELETE_PREFIX:
-            return self.covers(arguments[0]) or self.prefix.startswith(arguments[0])
-        return kind in (commands.PUT, commands.DELETE) and self.covers(arguments[0])
-
 
 class RemoteView:
     """Implements `coord.engine.view.View`."""
@@ -214,7 +206,7 @@ class RemoteView:
             if proposal.kind == commands.RENEW_KEY and cache.covers(key := proposal.arguments[0]):
                 self.saw(key, reply[3])
                 cache.mirror.renewed(key, *reply[3:])
-            elif reply[2] and cache.is_written_by(proposal):
+            elif reply[2] and proposal.writes_under(cache.prefix):
                 cache.must_see.raise_to(reply[1])
 
     # -- watching

@@ -40,7 +40,15 @@ def home_for(remote: Remote, call: Proposal | Query) -> str | None:
         # The oldest open command overtakes no other.
         is_plain = call.kind in _WRITES and len(call.entry) <= SIDE_ENTRY_BYTES_MAX
         fits = is_plain and remote.session_open and remote.numbering.is_oldest(call)
-    return remote.core.leader if fits else None
+    # The loop's thread is woken for a watch's changes anyway, and no call may run ahead of them.
+    return remote.core.leader if fits and not _is_watched(call, remote.subscriptions.watched) else None
+
+
+def _is_watched(call: Proposal | Query, prefixes: tuple[str, ...]) -> bool:
+    if isinstance(call, Proposal):
+        return any(map(call.writes_under, prefixes))
+    key = call.arguments[1][0] if call.arguments[1] else ""
+    return any(key.startswith(prefix) or prefix.startswith(key) for prefix in prefixes)
 
 
 def frame_of(remote: Remote, call: Proposal | Query, now: float) -> bytes:

@@ -270,6 +270,8 @@ class Subscriptions:
         self._numbers = count(1)
         self._streams: dict[int, Subscription] = {}
         self._observed: dict[int, Observed] = {}
+        #: The prefixes of users' watches, for any thread to read.
+        self.watched: tuple[str, ...] = ()
         self._error: CoordError | None = None
 
     def __len__(self) -> int:
@@ -284,6 +286,7 @@ class Subscriptions:
             return None
         stream = Subscription(next(self._numbers), prefix, place, sink)
         self._streams[stream.number] = stream
+        self._note_watched()
         return stream
 
     def observe(
@@ -300,7 +303,11 @@ class Subscriptions:
         """End a subscription. Harmless to repeat."""
         found = self._streams.pop(number, None) or self._observed.pop(number, None)
         if found is not None and self._error is None:
+            self._note_watched()
             self._say(Unwatch(number))
+
+    def _note_watched(self) -> None:
+        self.watched = tuple({each.prefix for each in self._streams.values() if isinstance(each.sink, WatchSink)})
 
     def drop_unwanted(self) -> None:
         for stream in [stream for stream in self._streams.values() if not stream.sink.wanted]:
@@ -379,6 +386,7 @@ class Subscriptions:
         if error is not None:
             self._streams.pop(message.number, None)
             self._observed.pop(message.number, None)
+            self._note_watched()
             if isinstance(each, Subscription):
                 each.sink.end(error)
             else:

@@ -1,5 +1,7 @@
 """Side calls, message by message: which calls may go that way, and what becomes of one that is not answered there."""
 
+from types import SimpleNamespace
+
 import pytest
 
 import coord
@@ -7,6 +9,7 @@ from clients_side.test_remote import A, Lab, command, member
 from coord.machine import commands, replies
 from coord.remote import side_calls
 from coord.remote.queries import Query
+from coord.remote.subscriptions import BEGINNING, WatchSink
 from coord.wire.client_codec import decode_from_client, encode
 from coord.wire.client_messages import (
     FRAME,
@@ -82,6 +85,29 @@ def test_a_write_overtakes_no_other(lab):
 )
 def test_other_commands_go_the_general_way(lab, maker, arguments):
     assert side_calls.home_for(lab.remote, begin(lab, maker, arguments)) is None
+
+
+@pytest.mark.parametrize(
+    ("call", "is_watched"),
+    [
+        ((commands.put, ("db/a", b"v")), True),
+        ((commands.put, ("db", b"v")), False),
+        ((commands.delete_prefix, ("d",)), True),
+        ((commands.delete_prefix, ("e",)), False),
+        ((commands.transaction, ((), ((0, "a"), (0, "db/a")))), True),
+        (("get", ("db/a",)), True),
+        (("get", ("e",)), False),
+        (("count", ("d",)), True),
+        (("revision", ()), True),
+    ],
+)
+def test_no_call_runs_ahead_of_a_watch(lab, call, is_watched):
+    call = Query(*call, None) if isinstance(call[0], str) else begin(lab, *call)
+    subscriptions = lab.remote.subscriptions
+    watch = subscriptions.watch("db/", BEGINNING, WatchSink(SimpleNamespace(has_callback=True), True, True, id, id))
+    assert side_calls.home_for(lab.remote, call) == (None if is_watched else A)
+    subscriptions.drop(watch.number)
+    assert side_calls.home_for(lab.remote, call) == A
 
 
 def test_the_longest_write_that_goes_aside_is_read_by_the_home(lab):

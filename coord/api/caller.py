@@ -50,7 +50,7 @@ class Caller:
 
     #: What handles read the group's state through; set once there is a loop.
     view: View
-    #: A client's way to make a side call: `coord.api.side_caller.call_aside`.
+    #: A client's way to send a write: `coord.api.side_caller.write_aside`.
     aside: Callable[[Loop, Proposal, float], Any] | None = None
 
     def __init__(
@@ -188,10 +188,8 @@ class Caller:
         if proposal is None:
             raise QueueFull(_QUEUE_FULL.format(loop.engine.unanswered))
         try:
-            if aside is not None:
-                if (reply := aside(loop, proposal, deadline)) is not None:
-                    return reply
-                loop.send(proposal)
+            if aside is not None and (reply := aside(loop, proposal, deadline)) is not None:
+                return reply
             answered = waiter.wait(deadline - loop.clock())
         except BaseException:
             # KeyboardInterrupt, or an exception some library throws into threads: leave nothing waiting behind.

@@ -17,7 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord.api.caller import Caller
-from coord.api.side_caller import call_aside
+from coord.api.side_caller import call_aside, write_aside
 from coord.engine.proposals import Proposal
 from coord.engine.view import Answered, Following, HoldName, Later, LockFacts, Reader, Sighting, late, too_stale
 from coord.engine.watches import Watch
@@ -75,7 +75,7 @@ class RemoteView:
         """Must not be used before the loop runs."""
         self._caller = caller
         self._loop = loop
-        caller.aside = call_aside
+        caller.aside = write_aside
         self.caches = [Cache(prefix) for prefix in caches]
         self.config: Reader = RemoteReader(self, None)
         self._tickets = itertools.count(1)

@@ -19,9 +19,20 @@ from coord.transports.dialer import Dialer
 PATIENCE = 0.1
 
 
+def write_aside(loop: Loop, proposal: Proposal, deadline: float) -> Any:
+    """The reply to a write that was just begun; None: the loop's thread has it, and will call its `done`."""
+    remote: Any = loop.engine
+    reply = call_aside(loop, proposal, deadline)
+    if reply is None and side_calls.must_hand_over(remote, proposal):
+        loop.send(proposal)
+    elif remote.numbering.lags:
+        loop.post(remote.numbering.advance)
+    return reply
+
+
 def call_aside(loop: Loop, call: Proposal | Query, deadline: float) -> Any:
-    """The answer to a write or a question; None if the caller has to hand it to the loop's thread, perhaps after it was
-    sent. Blocks for `PATIENCE` at most, and not until `deadline`."""
+    """The answer to a write or a question; None if it has to go the general way, perhaps after it was sent.
+    Blocks for `PATIENCE` at most, and not until `deadline`."""
     dialer, now = loop.transport, loop.clock()
     remote: Any = loop.engine
     if not isinstance(dialer, Dialer) or deadline - now <= PATIENCE:
@@ -38,7 +49,4 @@ def call_aside(loop: Loop, call: Proposal | Query, deadline: float) -> Any:
     if frame is None:
         return None
     dialer.side.put_back(connection)
-    answer = side_calls.answer_in(remote, call, frame)
-    if remote.numbering.lags:
-        loop.post(remote.numbering.advance)
-    return answer
+    return side_calls.answer_in(remote, call, frame)

@@ -59,6 +59,7 @@ def frame_of(remote: Remote, call: Proposal | Query, now: float) -> bytes:
         asked = ask.number, ask.question, ask.arguments, ask.linearizable, ask.min_index, ask.patience
         return encode(remote.identity, "", SideAsk(*asked, remote.numbering.session))
     call.may_be_sent()
+    remote.aside[call] = now
     return encode(remote.identity, "", SideSubmit(call.session, call.entry))
 
 
@@ -76,6 +77,11 @@ def answer_in(remote: Remote, call: Proposal | Query, frame: bytes) -> Any:
     return message
 
 
+def must_hand_over(remote: Remote, proposal: Proposal) -> bool:
+    """For a write without an answer. False: the loop's thread has taken it over by itself."""
+    return not proposal.sent or remote.take_back(proposal)
+
+
 def _settle(remote: Remote, proposal: Proposal, message: Replies) -> replies.Reply | None:
     reply = dict(message.replies).get(proposal.sequence)
     if reply is None or message.session != proposal.session:
@@ -86,5 +92,6 @@ def _settle(remote: Remote, proposal: Proposal, message: Replies) -> replies.Rep
     remote.seen.raise_to(message.index)
     if remote.wrote is not None and reply[0] == replies.OK:
         remote.wrote(proposal, reply)
-    remote.numbering.end_oldest(proposal)
+    if remote.take_back(proposal):
+        remote.numbering.end_oldest(proposal)
     return reply

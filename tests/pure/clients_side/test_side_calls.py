@@ -144,6 +144,7 @@ def test_after_anything_unusual_the_same_command_is_sent_again(lab, frame):
     put = begin(lab)
     sent = send(lab, put)
     assert side_calls.answer_in(lab.remote, put, frame(put)) is None
+    assert side_calls.must_hand_over(lab.remote, put)
     lab.turn(proposals=[put])
     assert [submit.entries for submit in lab.heard(Submit)] == [[sent.entry]]
     lab.hear(Replies(put.session, 9, [(put.sequence, DONE)]))
@@ -157,6 +158,18 @@ def test_the_loop_leaves_a_side_call_to_its_caller(lab):
     lab.hear(both)
     assert side_calls.answer_in(lab.remote, put, from_home(both)) == DONE
     assert (lab.told, lab.remote.unanswered) == ([], 0)
+
+
+def test_that_of_a_caller_who_stands_still_is_taken_over(lab):
+    put = begin(lab)
+    sent = send(lab, put)
+    lab.turn(0.3)
+    assert [submit.entries for submit in lab.heard(Submit)] == [[sent.entry]]
+    answer = Replies(put.session, 9, [(put.sequence, DONE)])
+    lab.hear(answer)
+    assert (lab.told, lab.remote.unanswered) == ([DONE], 0)
+    assert not side_calls.must_hand_over(lab.remote, put)
+    assert side_calls.answer_in(lab.remote, put, from_home(answer)) == DONE
 
 
 def test_one_whose_session_has_ended_is_not_done_again_in_the_next(lab):

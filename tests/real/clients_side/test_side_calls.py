@@ -12,6 +12,7 @@ import pytest
 
 import coord
 from coord.api import side_caller
+from coord.machine.commands import WINDOW
 from coord.system import interpreter
 from coord.transports import side
 from coord.wire.version import NEWEST
@@ -56,7 +57,7 @@ def at_line(number, act, call):
     lines, depth = itertools.count(), []
 
     def trace(frame, event, argument):
-        if frame.f_code is side_caller.call_aside.__code__ and event in ("call", "return"):
+        if frame.f_code is side_caller.write_aside.__code__ and event in ("call", "return"):
             depth.append(1) if event == "call" else depth.pop()
         if event == "line" and depth and next(lines) == number:
             act()
@@ -164,6 +165,20 @@ def test_a_signal_handler_that_writes_at_any_line(client):
         until(lambda: not numbering._ended, "all replies are acknowledged")
     assert number > 100, "it went the general way"
     assert [entry.version for entry in config.entries("in/") + config.entries("out/")] == [1] * (2 * number + 1)
+
+
+def test_a_signal_handler_that_outlasts_the_window_of_the_session(client, monkeypatch):
+    def exchange_slowly(*given):
+        monkeypatch.setattr(side.SideConnection, "exchange", exchange)
+        answer = exchange(*given)
+        for future in [client.config.put_async("k", number, timeout=PATIENCE) for number in range(2 * WINDOW)]:
+            future.result(PATIENCE)
+        return answer
+
+    exchange = side.SideConnection.exchange
+    monkeypatch.setattr(side.SideConnection, "exchange", exchange_slowly)
+    client.config.put("once", 1, **LONG)
+    assert (client.config.entry("once").version, client.config["k"]) == (1, 2 * WINDOW - 1)
 
 
 def test_a_stop_in_the_middle_does_not_deny_the_write(three, client, monkeypatch):

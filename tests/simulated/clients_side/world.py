@@ -259,12 +259,13 @@ class SimClient:
             return
         self.aside += 1
         self.remote.numbering.advance()
-        call.done(answer)
+        if not (isinstance(call, Proposal) and call.queued):  # or the turns tell it, too
+            call.done(answer)
 
     def _hand_over(self, call: Proposal | Query) -> None:
         if isinstance(call, Query):
             self.remote.queries.add(call)
-        else:
+        elif side_calls.must_hand_over(self.remote, call):
             self.proposals.append(call)
         self.want_turn()
 

@@ -145,7 +145,7 @@ OUTCOMES = [
     mutant(
         "a member that stops calls its unanswered writes failed",
         "trap 54, openraft #2096",
-        (Replica, "end", "unknown if proposal.sent else error", "error"),
+        (Replica, "end", "proposal.error_at_end(error)", "error"),
     ),
     mutant(
         "reads are answered before the state is as new as they need",

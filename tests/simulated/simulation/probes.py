@@ -221,7 +221,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     # Callers.
     ("a member's session ended", OwnSession, "renew", "self.is_open = False"),
     ("a snapshot skipped the answer to a proposal", Replica, "on_install", "self.settle("),
-    ("a session ended within a snapshot", OwnSession, "lose_sent", "context.numbering.end("),
+    ("a session ended within a snapshot", OwnSession, "lose_sent", "self.lose("),
     ("a leader lost the thread of a stream", Replica, "_on_taken", "self.restart_outbox("),
     ("a proposal is sent again", Outbox, "remote", "self._on_the_way ="),
     ("what its caller gave up is not sent", Proposal, "may_be_sent", "return False\n    if"),

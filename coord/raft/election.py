@@ -161,6 +161,8 @@ def on_vote_response(core: State, sender: str, message: VoteResponse) -> None:
         return
     asking = core.role == (PRE_CANDIDATE if message.pre else CANDIDATE)
     asked_for = core.term + 1 if message.pre else core.term
+    if asking and message.term < core.term and _result(core) == WON:
+        return  # a founder's patience has ended meanwhile, but no message of an older term begins a new one
     # A refusal may come from a voter in an older term that hears a leader there.
     if asking and (message.term == asked_for if message.granted else message.term <= core.term):
         count_vote(core, sender, message.granted)

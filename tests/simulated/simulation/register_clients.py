@@ -16,6 +16,19 @@ from paxos.judge import Noted, check
 _CALLS_PER_KEY = 10
 
 
+def _newest_roster(world):
+    return max((process.replica.machine.roster for process in world.alive()), default=Roster())
+
+
+def has_lost_acceptors(world):
+    """Faults spare a majority of the voters. While the acceptors change to those, the old ones may lose theirs for
+    good. Then the registers stand still, and members are replaced only by force, as docs/registers.md says."""
+    roster = _newest_roster(world)
+    running = {process.replica.identity.incarnation for process in world.alive()}
+    left = [seat.number for seat in roster.seats if seat.incarnation in running]
+    return bool(roster.incoming) and not is_majority(left, roster.acceptors)
+
+
 class RegisterClients:
     def __init__(self, world):
         self._world, self._rng, self._ticks = world, stream(world.seed, "registers"), count()
@@ -45,13 +58,7 @@ class RegisterClients:
 
     def unfinished(self):
         """In peace every key is read once more."""
-        alive = [process.replica for process in self._world.alive()]
-        roster = max((replica.machine.roster for replica in alive), default=Roster())
-        running = {replica.identity.incarnation for replica in alive}
-        left = [seat.number for seat in roster.seats if seat.incarnation in running]
-        # Faults spare a majority of the voters. While the acceptors change to those, the old ones may lose theirs for
-        # good, and then the registers stand still, as docs/registers.md says.
-        if not roster.epoch or (roster.incoming and not is_majority(left, roster.acceptors)):
+        if not _newest_roster(self._world).epoch or has_lost_acceptors(self._world):
             return []
         unread = []
         for key in self.history:

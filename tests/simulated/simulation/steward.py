@@ -20,6 +20,7 @@ from coord.testing.hardware import Start, address_of
 from coord.testing.process import Process
 from simulation.knobs import NEVER
 from simulation.member_rules import asked_for
+from simulation.register_clients import has_lost_acceptors
 
 if TYPE_CHECKING:
     from simulation.world import World
@@ -540,7 +541,7 @@ class Steward:
         if not healthy or self._asked_in_peace > _ASKED_MAX:
             return
         kind, name = need
-        order = Order(kind, name, rng.choice(healthy))
+        order = Order(kind, name, rng.choice(healthy), force=has_lost_acceptors(world))
         if kind == REPLACE:
             home = world.homes.get(name)
             former = world.place_of(newest[1].members[name].incarnation)

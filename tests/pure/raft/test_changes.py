@@ -564,6 +564,19 @@ def test_trap_50_a_group_is_founded_by_all_or_patiently_by_most() -> None:
     assert late.core.role != PRE_CANDIDATE, "a majority waits for the third for ever"
 
 
+def test_a_refusal_of_an_older_term_begins_no_election_of_a_founder() -> None:
+    member = Member("a", "abc")
+    member.core.found(0.0)
+    member.receive("c", VoteResponse(2, False, pre=True))
+    member.time_out()
+    member.core.patient_until = member.core.now + 1.0
+    member.receive("b", VoteResponse(3, True, pre=True))
+    assert member.core.role == PRE_CANDIDATE
+    member.core.patient_until = member.core.now
+    member.receive("c", VoteResponse(1, False, pre=True))
+    assert (member.core.role, member.core.term) == (PRE_CANDIDATE, 2)
+
+
 def test_trap_50_who_expects_all_waits_for_all() -> None:
     member = Member("a", "abc")
     member.core.expect = 3

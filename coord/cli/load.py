@@ -146,7 +146,8 @@ def closed_loop(make: Callable[[], Call], callers: int, seconds: float) -> Resul
     def work(caller: int, call: Call, begun: float, problems: Sized) -> None:
         mine, number, end = took[caller], caller, begun + seconds
         before = _clock()
-        while before < end and not problems:
+        # On a crowded machine a thread may first run after the end.
+        while (before < end or not mine) and not problems:
             call(number)
             now = _clock()
             mine.append(now - before)

@@ -185,6 +185,7 @@ def test_stop_ends_calls_that_wait(nodes: Nodes) -> None:
         thread.start()
     future = alone.config.put_async("k", 1, timeout=PATIENCE)
     until(lambda: alone._caller.running_loop().engine.unanswered == 2, "both writes wait")
+    until(lambda: found, "the transfer is refused")
     alone.stop()
     for thread in threads:
         thread.join(PATIENCE)

@@ -275,7 +275,7 @@ def held_up(node: coord.Node) -> threading.Event:
         return gate.wait(PATIENCE)
 
     loop = node._caller.running_loop()
-    loop.call(lambda: loop._conditions.append((wait, Waiter())), PATIENCE)
+    loop.call(lambda: loop._conditions.add((wait, Waiter())), PATIENCE)
     assert waiting.wait(PATIENCE)
     return gate
 

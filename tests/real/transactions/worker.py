@@ -24,17 +24,16 @@ class Worker:
         self._mute = self._deaf = False
         # A client finds its own ways to the members, so its link is cut here and not by a proxy.
         caller, engine = here._caller, here._caller.loop.engine
-        send, receive, propose = engine._send_frame, engine._receive, caller.loop.propose
+        send, receive, hand_over = engine._send_frame, engine._receive, caller.loop.send
         engine._send_frame = lambda *frame: self._mute or send(*frame)
         engine._receive = lambda *frame: self._deaf or receive(*frame)
 
-        def proposing(maker, *arguments):
-            self._deaf |= maker is commands.commit and self._stop == "proposed"
-            proposal = propose(maker, *arguments)
+        def proposing(proposal):
+            self._deaf |= proposal.maker is commands.commit and self._stop == "proposed"
+            hand_over(proposal)
             self._hook("proposed")
-            return proposal
 
-        caller.loop.propose = proposing
+        caller.loop.send = proposing
         caller.write = self._hooked(caller.write, "decision")
         Commit._tell_group = self._hooked(Commit._tell_group, "acknowledgement")
 

@@ -517,7 +517,8 @@ class Lead:
             with self._election.lead(self._timeout) as leadership:
                 self._served = True
                 self._elected.set_result(leadership)
-                leadership.stopping.wait()
+                if not self._left.is_set():  # or its task was cancelled, and may have resigned before this one stood
+                    leadership.stopping.wait()
                 self._entered.wait()
                 if self._interruption is not None:
                     self._interruption.interrupt()

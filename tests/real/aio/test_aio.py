@@ -417,6 +417,24 @@ def test_cancelled_at_any_moment_nothing_is_left(begin: str) -> None:
     run(main())
 
 
+def test_a_lead_that_is_cancelled_before_its_thread_stands_keeps_no_leadership(monkeypatch: pytest.MonkeyPatch) -> None:
+    resigned, served = threading.Event(), threading.Event()
+    serve, resign = coord.aio.Lead._serve, coord.Election.resign
+    monkeypatch.setattr(coord.aio.Lead, "_serve", lambda lead: (resigned.wait(PATIENCE), serve(lead), served.set()))
+    monkeypatch.setattr(coord.Election, "resign", lambda election: (resign(election), resigned.set()))
+
+    async def main() -> None:
+        async with one() as node:
+            task = asyncio.ensure_future(leads(node))
+            await asyncio.sleep(0)
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+            await soon(served.is_set)
+            await soon(lambda: node.sync.election("e").leader() is None)
+
+    run(main())
+
+
 async def leads(node: coord.aio.Coordinator) -> None:
     async with node.election("e").lead():
         await asyncio.sleep(0)

@@ -50,8 +50,8 @@ class Caller:
 
     #: What handles read the group's state through; set once there is a loop.
     view: View
-    #: A client's way to send a write: `coord.api.side_caller.write_aside`.
-    aside: Callable[[Loop, Proposal, float], Any] | None = None
+    #: A client's way to send a write; see `coord.api.side_caller`.
+    side_write: Callable[[Loop, Proposal, float], Any] | None = None
 
     def __init__(
         self, name: str, group: str, options: Options, status: Callable[[], Status], owner: str | None = None
@@ -183,12 +183,12 @@ class Caller:
         seconds = self._seconds(timeout)
         deadline = loop.clock() + seconds
         waiter = loop.waiter()
-        aside = self.aside
-        proposal = (loop.propose if aside is None else loop.begin)(maker, arguments, waiter.done, seconds)
+        side_write = self.side_write
+        proposal = (loop.propose if side_write is None else loop.begin)(maker, arguments, waiter.done, seconds)
         if proposal is None:
             raise QueueFull(_QUEUE_FULL.format(loop.engine.unanswered))
         try:
-            if aside is not None and (reply := aside(loop, proposal, deadline)) is not None:
+            if side_write is not None and (reply := side_write(loop, proposal, deadline)) is not None:
                 return reply
             answered = waiter.wait(deadline - loop.clock())
         except BaseException:

@@ -17,7 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord.api.caller import Caller
-from coord.api.side_caller import call_aside, write_aside
+from coord.api.side_caller import side_call, side_write
 from coord.engine.proposals import Proposal
 from coord.engine.view import Answered, Following, HoldName, Later, LockFacts, Reader, Sighting, late, too_stale
 from coord.engine.watches import Watch
@@ -75,7 +75,7 @@ class RemoteView:
         """Must not be used before the loop runs."""
         self._caller = caller
         self._loop = loop
-        caller.aside = write_aside
+        caller.side_write = side_write
         self.caches = [Cache(prefix) for prefix in caches]
         self.config: Reader = RemoteReader(self, None)
         self._tickets = itertools.count(1)
@@ -134,7 +134,7 @@ class RemoteView:
             expires_at=deadline,
             once=once,
         )
-        if (answer := call_aside(loop, asked, deadline)) is None:
+        if (answer := side_call(loop, asked, deadline)) is None:
             loop.post(partial(remote.queries.add, asked))
             try:
                 waiter.wait(deadline - loop.clock())

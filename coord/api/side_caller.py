@@ -19,18 +19,18 @@ from coord.transports.dialer import Dialer
 PATIENCE = 0.1
 
 
-def write_aside(loop: Loop, proposal: Proposal, deadline: float) -> Any:
+def side_write(loop: Loop, proposal: Proposal, deadline: float) -> Any:
     """The reply to a write that was just begun; None: the loop's thread has it, and will call its `done`."""
     remote: Any = loop.engine
-    reply = call_aside(loop, proposal, deadline)
-    if reply is None and side_calls.must_hand_over(remote, proposal):
+    reply = side_call(loop, proposal, deadline)
+    if reply is None and side_calls.needs_sending(remote, proposal):
         loop.send(proposal)
     elif remote.numbering.lags:
         loop.post(remote.numbering.advance)
     return reply
 
 
-def call_aside(loop: Loop, call: Proposal | Query, deadline: float) -> Any:
+def side_call(loop: Loop, call: Proposal | Query, deadline: float) -> Any:
     """The answer to a write or a question; None if it has to go the general way, perhaps after it was sent.
     Blocks for `PATIENCE` at most, and not until `deadline`."""
     dialer, now = loop.transport, loop.clock()

@@ -72,7 +72,7 @@ _SUBMITS = 4
 _FRUITLESS_MAX = 3
 #: After so long the caller of a side call must stand still, as in a signal handler. Its write is taken over, since the
 #: session's window would fill up behind it.
-_ASIDE_SECONDS = 0.25
+_SIDE_CALL_SECONDS = 0.25
 
 
 class Remote(HomeConnection):
@@ -101,7 +101,7 @@ class Remote(HomeConnection):
         #: On the caller's own thread after a side call.
         self.wrote: Callable[[Proposal, replies.Reply], None] | None = None
         #: Writes that callers have sent as side calls, and when.
-        self.aside: dict[Proposal, float] = {}
+        self.side_writes: dict[Proposal, float] = {}
         #: Why the home last refused something, and until when it is sent no commands.
         self.shed_reason = ""
         self._hold_until = 0.0
@@ -192,7 +192,7 @@ class Remote(HomeConnection):
 
     def take_back(self, proposal: Proposal) -> bool:
         """From any thread: whether this one has to see to the end of a write that was sent as a side call."""
-        return self.aside.pop(proposal, None) is not None
+        return self.side_writes.pop(proposal, None) is not None
 
     def _ping(self, now: float) -> None:
         super()._ping(now)
@@ -538,8 +538,8 @@ class Remote(HomeConnection):
     def _housekeep(self) -> None:
         """Once a heartbeat, while there is something under way."""
         self._housekeeping_due = self.now + self.options.heartbeat
-        for proposal, sent_at in self.aside.copy().items():
-            if self.now >= sent_at + _ASIDE_SECONDS and self.take_back(proposal) and not proposal.abandoned:
+        for proposal, sent_at in self.side_writes.copy().items():
+            if self.now >= sent_at + _SIDE_CALL_SECONDS and self.take_back(proposal) and not proposal.abandoned:
                 self.enqueue((proposal,))
         waits = False
         for proposal in self.numbering.unanswered():

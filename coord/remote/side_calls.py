@@ -59,7 +59,7 @@ def frame_of(remote: Remote, call: Proposal | Query, now: float) -> bytes:
         asked = ask.number, ask.question, ask.arguments, ask.linearizable, ask.min_index, ask.patience
         return encode(remote.identity, "", SideAsk(*asked, remote.numbering.session))
     call.may_be_sent()
-    remote.aside[call] = now
+    remote.side_writes[call] = now
     return encode(remote.identity, "", SideSubmit(call.session, call.entry))
 
 
@@ -77,8 +77,9 @@ def answer_in(remote: Remote, call: Proposal | Query, frame: bytes) -> Any:
     return message
 
 
-def must_hand_over(remote: Remote, proposal: Proposal) -> bool:
-    """For a write without an answer. False: the loop's thread has taken it over by itself."""
+def needs_sending(remote: Remote, proposal: Proposal) -> bool:
+    """Whether the caller has to give the loop's thread a write without an answer. False:
+    that thread has taken it over by itself."""
     return not proposal.sent or remote.take_back(proposal)
 
 

@@ -1,29 +1,17 @@
 """What a client's cache has to include before it may be read."""
 
 import itertools
-import sys
+from functools import partial
 from types import SimpleNamespace
 
-import pytest
-
 from coord.api.remote_view import RemoteView
+from interruptions import at_line
 
 
-@pytest.mark.parametrize("line", range(8))
-def test_it_never_falls_though_another_thread_raises_it_in_between(line):
-    view = RemoteView(SimpleNamespace(), None, ["k"])
-    lines = itertools.count()
-
-    def trace(frame, event, argument):
-        if event == "line" and next(lines) == line:
-            view.saw("k", 7)
-        return trace
-
-    before = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        view.saw("k", 5)
-    finally:
-        sys.settrace(before)
-    view.caches[0].mirror.told = 6
-    assert (view.cached("k", 0) is None) == (next(lines) > line)
+def test_it_never_falls_though_another_thread_raises_it_in_between():
+    for line in itertools.count():
+        view = RemoteView(SimpleNamespace(), None, ["k"])
+        if not at_line(line, partial(view.saw, "k", 7), partial(view.saw, "k", 5), RemoteView.saw):
+            break
+        assert view.caches[0].must_see.value == 7
+    assert line > 3

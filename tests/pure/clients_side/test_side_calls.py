@@ -110,7 +110,7 @@ def test_no_call_runs_ahead_of_a_watch(lab, call, is_watched):
     assert side_calls.home_for(lab.remote, call) == A
 
 
-def test_the_longest_write_that_goes_aside_is_read_by_the_home(lab):
+def test_the_longest_write_of_a_side_call_is_read_by_the_home(lab):
     around = len(commands.put(lab.remote.numbering.session, 1, 0, "k", b"v" * 1000)) - 1000
     put = begin(lab, arguments=("k", b"v" * (SIDE_ENTRY_BYTES_MAX - around - 4)))
     assert len(send(lab, put).entry) == SIDE_ENTRY_BYTES_MAX
@@ -144,7 +144,7 @@ def test_after_anything_unusual_the_same_command_is_sent_again(lab, frame):
     put = begin(lab)
     sent = send(lab, put)
     assert side_calls.answer_in(lab.remote, put, frame(put)) is None
-    assert side_calls.must_hand_over(lab.remote, put)
+    assert side_calls.needs_sending(lab.remote, put)
     lab.turn(proposals=[put])
     assert [submit.entries for submit in lab.heard(Submit)] == [[sent.entry]]
     lab.hear(Replies(put.session, 9, [(put.sequence, DONE)]))
@@ -168,7 +168,7 @@ def test_that_of_a_caller_who_stands_still_is_taken_over(lab):
     answer = Replies(put.session, 9, [(put.sequence, DONE)])
     lab.hear(answer)
     assert (lab.told, lab.remote.unanswered) == ([DONE], 0)
-    assert not side_calls.must_hand_over(lab.remote, put)
+    assert not side_calls.needs_sending(lab.remote, put)
     assert side_calls.answer_in(lab.remote, put, from_home(answer)) == DONE
 
 

@@ -317,3 +317,16 @@ def test_a_side_call_is_taken_only_from_the_owner_of_the_session(three: Group, m
     side.next(Busy if fault else Answer)
     assert (owner.ask("a", "get", "k", linearizable=True).value is None) == bool(fault)
     assert sequence not in owner.replies, "the background thread was woken for it"
+
+
+def test_a_side_call_that_the_home_does_not_take_is_sent_back_at_once(three: Group, make_client: Maker) -> None:
+    three.leader()
+    owner, side = make_client().open("a"), make_client()
+    side.identity = owner.identity
+    side.say("a", SideSubmit(owner.session, b"no entry"))
+    side.next(Busy)
+    side.say("a", SideAsk(1, "get", ("k",), min_index=1 << 40, patience=600_000, session=owner.session))
+    service = three.nodes["a"]._caller.running_loop().engine.service
+    until(lambda: service.sessions[owner.session].side, "it waits")
+    owner.say("a", Bye())
+    side.next(Busy)

@@ -11,8 +11,10 @@ from functools import partial
 import pytest
 
 import coord
+import interruptions
 from coord.api import side_caller
 from coord.machine.commands import WINDOW
+from coord.remote import engine as remote
 from coord.system import interpreter
 from coord.transports import side
 from coord.wire.version import NEWEST
@@ -27,6 +29,7 @@ LONG = {"timeout": 2 * PATIENCE}
 def client(three, monkeypatch):
     """Its home is a follower. It dials at once, and a slow machine does not make it go the general way."""
     monkeypatch.setattr(side_caller, "PATIENCE", PATIENCE)
+    monkeypatch.setattr(remote, "_SIDE_CALL_SECONDS", 3 * PATIENCE)
     monkeypatch.setattr(side, "REST", 0.0)
     home = three.followers()[0]
     until(lambda: engine(home).core.membership.protocol == NEWEST, "the version is in force")
@@ -51,25 +54,7 @@ def held_up(coordinator):
         go_on.set()
 
 
-def at_line(number, act, call):
-    """Call `act` before that line of the side call that `call` makes, as a signal handler would be. False: it has fewer
-    lines."""
-    lines, depth = itertools.count(), []
-
-    def trace(frame, event, argument):
-        if frame.f_code is side_caller.write_aside.__code__ and event in ("call", "return"):
-            depth.append(1) if event == "call" else depth.pop()
-        if event == "line" and depth and next(lines) == number:
-            act()
-        return trace
-
-    before = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        call()
-    finally:
-        sys.settrace(before)
-    return next(lines) > number
+at_line = partial(interruptions.at_line, inside=side_caller.side_write)
 
 
 def test_it_needs_no_background_thread(client):
@@ -148,7 +133,7 @@ def test_ctrl_c_at_any_line(client):
     assert number > 100, "it went the general way"
     assert {entry.version for entry in client.config.entries("at/")} == {1}
     with held_up(client):
-        client.config.put("k", "it still goes aside", **LONG)
+        client.config.put("k", "still a side call", **LONG)
 
 
 def test_a_signal_handler_that_writes_at_any_line(client):
@@ -171,6 +156,7 @@ def test_a_signal_handler_that_outlasts_the_window_of_the_session(client, monkey
     def exchange_slowly(*given):
         monkeypatch.setattr(side.SideConnection, "exchange", exchange)
         answer = exchange(*given)
+        monkeypatch.setattr(remote, "_SIDE_CALL_SECONDS", 0.0)
         for future in [client.config.put_async("k", number, timeout=PATIENCE) for number in range(2 * WINDOW)]:
             future.result(PATIENCE)
         return answer

@@ -60,7 +60,7 @@ def test_a_life(seed: int) -> None:
     assert isinstance(value, int)
     assert added <= value <= added + unknown, f"{value} after {added} additions and {unknown} that may have happened"
     assert added > 20 and len(world.tokens) > 3, f"{added} additions, {len(world.tokens)} grants: nothing went on"
-    assert any(client.aside for client in clients) and any(client.handed_over for client in clients)
+    assert any(client.side_answers for client in clients) and any(client.sent_again for client in clients)
     for client in clients:
         assert left_behind(world, client) == set(), f"{client.name} holds or waits, and does not know of it"
         assert client.watched[-1] == value, f"{client.name} was not told of the last change"

@@ -162,7 +162,7 @@ class SimClient:
         self.wants = True
         self.read_last = self.wrote_last = 0
         #: Side calls that were answered, and that went the general way after all.
-        self.aside = self.handed_over = 0
+        self.side_answers = self.sent_again = 0
         self.watched: list[int] = []
         self.restarts = 0
         self.mirror = Mirror(lambda: None, lambda error: None)
@@ -239,7 +239,7 @@ class SimClient:
     def _call(self, call: Proposal | Query) -> None:
         home = side_calls.home_for(self.remote, call) if self.rng.random() < 0.7 else None
         if home is None:
-            self._hand_over(call)
+            self._go_general_way(call)
             return
         world, place = self.world, f"{SIDE}{self.rng.getrandbits(64)}"
 
@@ -254,18 +254,18 @@ class SimClient:
     def _came(self, call: Proposal | Query, frame: bytes | None) -> None:
         answer = None if frame is None else side_calls.answer_in(self.remote, call, frame)
         if answer is None:
-            self.handed_over += 1
-            self._hand_over(call)
+            self.sent_again += 1
+            self._go_general_way(call)
             return
-        self.aside += 1
+        self.side_answers += 1
         self.remote.numbering.advance()
         if not (isinstance(call, Proposal) and call.queued):  # or the turns tell it, too
             call.done(answer)
 
-    def _hand_over(self, call: Proposal | Query) -> None:
+    def _go_general_way(self, call: Proposal | Query) -> None:
         if isinstance(call, Query):
             self.remote.queries.add(call)
-        elif side_calls.must_hand_over(self.remote, call):
+        elif side_calls.needs_sending(self.remote, call):
             self.proposals.append(call)
         self.want_turn()
 

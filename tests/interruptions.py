@@ -1,0 +1,26 @@
+"""Has something happen in the middle of a call, as a signal handler or another thread would."""
+
+import itertools
+import sys
+
+
+def at_line(number, act, call, inside):
+    """Run `call`, and `act` before that line of those which the function `inside` runs, with all that it calls. False:
+    there were fewer lines."""
+    lines, depth = itertools.count(), 0
+
+    def trace(frame, event, argument):
+        nonlocal depth
+        if frame.f_code is inside.__code__:
+            depth += (event == "call") - (event == "return")
+        if event == "line" and depth and next(lines) == number:
+            act()
+        return trace
+
+    before = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        call()
+    finally:
+        sys.settrace(before)
+    return next(lines) > number

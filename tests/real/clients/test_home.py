@@ -330,3 +330,21 @@ def test_a_side_call_that_the_home_does_not_take_is_sent_back_at_once(three: Gro
     until(lambda: service.sessions[owner.session].side, "it waits")
     owner.say("a", Bye())
     side.next(Busy)
+
+
+def test_replies_that_come_with_that_of_a_side_call_reach_the_client_too(three: Group, make_client: Maker) -> None:
+    leader = three.leader()
+    owner, side = make_client().open(leader.name), make_client()
+    side.identity = owner.identity
+    side.say(leader.name, SideAsk(1, "revision", session=owner.session))
+    side.next(Answer)
+    first, second = owner.put("a"), owner.put("b")
+
+    def send_both() -> None:
+        side.say(leader.name, SideSubmit(owner.session, owner.unanswered[first]))
+        owner.submit(leader.name, second)
+
+    # On the leader's own thread, so that it reads both in one turn.
+    leader._caller.running_loop().call(send_both, PATIENCE)
+    side.next(Replies, lambda told: first in dict(told.replies))
+    owner.until(lambda: second in owner.replies, "the other reply")

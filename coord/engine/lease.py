@@ -53,6 +53,7 @@ class Lease:
         """The session was found open; it was first asked for at `asked_at`."""
         self.confirmed_at = asked_at
         self._heard_at = now
+        self.late = False  # a start that applies a long log is late before there is anything to doubt
 
     def confirm(self, sent_at: float) -> None:
         """A renewal sent at `sent_at` was acknowledged."""

@@ -84,6 +84,14 @@ def test_an_owner_that_ran_late_is_in_jeopardy_until_it_is_answered() -> None:
     assert lease.state(1.0) == VALID
 
 
+def test_running_late_before_the_session_was_open_is_no_jeopardy() -> None:
+    """As in a start that applies a long log."""
+    lease = Lease(7, OPTIONS)
+    lease.late = True
+    lease.begin(asked_at=1.0, now=1.1)
+    assert lease.state(1.1) == VALID
+
+
 def test_it_lapses_a_grace_after_its_end() -> None:
     lease = begun(0.0)
     lapses = LENGTH + OPTIONS.session_grace

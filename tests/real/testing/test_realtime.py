@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -27,18 +30,28 @@ def coord_threads() -> list[str]:
     return [thread.name for thread in threading.enumerate() if thread.name.startswith("coord")]
 
 
+LEAVES_NOTHING = """
+import os, threading
+from coord.testing import Group
+
+before = set(os.listdir("/proc/self/fd"))
+with Group() as group:
+    group["a"].config["k"] = 1
+    group["b"].config.watch(callback=lambda event: None)
+    assert set(os.listdir("/proc/self/fd")) == before
+    assert threading.active_count() > 3
+    group.kill("a")
+    group.pause("b")
+for thread in set(threading.enumerate()) - {threading.current_thread()}:
+    thread.join()
+"""
+
+
 @pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="needs /proc")
-def test_no_port_no_file_and_no_thread_is_left(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    before = set(os.listdir("/proc/self/fd"))
-    with Group() as group:
-        group["a"].config["k"] = 1
-        group["b"].config.watch(callback=lambda event: None)
-        assert set(os.listdir("/proc/self/fd")) == before
-        assert len(coord_threads()) >= 3
-        group.kill("a")
-        group.pause("b")
-    until(lambda: coord_threads() == [], "the end of its threads")
+def test_no_port_no_file_and_no_thread_is_left(tmp_path: Path) -> None:
+    """In a process of its own: in this one, what earlier tests have left may open or close descriptors meanwhile."""
+    environment = {**os.environ, "PYTHONPATH": str(Path(coord.__file__).parent.parent)}
+    subprocess.run([sys.executable, "-c", LEAVES_NOTHING], cwd=tmp_path, env=environment, timeout=PATIENCE, check=True)
     assert list(tmp_path.iterdir()) == []
 
 

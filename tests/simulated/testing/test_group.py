@@ -345,6 +345,14 @@ def test_what_cannot_be_made_is_told(virtual: bool, arguments: dict[str, Any], t
         Group(**{"virtual": virtual, **arguments})
 
 
+def test_a_trace_goes_on_when_a_register_is_used() -> None:
+    said: list[str] = []
+    with Group(virtual=True, trace=said.append) as group:
+        group["a"].register("r").set(1)
+        assert group["b"].register("r").get() == 1
+    assert any("PaxosMessages" in line for line in said)
+
+
 def test_before_the_start(virtual: bool) -> None:
     group = Group(virtual=virtual)
     with pytest.raises(RuntimeError, match="not started"):

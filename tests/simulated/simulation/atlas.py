@@ -14,7 +14,7 @@ from coord.raft.membership import MemberRecord, Membership, membership_of
 from simulation.configs import every_half, halves
 
 if TYPE_CHECKING:
-    from simulation.steward import Order
+    from simulation.orders import Order
     from simulation.world import World
 
 #: So many memberships may follow from those there are before nobody looks further.

@@ -19,7 +19,7 @@ from simulation.configs import can_miss_each_other, halves
 from simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.steward import Order
+    from simulation.orders import Order
     from simulation.world import World
 
 #: How many lengths of a leader's log are remembered.

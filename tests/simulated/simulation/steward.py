@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from coord.errors import CoordError, MembershipError
@@ -20,6 +20,7 @@ from coord.testing.hardware import Start, address_of
 from coord.testing.process import Process
 from simulation.knobs import NEVER
 from simulation.member_rules import asked_for
+from simulation.orders import Order
 from simulation.register_clients import has_lost_acceptors
 
 if TYPE_CHECKING:
@@ -36,43 +37,6 @@ _AWAY = (0.5, 5.0)
 _PATIENCE = (1.0, 15.0)
 #: How likely a removed process comes back, again and again.
 _COMES_BACK = 0.4
-
-
-@dataclass(eq=False)
-class Order:
-    """One change, as asked for at one member."""
-
-    kind: str
-    name: str
-    process: Process
-    address: str = ""
-    learner: bool = False
-    force: bool = False
-    #: Where the member is to be at home from then on; with a new disk, if there is one.
-    place: str = ""
-    fresh: bool = True
-    #: Nobody starts, stops or loses anything because it was carried out.
-    only: bool = False
-    wish: Wish | None = None
-    #: It was answered; why it was not carried out, or "".
-    answered: bool = False
-    refused: str = ""
-    #: The index that carried it out.
-    made_at: int = 0
-    #: Others who may just as well have asked for what was made then.
-    others: list[Order] = field(default_factory=list)
-    #: The newest membership it was asked for on; and the newest that its member knew to be committed when it was given.
-    expected: int = -1
-    since: int = 0
-
-    def __str__(self) -> str:
-        return f"the order to {self.kind} {self.name!r}, given at {self.process.name}"
-
-    def fate(self) -> str:
-        return f"it was told {self.refused!r}" if self.refused else f"it was carried out at {self.made_at} already"
-
-    def change(self) -> Change:
-        return Change(self.kind, self.name, self.expected, self.address, self.learner, self.force)
 
 
 class Steward:
@@ -526,6 +490,9 @@ class Steward:
             if not world.is_healthy(order.process):
                 # Nobody there can tell.
                 order.answered = True
+            elif order.is_told_to_force() and has_lost_acceptors(world):
+                # It would wait for ever. If the group needs it, it is asked for again below, by force.
+                self._abandon(order)
         self._renew_former()
         need = self._need()
         for order in self.open():

@@ -22,7 +22,7 @@ from coord.testing.network import between
 from coord.testing.process import Process
 from coord.wire.frame import group_hash
 from coord.wire.peer_codec import encode
-from simulation.steward import Order
+from simulation.orders import Order
 from simulation.stories import NAMES, batch, leader_of, let_pass, quiet, until
 from simulation.world import World
 

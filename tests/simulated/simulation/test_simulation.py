@@ -70,6 +70,11 @@ def test_a_world_keeps_its_promises_and_recovers(seed: int) -> None:
     case.with_change("chaos", min(PEACE, case.knobs().chaos)).run()
 
 
+def test_a_removal_that_needs_force_is_given_up() -> None:
+    """One of two acceptors is lost for good while the registers are copied. The steward waited for ever."""
+    Case(7010473).run()
+
+
 def test_a_change_that_was_lost_keeps_nobody_from_replacing_a_member() -> None:
     """The disk of a former leader still had one that the group has since overwritten. Whoever mends the group counted
     with it for ever, and so never asked."""

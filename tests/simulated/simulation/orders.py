@@ -1,0 +1,52 @@
+"""A change of the members that somebody has asked for, and what became of it.
+
+What must not live here: who asks for what (`steward`).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from coord.member.membership_requests import Wish
+from coord.raft.membership import Change
+from coord.testing.process import Process
+
+
+@dataclass(eq=False)
+class Order:
+    """One change, as asked for at one member."""
+
+    kind: str
+    name: str
+    process: Process
+    address: str = ""
+    learner: bool = False
+    force: bool = False
+    #: Where the member is to be at home from then on; with a new disk, if there is one.
+    place: str = ""
+    fresh: bool = True
+    #: Nobody starts, stops or loses anything because it was carried out.
+    only: bool = False
+    wish: Wish | None = None
+    #: It was answered; why it was not carried out, or "".
+    answered: bool = False
+    refused: str = ""
+    #: The index that carried it out.
+    made_at: int = 0
+    #: Others who may just as well have asked for what was made then.
+    others: list[Order] = field(default_factory=list)
+    #: The newest membership it was asked for on; and the newest that its member knew to be committed when it was given.
+    expected: int = -1
+    since: int = 0
+
+    def __str__(self) -> str:
+        return f"the order to {self.kind} {self.name!r}, given at {self.process.name}"
+
+    def fate(self) -> str:
+        return f"it was told {self.refused!r}" if self.refused else f"it was carried out at {self.made_at} already"
+
+    def change(self) -> Change:
+        return Change(self.kind, self.name, self.expected, self.address, self.learner, self.force)
+
+    def is_told_to_force(self) -> bool:
+        return self.wish is not None and self.wish.reason.endswith("or force it")

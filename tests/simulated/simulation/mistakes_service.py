@@ -22,6 +22,7 @@ from coord.member.snapshots import Snapshots
 from coord.raft import batch, leader, sender_check, snapshot_transfer
 from coord.raft.core import Core
 from coord.wire import peer_codec
+from coord.wire.ways import Way
 from simulation.mutation import (
     damaged_frames,
     fickle_leaders,
@@ -328,6 +329,8 @@ FRAMES_AND_IDENTITIES = [
         (peer_codec, "encode", "zlib.crc32(summed, PREAMBLE_CRCS", "zlib.crc32(summed[: -len(fixed)], PREAMBLE_CRCS"),
         (peer_codec, "encode", "crc = zlib.crc32(tail[0], crc)", "pass"),
         (peer_codec, "_check_crc", "memoryview(frame)[CRC_END:end]", "memoryview(frame)[CRC_END:body]"),
+        (Way, "write", "zlib.crc32(summed,", "zlib.crc32(summed[: -len(fixed)],"),
+        (Way, "is_whole", "frame[CRC_END:end]", "frame[CRC_END : self.body]"),
         world=damaged_frames,
     ),
     mutant(

@@ -57,6 +57,10 @@ class LockClients:
             self._clients.append(client)
             client.last_wishes(process)
 
+    def entries_to_come(self) -> int:
+        """For the last wishes that nobody has asked for yet: one to acquire each lock, and one to release it."""
+        return 2 * sum(len(client.wishes) for client in self._clients)
+
     def unfinished(self) -> list[str]:
         return [f"somebody has still to do with {client.asked}" for client in self._clients if client.asked is not None]
 
@@ -68,7 +72,8 @@ class LockClient:
         self._process: Process | None = None
         #: Its one request, until all is done that it leads to.
         self.asked: Asked | None = None
-        self._last: list[partial[None]] = []
+        #: Its last wishes, in peace: the locks that it has still to ask for.
+        self.wishes: list[partial[None]] = []
         #: A hold of the past: nothing can be done with it any more.
         self._stale: _Stale | None = None
         self._values = 0
@@ -77,13 +82,13 @@ class LockClient:
     # One request after the other.
 
     def rest(self) -> None:
-        if self._last:
-            self._world.timeline.after(0.01, self._last.pop(0))
+        if self.wishes:
+            self._world.timeline.after(0.01, self.wishes.pop(0))
         elif not self._world.calm:
             self._world.timeline.after(self._rng.expovariate(1 / self._world.knobs.lock_think), self._want)
 
     def last_wishes(self, process: Process) -> None:
-        self._last = [partial(self._acquire_once, process, number) for number in range(self._world.knobs.locks)]
+        self.wishes = [partial(self._acquire_once, process, number) for number in range(self._world.knobs.locks)]
         self.rest()
 
     def _acquire_once(self, process: Process, number: int) -> None:

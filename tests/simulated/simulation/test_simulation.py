@@ -75,6 +75,16 @@ def test_a_removal_that_needs_force_is_given_up() -> None:
     Case(7010473).run()
 
 
+def test_a_former_member_does_not_come_back_with_a_disk_that_lies() -> None:
+    """It would be believed, and the loss of what it had kept would count against the member."""
+    Case(7027039).run()
+
+
+def test_a_leader_with_room_for_one_entry_is_given_time_for_the_last_locks() -> None:
+    """Each of five members takes three locks and releases them, at about one entry a second."""
+    Case(7028179).run()
+
+
 def test_a_change_that_was_lost_keeps_nobody_from_replacing_a_member() -> None:
     """The disk of a former leader still had one that the group has since overwritten. Whoever mends the group counted
     with it for ever, and so never asked."""

@@ -233,7 +233,7 @@ class World(Simulation):
         # What a leader has no room for is sent again only after a while; with tight limits that is every entry.
         again: float = 4 * knobs.options.get("heartbeat", 0.15) / min(knobs.rates)
         tight: bool = knobs.options.get("max_uncommitted_bytes", _ROOMY) < _ROOMY
-        return one * (uncommitted + behind + waiting) + again * waiting * tight
+        return one * (uncommitted + behind + waiting) + again * (waiting + self.lock_clients.entries_to_come()) * tight
 
     def _locks_left(self) -> float:
         """How long what dead members held may be in the way: until their sessions are over, and then its delay."""
@@ -444,8 +444,8 @@ class World(Simulation):
         return self.processes[name]
 
     def revive(self, name: str) -> None:
-        """Start it, unless it lives or is out for good."""
-        if self.living(name) is not None or name in self.stay_dead:
+        """Start it, unless it lives or is out for good. A disk that lies stays out, whoever asks for it."""
+        if self.living(name) is not None or name in self.stay_dead or self.disks[name].lying:
             return
         fuse = -1
         if not self.calm and self._starting.random() < self.knobs.crash_at_start:

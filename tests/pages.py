@@ -20,7 +20,7 @@ DOCS = ROOT / "docs"
 PATIENCE = 120.0
 #: What coord warns of where others leave it no processor. Nothing is wrong with who said it.
 _BUSY = re.compile(
-    r".*: (woke [\d.]+ s late; the host keeps its interpreter or processor busy"
+    r".*: (woke [\d.]+ s late; .*the host keeps its interpreter or processor busy"
     r"|its session is JEOPARDY: .*)\n?"
 )
 

@@ -65,7 +65,7 @@ _FLUSH_SECONDS = 0.5
 _LEAVING_SECONDS = 0.05
 #: Seconds until it is tried again to start a thread, if the system had none to give.
 _NO_THREAD_SECONDS = 0.5
-#: A turn that starts this much later than it was due is logged, because the host starves this thread.
+#: A turn that starts this much later than it was due is logged.
 _LATE_SECONDS = 0.5
 
 
@@ -87,6 +87,8 @@ class Loop:
         self.started_at = 0.0
         #: Seconds by which the last turn came after it was due.
         self.lag = 0.0
+        #: Seconds that the last turn took.
+        self._worked = 0.0
         #: When the next turn is due, while the thread sleeps; infinite while it does not.
         self._due = math.inf
         self._beat, self._next_beat = beat, float("inf")
@@ -463,7 +465,8 @@ class Loop:
         with self._still.lock:
             due = self._work()
         now = clock()
-        engine.counters.busy += now - began
+        self._worked = worked = now - began
+        engine.counters.busy += worked
         if due is None:
             self._due = math.inf
             # In a flood not only frames count: connections come and go. And other clients want their turn.
@@ -481,7 +484,10 @@ class Loop:
         self.lag = lag
         self.engine.counters.late(lag)
         if lag > _LATE_SECONDS:
-            _log.warning("%s: woke %.2f s late; the host keeps its interpreter or processor busy", self.name, lag)
+            cause = "the host keeps its interpreter or processor busy"
+            if self._worked > lag / 2:
+                cause = f"its last turn took {self._worked:.2f} s: it had much to do, as with a long log, or {cause}"
+            _log.warning("%s: woke %.2f s late; %s", self.name, lag, cause)
 
     def _do_chores(self, now: float) -> None:
         self._chores_due = now + _CHORES_SECONDS

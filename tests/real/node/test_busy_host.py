@@ -5,12 +5,14 @@ import os
 import sys
 import threading
 from contextlib import nullcontext
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
 import coord
 from coord.engine import loop as loops
+from coord.engine.counters import Counters
 from coord.engine.loop import Loop
 from coord.member.status import ReplicaStatus
 from coord.remote.engine import Remote
@@ -72,6 +74,27 @@ def test_it_hurries_at_work_and_while_it_waits_for_a_few_answers(hurrying, under
         Loop._turn(loop)
         loop.asleep.append(loop in hurrying)
     assert (loop.at_work[-1], loop.asleep) == (at_work, [asleep] * 2)
+
+
+@pytest.mark.parametrize(
+    ("works", "sleeps", "cause"), [(2.0, 0.0, "its last turn took 2.00 s"), (0.0, 2.0, "the host")]
+)
+def test_who_is_late_says_whether_its_own_turn_took_the_time(hurrying, monkeypatch, works, sleeps, cause):
+    now, said, loop = [0.0], [], Stand(hurrying, 0)
+
+    def work():
+        now[0] += works
+        return math.inf
+
+    monkeypatch.setattr(loops, "clock", lambda: now[0])
+    loop.name, loop.engine, loop._work = "a", SimpleNamespace(counters=Counters()), work
+    loop._note_lag = partial(Loop._note_lag, loop)
+    monkeypatch.setattr(loops, "_log", SimpleNamespace(warning=lambda text, *values: said.append(text % values)))
+    Loop._turn(loop)
+    now[0] += sleeps
+    Loop._turn(loop)
+    assert len(said) == 1
+    assert said[0].startswith(f"a: woke 1.00 s late; {cause}")
 
 
 def test_what_is_under_way():

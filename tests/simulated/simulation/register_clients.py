@@ -24,7 +24,8 @@ def has_lost_acceptors(world):
     """Faults spare a majority of the voters. While the acceptors change to those, the old ones may lose theirs for
     good. Then the registers stand still, and members are replaced only by force, as docs/registers.md says."""
     roster = _newest_roster(world)
-    running = {process.replica.identity.incarnation for process in world.alive()}
+    # One that was replaced may still run, but the group refuses its frames.
+    running = {process.replica.identity.incarnation for process in world.healthy()}
     left = [seat.number for seat in roster.seats if seat.incarnation in running]
     return bool(roster.incoming) and not is_majority(left, roster.acceptors)
 

@@ -75,6 +75,11 @@ def test_a_removal_that_needs_force_is_given_up() -> None:
     Case(7010473).run()
 
 
+def test_a_replaced_member_that_still_runs_is_lost_as_an_acceptor() -> None:
+    """With it three of five are lost while the registers are copied, so only force replaces the next member."""
+    Case(7110744).run()
+
+
 def test_a_former_member_does_not_come_back_with_a_disk_that_lies() -> None:
     """It would be believed, and the loss of what it had kept would count against the member."""
     Case(7027039).run()

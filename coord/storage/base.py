@@ -27,7 +27,7 @@ class Recovered:
     commit: int = 0
     #: Damage in the log at or below what was known durable; empty: none. This member may have forgotten what it
     #: promised, so it must not vote (architecture 6). `failure` is then set and nothing is written: the disk stays as
-    #: it was found, until the member is replaced.
+    #: it was found, until the member is replaced. No `batches` are given.
     damage: str = ""
     #: Repairs that an operator should hear of: a torn tail was cut, a broken snapshot set aside.
     notes: list[str] = field(default_factory=list)

@@ -131,8 +131,12 @@ class DiskStorage:
         reading = read_log(self._files, self._path)
         snapshot, broken = self._snapshots.load()
         position, damage = self._fit_together(reading, snapshot)
+        replay, first_needed = reading.replay, 1 if snapshot is None else snapshot.index + 1
+        if damage:
+            # What is left of the log need not continue the snapshot: a lost record may have dropped those entries.
+            return Recovered(replay.hard_state, snapshot, commit=first_needed - 1, damage=damage)
         notes = [f"snapshot {name} is unreadable and was set aside: {reason}" for name, reason in broken.items()]
-        if not damage and not self._reads_only:
+        if not self._reads_only:
             # Names that a killed process gave to files are visible here and may yet be lost. A snapshot must not
             # replace the log before its own name is on disk.
             self._files.sync_directory(self._path)
@@ -144,8 +148,6 @@ class DiskStorage:
                 notes.append(f"torn tail cut from the log: {reading.cut}; {self._keep_cut(reading.cut)}")
             self._log.start(reading, position)
             self._directory.set_has_log()
-        replay = reading.replay
-        first_needed = 1 if snapshot is None else snapshot.index + 1
         batches = [] if position else [batch for batch in replay.batches if batch.last >= first_needed]
         last_index = position[0] if position else replay.last[0]
         self._stream = end_of(replay)
@@ -153,7 +155,7 @@ class DiskStorage:
             self._stream.reset(position)
         commit = max(min(replay.commit, last_index), first_needed - 1)
         _, self.acceptor_durable, pieces = reading.acceptor
-        return Recovered(replay.hard_state, snapshot, batches, commit, damage, [] if damage else notes, pieces)
+        return Recovered(replay.hard_state, snapshot, batches, commit, notes=notes, acceptor=pieces)
 
     def _fit_together(self, reading: LogReading, snapshot: SnapshotMeta | None) -> tuple[tuple[int, int] | None, str]:
         """Return the position to begin the log anew at, if the snapshot replaces it, and what is damaged."""

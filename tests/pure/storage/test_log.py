@@ -167,6 +167,7 @@ def test_no_snapshot_left_and_a_log_that_begins_later_is_damage() -> None:
     storage = open_storage(disk)
     recovered = storage.recover()
     assert "the log begins after entry" in recovered.damage
+    assert (recovered.batches, recovered.commit) == ([], 0), "entries after a gap are of no use"
     assert isinstance(storage.failure, StorageError)
     put(storage, voted(1, 9, "x"))
     storage.compact(20)

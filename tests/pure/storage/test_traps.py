@@ -186,6 +186,20 @@ def test_trap_40_damage_at_or_below_it_is_corruption_and_stops_the_member() -> N
     assert open_storage(disk, segment_bytes=2000).recover().damage == recovered.damage
 
 
+@pytest.mark.parametrize("snapshot", [(1, 2), (2, 1), (2, 2)], ids=["older entries follow", "it fits", "another term"])
+def test_trap_40_nobody_is_given_the_entries_of_a_damaged_log(snapshot: tuple[int, int]) -> None:
+    """The damaged record may have dropped them, so they need not continue the snapshot."""
+    disk, storage = fresh_storage(2000)
+    put(storage, *(appended(index, index, 1) for index in range(1, 5)))
+    meta = take_snapshot(storage, *snapshot)
+    end = record_offsets(disk, last_segment(disk))[-1]
+    storage.close()
+    disk.flip(last_segment(disk), end - 1)
+    recovered = open_storage(disk, segment_bytes=2000).recover()
+    assert recovered.damage
+    assert (recovered.snapshot, recovered.batches, recovered.commit) == (meta, [], meta.index)
+
+
 def test_trap_40_after_a_clean_stop_the_very_last_record_is_covered_too() -> None:
     disk, storage = fresh_storage()
     put(storage, appended(1, 1, 1))

@@ -80,6 +80,11 @@ def test_a_replaced_member_that_still_runs_is_lost_as_an_acceptor() -> None:
     Case(7110744).run()
 
 
+def test_a_member_says_that_its_log_is_damaged_though_the_rest_does_not_fit_its_snapshot() -> None:
+    """The record that dropped entries of an older term was lost. The start died of an assertion."""
+    Case(7112723).run()
+
+
 def test_a_former_member_does_not_come_back_with_a_disk_that_lies() -> None:
     """It would be believed, and the loss of what it had kept would count against the member."""
     Case(7027039).run()

@@ -216,9 +216,9 @@ def _retry_soon(core: State) -> None:
 
 def could_win(core: State, message: VoteRequest) -> bool:
     """Could this candidate win, by all that this member knows? It does not matter who the candidate is, or whether it
-    says that a leader handed over to it."""
-    disturbs = message.term < core.term or _hears_a_leader(core, replace(message, transfer=False))
-    return not disturbs and _up_to_date(core, message)
+    says that a leader handed over to it. Nor does its term: if that is old, only this member's answer may tell it the
+    newer one (trap 9)."""
+    return not _hears_a_leader(core, replace(message, transfer=False)) and _up_to_date(core, message)
 
 
 def _hears_a_leader(core: State, message: VoteRequest) -> bool:

@@ -85,6 +85,11 @@ def test_a_member_says_that_its_log_is_damaged_though_the_rest_does_not_fit_its_
     Case(7112723).run()
 
 
+def test_two_of_three_elect_a_leader_though_the_one_without_a_log_has_the_newer_term() -> None:
+    """It did not know the other, and so never told it that term."""
+    Case(7138019).run()
+
+
 def test_a_former_member_does_not_come_back_with_a_disk_that_lies() -> None:
     """It would be believed, and the loss of what it had kept would count against the member."""
     Case(7027039).run()

@@ -45,6 +45,7 @@ from coord.system.interpreter import breathe
 
 if TYPE_CHECKING:
     from coord.api.hold import Hold
+    from coord.engine.view import View
 
 _log = logging.getLogger("coord.config")
 
@@ -260,7 +261,7 @@ class ConfigMap(MutableMapping[str, Any]):
                     self.compare_and_set(key, value, revision=revision, timeout=left)
                     return value
                 except Conflict:
-                    # The local copy includes the write that came first: the conflict was found by applying the log.
+                    # A plain read includes the write that came first, as it never goes back behind an answer.
                     entry = self._entry_by(key, deadline)
                     if entry is not None and entry.revision == revision:
                         raise  # no other write came first: the key belongs to another session
@@ -468,7 +469,7 @@ def open_watch(
         exact=exact,
         conflate=conflate,
         timeout=timeout,
-        decode=_event,
+        decode=partial(_event, caller.view),
         notify=None if notify is None else lambda: notify(watch),
         on_close=caller.view.unwatch,
         wait_for=loop.wait_for,
@@ -576,6 +577,8 @@ def changes_of(transaction: Transaction) -> tuple[Any, ...]:
     return tuple(transaction._compares), tuple(transaction._operations.values())
 
 
-def _event(change: Change) -> Event:
+def _event(view: View, change: Change) -> Event:
+    # Whoever gets the event may read the key next, and a client's cache hears of the change apart from the watch.
+    view.saw(change.key, change.revision)
     value = None if change.record is None else decode_value(change.record.value)
     return Event(change.kind, change.key, value, change.revision)

@@ -4,7 +4,7 @@ It remembers the newest log index it has heard of, so that reads never go back w
 that the client wrote. The home reports changes under the cached prefixes, so these are read here without a question.
 
 What must not live here: sending questions (`coord.remote.queries`, `coord.remote.engine`), keeping copies
-(`coord.remote.subscriptions`).
+(`coord.remote.subscriptions`), when one may be read (`coord.remote.caches`).
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any
 
 from coord.api.caller import Caller
 from coord.api.side_caller import side_call, side_write
-from coord.engine.proposals import Proposal
 from coord.engine.view import Answered, Following, HoldName, Later, LockFacts, Reader, Sighting, late, too_stale
 from coord.engine.watches import Watch
 from coord.errors import (
@@ -30,19 +29,18 @@ from coord.errors import (
     QueueFull,
     Unavailable,
 )
-from coord.machine import commands
 from coord.machine.commands import FIRST_VERSION, KEY_BYTES_MAX
 from coord.machine.lock_table import Hold, Waiting
 from coord.machine.records import Record
-from coord.machine.replies import Reply
 from coord.machine.transaction_rows import Row
 from coord.member.membership_requests import FORCE, LEARNER
 from coord.paxos.operations import UNSENT, WRITES
+from coord.remote.caches import Caches
 from coord.remote.engine import Remote
 from coord.remote.queries import Query
 from coord.remote.subscriptions import BEGINNING, Mirror, WatchSink
 from coord.security.permissions import not_allowed
-from coord.system.threads import Highest, fresh
+from coord.system.threads import fresh
 from coord.wire.client_messages import COMPACTED, DENIED, LATE, NOT_LEADER, OK, REFUSED, Answer, KeyRow
 from coord.wire.owner_names import shown
 
@@ -56,18 +54,6 @@ _RANGE_TRIES = 10
 _LOOK_SECONDS = 0.1
 
 
-class Cache:
-    """The copy of one prefix. It may be read once it includes all that this client wrote or has seen there."""
-
-    def __init__(self, prefix: str) -> None:
-        self.prefix = prefix
-        self.mirror = Mirror(_nothing, _ignored)
-        self.must_see = Highest()
-
-    def covers(self, text: str) -> bool:
-        return text.startswith(self.prefix)
-
-
 class RemoteView:
     """Implements `coord.engine.view.View`."""
 
@@ -76,7 +62,7 @@ class RemoteView:
         self._caller = caller
         self._loop = loop
         caller.side_write = side_write
-        self.caches = [Cache(prefix) for prefix in caches]
+        self.caches = Caches(caches, loop.post)
         self.config: Reader = RemoteReader(self, None)
         self._tickets = itertools.count(1)
         #: The number of each watch's stream; the loop's thread alone touches it.
@@ -90,11 +76,7 @@ class RemoteView:
 
     def begin(self) -> None:
         """Begin to keep the caches. Called once, on the loop's thread."""
-        remote = self.remote
-        if self.caches:
-            remote.wrote = self._wrote
-        for cache in self.caches:
-            remote.subscriptions.watch(cache.prefix, BEGINNING, cache.mirror)
+        self.caches.begin(self.remote)
 
     # -- asking
 
@@ -188,26 +170,8 @@ class RemoteView:
     def group_time(self) -> int:
         return self.remote.core.clock_base
 
-    def cached(self, text: str, revision: int) -> Reader | None:
-        """The copy that has all keys that start with `text`, if it includes `revision`."""
-        for cache in self.caches:
-            if cache.covers(text) and cache.mirror.includes(max(revision, cache.must_see.value)):
-                return cache.mirror.copy
-        return None
-
     def saw(self, key: str, revision: int) -> None:
-        """This client has seen `revision` of `key`: from now on it reads no copy that is older."""
-        for cache in self.caches:
-            if cache.covers(key):
-                cache.must_see.raise_to(revision)
-
-    def _wrote(self, proposal: Proposal, reply: Reply) -> None:
-        for cache in self.caches:
-            if proposal.kind == commands.RENEW_KEY and cache.covers(key := proposal.arguments[0]):
-                self.saw(key, reply[3])
-                cache.mirror.renewed(key, *reply[3:])
-            elif reply[2] and proposal.writes_under(cache.prefix):
-                cache.must_see.raise_to(reply[1])
+        self.caches.saw(key, revision)
 
     # -- watching
 
@@ -417,10 +381,14 @@ class RemoteReader:
 
     @property
     def revision(self) -> int:
-        return int(self._ask("revision").value[0])
+        revision = int(self._ask("revision").value[0])
+        self._view.caches.learned_of("")
+        return revision
 
     def __len__(self) -> int:
-        return int(self._ask("count", "").value)
+        count = int(self._ask("count", "").value)
+        self._view.caches.learned_of("")
+        return count
 
     def value(self, key: str) -> bytes | None:
         record = self.get(key)
@@ -434,6 +402,7 @@ class RemoteReader:
             return copy.get(key)
         row = self._ask("get", key).value
         if row is None:
+            self._view.caches.learned_of(key)
             return None
         self._view.saw(key, row[2])
         return _record(row)
@@ -453,7 +422,7 @@ class RemoteReader:
         for _ in range(_RANGE_TRIES):
             found = self._pages(prefix, values)
             if found is not None:
-                self._view.saw(prefix, found[0])
+                self._view.caches.learned_of(prefix)
                 return found
         raise Unavailable(
             f"{prefix!r} changes faster than all of its keys can be read at one revision; read less at once"
@@ -479,7 +448,7 @@ class RemoteReader:
         if self._linearizable:
             return None
         self._view._loop.check()
-        return self._view.cached(text, self._min_index)
+        return self._view.caches.copy_of(text, self._min_index)
 
     def _ask(self, question: str, *arguments: Any) -> Answer:
         return self._view.ask(
@@ -532,11 +501,3 @@ def _record(row: KeyRow) -> Record:
     _, value, revision, created, version, session, expires_at = row
     assert value is not None, "a key that is gone is no row of a range"
     return Record(value, revision, created, version, session, expires_at, 0)
-
-
-def _nothing() -> None:
-    """Readers look at the copy themselves, so nobody is told."""
-
-
-def _ignored(error: CoordError) -> None:
-    """Ignore the error: the loop raises it to readers."""

@@ -37,6 +37,7 @@ from coord.wire.client_messages import (
     ASK,
     BYTES,
     CLIENTS,
+    HELD,
     HELLO,
     OVER,
     SUBMIT,
@@ -49,6 +50,7 @@ from coord.wire.client_messages import (
     Changes,
     Leader,
     LockNews,
+    LockRow,
     Renew,
     Renewed,
     RenewedWithAge,
@@ -97,9 +99,11 @@ class Remote(HomeConnection):
         super().__init__(identity, group, selector, options, send, set_peers, now)
         #: The newest log index this client has heard of: all later answers must include it.
         self.seen = Highest()
-        #: Called with each command of this client that has succeeded, and its reply, before the caller is answered.
-        #: On the caller's own thread after a side call.
-        self.wrote: Callable[[Proposal, replies.Reply], None] | None = None
+        #: Called with each command of this client and its reply, once `seen` includes that and before the caller is
+        #: answered. On the caller's own thread after a side call.
+        self.replied: Callable[[Proposal, replies.Reply], None] | None = None
+        #: Called when the home says that this client holds a lock, before the caller is told.
+        self.granted: Callable[[], None] | None = None
         #: Writes that callers have sent as side calls, and when.
         self.side_writes: dict[Proposal, float] = {}
         #: Why the home last refused something, and until when it is sent no commands.
@@ -339,6 +343,11 @@ class Remote(HomeConnection):
         known.news = message.index
         known.told(message.index)
         self._events += known.locks.change(message.locks)
+        self._tell_of_grants(message.locks)
+
+    def _tell_of_grants(self, rows: Sequence[LockRow]) -> None:
+        if self.granted is not None and any(row[1] == HELD for row in rows):
+            self.granted()
 
     def _on_renewed(self, message: Renewed) -> None:
         self._renewals_sent = 0
@@ -426,7 +435,9 @@ class Remote(HomeConnection):
         else:
             known.opened(index)
             expected = [proposal.sequence for proposal in self.numbering.unanswered()]
-            known.told_all([row for part in parts for row in part.locks], index, expected)
+            rows = [row for part in parts for row in part.locks]
+            known.told_all(rows, index, expected)
+            self._tell_of_grants(rows)
         before = len(self.numbering)
         parked, self._parked = self._parked, {}
         for sequence, reply in [*parked.items(), *(pair for part in parts for pair in part.replies)]:
@@ -483,8 +494,8 @@ class Remote(HomeConnection):
             self._fetch(sequence, reply)
             return
         self.numbering.end(sequence)
-        if self.wrote is not None and reply[0] == replies.OK:
-            self.wrote(proposal, reply)
+        if self.replied is not None:
+            self.replied(proposal, reply)
         self._answers.append((proposal.done, reply))
 
     def _fetch(self, sequence: int, reply: replies.Reply) -> None:
@@ -498,8 +509,10 @@ class Remote(HomeConnection):
                 proposal.done(answer)
                 return
             row = answer.value
-            current = None if row is None else tuple(row[1:])
-            proposal.done((replies.CONFLICT, reply[1], current))
+            whole = replies.CONFLICT, reply[1], None if row is None else tuple(row[1:])
+            if self.replied is not None:
+                self.replied(proposal, whole)
+            proposal.done(whole)
 
         self.queries.add(Query("get", (reply[1],), fetched, min_index=self.seen.value))
 

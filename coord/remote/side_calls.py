@@ -91,8 +91,8 @@ def _settle(remote: Remote, proposal: Proposal, message: Replies) -> replies.Rep
     if reply[0] != replies.OK and (reply[0] != replies.CONFLICT or replies.lacks_value(reply)):
         return None
     remote.seen.raise_to(message.index)
-    if remote.wrote is not None and reply[0] == replies.OK:
-        remote.wrote(proposal, reply)
+    if remote.replied is not None:
+        remote.replied(proposal, reply)
     if remote.take_back(proposal):
         remote.numbering.end_oldest(proposal)
     return reply

@@ -73,6 +73,10 @@ class Subscription:
         #: The rows that have come so far, while the home tells all present keys.
         self._found: dict[str, KeyRow] = {}
 
+    def ask_again(self) -> None:
+        """Tell the home of the subscription anew: it answers at once how far there are no further changes."""
+        self.asked_at = None
+
     def take(self, message: Changes) -> bool:
         """Take a message from the home. False: the subscription is over."""
         if not self._fits(message):

@@ -54,13 +54,13 @@ def lab():
 
 
 def test_a_write_is_over_without_a_turn(lab):
-    wrote = []
-    lab.remote.wrote = lambda *told: wrote.append(told)
+    replied = []
+    lab.remote.replied = lambda *told: replied.append(told)
     put = begin(lab)
     assert send(lab, put) == SideSubmit(put.session, put.entry)
     answer = from_home(Replies(put.session, 12, [(put.sequence + 1, (replies.OK, 8, 1)), (put.sequence, DONE)]))
     assert side_calls.answer_in(lab.remote, put, answer) == DONE
-    assert (lab.remote.unanswered, lab.remote.seen.value, wrote) == (0, 12, [(put, DONE)])
+    assert (lab.remote.unanswered, lab.remote.seen.value, replied) == (0, 12, [(put, DONE)])
     assert command(send(lab, begin(lab)).entry)[3] == put.sequence, "the next one acknowledges the reply"
 
 

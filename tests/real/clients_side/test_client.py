@@ -304,7 +304,7 @@ def test_what_is_cached_is_read_here_and_is_not_behind_what_was_written(three: C
     leader.config["db/url"] = "one"
     leader.config["other"] = 1
     client = three.client(cache=["db/"])
-    until(lambda: client._view.cached("db/url", 0) and client.config.get("db/url") == "one", "the copy")
+    until(lambda: client._view.caches.copy_of("db/url", 0) and client.config.get("db/url") == "one", "the copy")
     asked = client._view.remote.counters.frames_sent
     for _ in range(1000):
         assert client.config["db/url"] == "one"

@@ -67,7 +67,7 @@ def test_delete_prefix(here):
 @pytest.mark.parametrize("prefix", ["p/", "p/a/"])
 def test_a_cache_that_hears_nothing_is_not_read_after_delete_prefix(here, prefix, monkeypatch):
     revision, view = here.config.put("p/a/1", 1), here._caller.view
-    until(lambda: view.cached("p/a", revision), "the cache has the key")
+    until(lambda: view.caches.copy_of("p/a", revision), "the cache has the key")
     monkeypatch.setattr(view.remote.subscriptions, "on_changes", lambda message: None)
     here.config.delete_prefix(prefix)
     assert "p/a/1" not in here.config

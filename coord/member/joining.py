@@ -191,7 +191,7 @@ class Joining:
         core = self._replica.core
         record = core.membership.members.get(name)
         known = record is not None and (record.incarnation or core.seen.get(name)) == incarnation
-        return known or core.heard_as.get(name) == incarnation
+        return known or sender_check.stand_in(core, name) == incarnation
 
     def found_nothing(self) -> None:
         """A group of this name exists already, and does not know this member. So this member must not found a second

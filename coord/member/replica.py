@@ -457,6 +457,8 @@ class Replica(ShortTurn):
         said = (self.identity.name, role, term, leader, command.reason)
         _raft_log.info("%s: %s in term %d, leader %s: %s", *said, role=role, term=term, leader=command.leader)
         self.leader_tasks = None
+        if self.core.heard_as:
+            self.connect()  # a leader has other addresses for those names: see `sender_check.stand_in`
         if command.role == LEADER:
             self.leader_tasks = LeaderTasks(self.core, self.machine, self.options, self.reads.add, self._epoch)
         if command.leader is not None:

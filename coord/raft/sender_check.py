@@ -152,11 +152,17 @@ def refused_by(core: State, name: str, reason: str) -> None:
 def incarnation_of(core: State, name: str) -> int:
     """The incarnation to which messages for `name` go: the one in the membership, unless this member accepts another
     sender of that name."""
-    heard = core.heard_as.get(name)
-    if heard is not None and core.role != LEADER:
+    heard = stand_in(core, name)
+    if heard is not None:
         return heard
     record = core.membership.members.get(name)
     return record.incarnation if record is not None else core.removed_members.get(name, ANY)
+
+
+def stand_in(core: State, name: str) -> int | None:
+    """The incarnation that is accepted under `name` though the membership does not name it, since its log may be ahead.
+    A leader accepts none: its own log decides, and it has to reach the member that this names."""
+    return None if core.role == LEADER else core.heard_as.get(name)
 
 
 def join(core: State, now: float, others: Membership) -> None:

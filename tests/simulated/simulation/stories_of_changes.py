@@ -6,6 +6,7 @@ What must not live here: changes at random (`steward`).
 
 from __future__ import annotations
 
+import math
 import random
 from typing import Any
 
@@ -504,6 +505,32 @@ def replaced_while_it_runs(seed: int) -> None:
     until(world, lambda: votes(world, old, leader), "the new one votes")
 
 
+def a_leader_that_followed_the_one_it_replaces(seed: int) -> None:
+    """A leader is cut off just as it gives a member's place to a new disk at a new address. The old disk leads for a
+    moment, and is listened to. When the first leads again, it has to look for that member at the new address."""
+    world = World(seed, quiet(sync_time=0.001))
+    first = leader_of(world)
+    let_pass(world, 1.0)
+    old, third = others(world, first.name)
+    core, place = first.replica.core, f"{old}2"
+    furnish(world, place, old)
+    ask(world, first, REPLACE, old, place)
+    until(world, lambda: not votes(world, old, first), "the change is in the leader's log")
+    world.network.cut(between([first.name], [old, third]))
+    world.process(third).replica.core.election_due = math.inf
+    until(world, lambda: world.process(old).replica.core.role == LEADER, "the old disk leads")
+    # Its heartbeats arrive, and none of its entries.
+    world.network.cut(between([old], [third]))
+    let_pass(world, 0.01)
+    world.network.mend([(old, first.name)])
+    until(world, lambda: core.leader == old and first.peers[old] == address_of(old), "it is listened to")
+    out(world, old)
+    world.network.heal()
+    until(world, lambda: core.role == LEADER, "the first leads again")
+    world.revive(place)
+    until(world, lambda: votes(world, old, first), "the new disk votes")
+
+
 def refused_by_one_that_lags(seed: int) -> None:
     """A member has slept while another was given a new disk at a new address, and refuses that one, which hears nobody
     else. One that lags stops nobody."""
@@ -585,6 +612,7 @@ CHANGE_STORIES = [
     one_slept_while_its_leader_got_another_disk,
     removed_and_not_told,
     replaced_while_it_runs,
+    a_leader_that_followed_the_one_it_replaces,
     refused_by_one_that_lags,
     two_changes_asked_for_at_once,
     a_learner_is_promoted_when_asked,

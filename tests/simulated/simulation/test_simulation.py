@@ -70,40 +70,22 @@ def test_a_world_keeps_its_promises_and_recovers(seed: int) -> None:
     case.with_change("chaos", min(PEACE, case.knobs().chaos)).run()
 
 
-def test_a_removal_that_needs_force_is_given_up() -> None:
-    """One of two acceptors is lost for good while the registers are copied. The steward waited for ever."""
-    Case(7010473).run()
+#: Seeds that have failed, by what has to hold in each.
+_MENDED = {
+    "a change that was lost keeps nobody from replacing a member": 6000030,
+    "a removal that needs force is given up": 7010473,
+    "a former member does not come back with a disk that lies": 7027039,
+    "a leader with room for one entry is given time for the last locks": 7028179,
+    "a replaced member that still runs is lost as an acceptor": 7110744,
+    "a member says that its log is damaged though the rest does not fit its snapshot": 7112723,
+    "two of three elect a leader though the one without a log has the newer term": 7138019,
+    "a new leader reaches a member's successor, though it has listened to the predecessor": 7201299,
+}
 
 
-def test_a_replaced_member_that_still_runs_is_lost_as_an_acceptor() -> None:
-    """With it three of five are lost while the registers are copied, so only force replaces the next member."""
-    Case(7110744).run()
-
-
-def test_a_member_says_that_its_log_is_damaged_though_the_rest_does_not_fit_its_snapshot() -> None:
-    """The record that dropped entries of an older term was lost. The start died of an assertion."""
-    Case(7112723).run()
-
-
-def test_two_of_three_elect_a_leader_though_the_one_without_a_log_has_the_newer_term() -> None:
-    """It did not know the other, and so never told it that term."""
-    Case(7138019).run()
-
-
-def test_a_former_member_does_not_come_back_with_a_disk_that_lies() -> None:
-    """It would be believed, and the loss of what it had kept would count against the member."""
-    Case(7027039).run()
-
-
-def test_a_leader_with_room_for_one_entry_is_given_time_for_the_last_locks() -> None:
-    """Each of five members takes three locks and releases them, at about one entry a second."""
-    Case(7028179).run()
-
-
-def test_a_change_that_was_lost_keeps_nobody_from_replacing_a_member() -> None:
-    """The disk of a former leader still had one that the group has since overwritten. Whoever mends the group counted
-    with it for ever, and so never asked."""
-    Case(6000030).run()
+@pytest.mark.parametrize("seed", _MENDED.values(), ids=_MENDED)
+def test_a_world_that_once_failed(seed: int) -> None:
+    Case(seed).run()
 
 
 def test_what_is_rare_happens_somewhere() -> None:

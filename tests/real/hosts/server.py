@@ -57,6 +57,8 @@ class Server:
         None: one in `folder`. variables: of its environment."""
         self.socket, self.data = folder / "http", data or folder / "data"
         self._log = folder / "log"
+        #: The errors of requests that were sent and not answered. The application may have seen them all the same.
+        self.lost: list[Exception] = []
         with self._log.open("wb") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", *(part.replace("{socket}", str(self.socket)) for part in command)],
@@ -80,14 +82,17 @@ class Server:
         """The answer, once there is somebody to give it."""
         deadline = clock() + PATIENCE
         while True:
-            connection = _Connection(str(self.socket))
+            connection, sent = _Connection(str(self.socket)), False
             try:
                 connection.request("GET", path)
+                sent = True
                 response = connection.getresponse()
                 body = response.read()
                 assert response.status == 200, self.log()
                 return json.loads(body)
             except (OSError, http.client.HTTPException) as error:
+                if sent:
+                    self.lost.append(error)
                 if clock() > deadline or self.process.poll() is not None:
                     raise AssertionError(self.log()) from error
                 _pause.wait(0.02)
@@ -96,7 +101,7 @@ class Server:
 
     def ask_all(self, workers: int, seen: set[int] | None = None) -> tuple[set[int], int]:
         """Ask, several at a time so that no worker can serve them all, until so many have answered who are not in
-        `seen`. Returns those, and how many answers there were; each has counted one more than the one before."""
+        `seen`. Returns those, and how many answers there were. Each request was counted once, a lost one perhaps."""
         found: set[int] = set()
         counts: list[int] = []
         with ThreadPoolExecutor(2 * workers) as callers:
@@ -104,7 +109,8 @@ class Server:
                 answers = list(callers.map(self.get, ["/"] * 2 * workers))
                 found |= {answer["pid"] for answer in answers}
                 counts += [answer["count"] for answer in answers]
-        assert sorted(counts) == list(range(min(counts), min(counts) + len(counts))), "each was counted once"
+        assert len(set(counts)) == len(counts), "two were given one count"
+        assert max(counts) - min(counts) < len(counts) + len(self.lost), "one was counted twice"
         return found, len(counts)
 
     def stop(self, number: int = signal.SIGTERM) -> int:

@@ -32,9 +32,10 @@ def test_its_workers_are_one_member(folder: Path, preload: bool, kind: str) -> N
         answer = server.get("/hold")
         requests += 2
         assert answer["hold"]
-        assert answer["count"] == requests
+        # On a slow machine an old worker's graceful timeout ends requests that wait for the member's move.
+        assert requests <= answer["count"] <= requests + len(server.lost)
         assert server.stop() == 0, server.log()
         assert "Traceback" not in server.log()
     with coord.open(data_dir=server.data, registry=None) as here:
-        assert here.config["count"] == requests
+        assert here.config["count"] == answer["count"]
         assert here.lock("x").acquire(blocking=False), "who ended politely holds nothing"

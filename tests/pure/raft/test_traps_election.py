@@ -167,6 +167,15 @@ def test_trap_09_a_pre_candidate_of_an_older_term_is_told_the_term() -> None:
     assert answer == VoteResponse(5, False, pre=True)
 
 
+@pytest.mark.parametrize("pre", [True, False])
+def test_trap_09_a_candidate_that_is_not_known_yet_learns_the_newer_term(pre: bool) -> None:
+    """It may be a member by entries that the voter lacks, and may need this very vote."""
+    voter = started(1, term=7)
+    answer = message(voter.receive("d", VoteRequest(5, 2, 4, pre)), VoteResponse)
+    assert (answer.term, answer.granted) == (7, False)
+    assert message(voter.receive("d", VoteRequest(8, 2, 4, True)), VoteResponse).granted
+
+
 @pytest.mark.parametrize("old", [Append(3, 1, 1, 1, 1), Heartbeat(3, 1, 1)])
 def test_trap_09_a_leader_of_an_older_term_is_told_the_term(old: Append | Heartbeat) -> None:
     member = started(1, term=5)

@@ -163,13 +163,13 @@ def test_trap_45_a_follower_whose_disk_stands_still_says_so_and_does_not_stand()
 # Identity.
 
 
-@pytest.mark.parametrize("pre", [True, False])
-def test_trap_9_a_candidate_that_is_not_known_yet_learns_the_newer_term(pre: bool) -> None:
-    """It may be a member by entries that the voter lacks, and may need this very vote."""
+def test_trap_46_a_late_request_of_another_data_directory_does_not_displace_the_member() -> None:
     voter = started(1, term=7)
-    answer = message(voter.receive("d", VoteRequest(5, 2, 4, pre)), VoteResponse)
-    assert (answer.term, answer.granted) == (7, False)
-    assert message(voter.receive("d", VoteRequest(8, 2, 4, True)), VoteResponse).granted
+    voter.receive("b", VoteRequest(8, 2, 4, pre=True))
+    answer = message(voter.receive("b", VoteRequest(5, 2, 4), incarnation=999), VoteResponse)
+    assert (answer.term, answer.granted, voter.core.vote) == (7, False, "")
+    assert message(voter.receive("b", VoteRequest(8, 2, 4)), VoteResponse).granted
+    assert (voter.core.vote, voter.core.heard_as) == ("b", {})
 
 
 def test_trap_46_a_member_that_lost_its_disk_neither_votes_nor_acknowledges() -> None:

@@ -86,15 +86,17 @@ def test_who_is_late_says_whether_its_own_turn_took_the_time(hurrying, monkeypat
         now[0] += works
         return math.inf
 
-    monkeypatch.setattr(loops, "clock", lambda: now[0])
-    loop.name, loop.engine, loop._work = "a", SimpleNamespace(counters=Counters()), work
+    # Other loops may run in this process: they keep their clock, and what they say does not count.
+    here, clock = threading.current_thread(), loops.clock
+    monkeypatch.setattr(loops, "clock", lambda: now[0] if threading.current_thread() is here else clock())
+    loop.name, loop.engine, loop._work = "stand", SimpleNamespace(counters=Counters()), work
     loop._note_lag = partial(Loop._note_lag, loop)
     monkeypatch.setattr(loops, "_log", SimpleNamespace(warning=lambda text, *values: said.append(text % values)))
     Loop._turn(loop)
     now[0] += sleeps
     Loop._turn(loop)
-    assert len(said) == 1
-    assert said[0].startswith(f"a: woke 1.00 s late; {cause}")
+    (line,) = [line for line in said if line.startswith("stand: ")]
+    assert line.startswith(f"stand: woke 1.00 s late; {cause}")
 
 
 def test_what_is_under_way():

@@ -89,6 +89,9 @@ def test_every_example_prints_what_the_page_says(page: str) -> None:
     for command, _ in examples(page):
         if command in ELSEWHERE:
             continue
+        if "session ls" in command:
+            # A client of `doctor` may stop before it hears that its session is open, which then has to expire.
+            wait_until(lambda: len(parsed("session", "ls", "-d", "a")) == 3, "only the members have sessions")
         seen = printed(command)
         assert is_as_said(command, seen, page), f"{command}\n{seen}"
         if command.startswith("coord transfer "):

@@ -189,7 +189,15 @@ class RemoteView:
             if loop.running:
                 loop.post(drop)
 
-        sink = WatchSink(watch, initial, watch.conflates, waiter.done, lost)
+        def begun(error: CoordError | None) -> None:
+            if error is not None:
+                waiter.done(error)
+                return
+            # No event need report an earlier change, so plain reads have to include it. `seen` does once the turn ends.
+            self.remote.defer(self.caches.learned_of, watch.prefix)
+            self.remote.defer(waiter.done, None)
+
+        sink = WatchSink(watch, initial, watch.conflates, begun, lost)
         place = BEGINNING
         if from_revision is not None:
             watch.begin_at(from_revision)

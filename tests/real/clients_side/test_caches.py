@@ -26,8 +26,9 @@ def node(directory):
 
 
 @pytest.fixture
-def client(node, directory):
-    with coord.Client(f"ipc://{directory}/a", options=OPTIONS, cache=["db/"]) as made:
+def client(node, directory, request):
+    cache = [getattr(request, "param", "db/")]
+    with coord.Client(f"ipc://{directory}/a", options=OPTIONS, cache=cache) as made:
         until(lambda: is_cached(made), "the copy")
         yield made
 
@@ -71,9 +72,14 @@ def required_absent(config):
 
 
 def event(config):
-    with config.watch("db/k", from_revision=1, conflate=False, timeout=PATIENCE) as watch:
-        assert next(watch).value == 1
-        assert next(watch).value != 1
+    with config.watch("db/k", from_revision=1, conflate=False, timeout=PATIENCE) as events:
+        assert next(events).value == 1
+        assert next(events).value != 1
+
+
+def watch(config):
+    """It reports nothing of what came before, so that has to be in what is read."""
+    config.watch("db/", initial=False).close()
 
 
 #: Calls whose answer shows that another has changed the key, or deleted it.
@@ -86,6 +92,7 @@ EITHER = {
     "revision": lambda config: config.revision,
     "len": len,
     "event": event,
+    "watch": watch,
 }
 CHANGED = {**EITHER, "conflict with an owner": conflict_with_an_owner}
 DELETED = {
@@ -134,6 +141,19 @@ def test_it_does_not_read_a_key_that_it_knows_is_deleted(node, client, hears, ca
     hears.set()
     until(lambda: is_cached(client), "the copy has caught up")
     assert "db/k" not in client.config
+
+
+def test_it_reads_what_an_older_watch_has_reported(node, client, hears):
+    with client.config.watch("db/", initial=False, timeout=PATIENCE) as events:
+        until(lambda: is_cached(client), "the copy is known to be up to date")
+        node.config["db/k"] = 2
+        assert next(events).value == client.config["db/k"] == 2
+
+
+@pytest.mark.parametrize("client", [""], indirect=True)
+def test_it_does_not_pass_a_barrier_that_the_cache_has_not_heard_of(node, client, hears):
+    node.barrier("b").create()
+    assert not client.barrier("b").wait(timeout=1.0)
 
 
 def test_update_after_a_write_that_the_cache_has_not_heard_of(node, client, hears):

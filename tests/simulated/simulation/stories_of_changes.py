@@ -527,6 +527,7 @@ def a_leader_that_followed_the_one_it_replaces(seed: int) -> None:
     out(world, old)
     world.network.heal()
     until(world, lambda: core.role == LEADER, "the first leads again")
+    assert first.peers[old] == address_of(place), "it looks for the new disk at the old address"
     world.revive(place)
     until(world, lambda: votes(world, old, first), "the new disk votes")
 

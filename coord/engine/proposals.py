@@ -303,6 +303,8 @@ class Outbox:
         self._taken = 0
         #: How many of `_sent` are on their way now.
         self._on_the_way = 0
+        #: When to send `_sent` again. Only the leader's progress postpones this. New entries must not: the leader
+        #: rejects everything after a gap, so steady writes would prevent the retry forever.
         self._retry_at = float("inf")
 
     def __bool__(self) -> bool:
@@ -346,12 +348,13 @@ class Outbox:
             fresh.append(entry)
         if not fresh:
             return None
+        if not self._on_the_way:
+            self._retry_at = now + self._retry_after
         number = self._taken + self._on_the_way
         self._on_the_way += len(fresh)
-        self._retry_at = now + self._retry_after
         return self._stream, number, fresh
 
-    def taken(self, stream: int, expected: int) -> bool:
+    def taken(self, stream: int, expected: int, now: float) -> bool:
         """The leader has all of `stream` numbered below `expected`. False: it has lost entries, so start over."""
         if stream != self._stream:
             return True
@@ -361,6 +364,7 @@ class Outbox:
             self._sent.popleft()
             self._taken += 1
             self._on_the_way = max(0, self._on_the_way - 1)
+            self._retry_at = now + self._retry_after
         if not self._sent:
             self._retry_at = float("inf")
         return True

@@ -511,7 +511,7 @@ class Replica(ShortTurn):
         self.snapshots.store(command)
 
     def _on_taken(self, command: ProposalsTaken) -> None:
-        if not self.outbox.taken(command.stream, command.expected):
+        if not self.outbox.taken(command.stream, command.expected, self.now):
             self.restart_outbox()
 
     def _on_refused(self, command: Refused) -> None:

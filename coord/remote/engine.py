@@ -125,10 +125,11 @@ class Remote(HomeConnection):
         self._events: list[LockEvent] = []
         self._parts: list[Attached] = []
         self._parked: dict[int, Any] = {}
-        #: The session that is attached at the home, or 0; when to send Attach again; and when replies last came.
+        #: The session that is attached at the home, or 0; and when to send Attach again.
         self._attached_to = 0
         self._attach_at = float("inf")
-        self._replied_at = now
+        #: The sequence of the oldest command that was sent and has no reply, or 0; and since when it is the oldest.
+        self._awaited = 0, now
         #: How many Attach messages in a row brought no missing reply.
         self._fruitless = 0
         #: Its number, and when it was sent.
@@ -317,14 +318,13 @@ class Remote(HomeConnection):
         if not message.accepting:
             self.shed_reason = "the group takes no more for now"
             self._hold_until = self.now + self._pause
-        if not self.outbox.taken(message.stream, message.expected):
+        if not self.outbox.taken(message.stream, message.expected, self.now):
             self.restart_outbox()
 
     def _on_replies(self, message: Replies) -> None:
         self.seen.raise_to(message.index)
         if message.session != self.numbering.session:
             return
-        self._replied_at = self.now
         known = self.machine
         known.told(message.index)
         for sequence, reply in message.replies:
@@ -426,7 +426,6 @@ class Remote(HomeConnection):
     def _take_attached(self, message: Attached, parts: list[Attached]) -> None:
         known, index = self.machine, message.index
         self.seen.raise_to(index)
-        self._replied_at = self.now
         if message.state == OVER:
             if known.opened_at and index > known.opened_at:
                 # The replies went with the session, so commands sent in it may have happened.
@@ -554,18 +553,21 @@ class Remote(HomeConnection):
         for proposal, sent_at in self.side_writes.copy().items():
             if self.now >= sent_at + _SIDE_CALL_SECONDS and self.take_back(proposal) and not proposal.abandoned:
                 self.enqueue((proposal,))
-        waits = False
+        oldest = 0
         for proposal in self.numbering.unanswered():
-            waits |= proposal.sent
+            if proposal.sent and not oldest:
+                oldest = proposal.sequence
             if self.now >= proposal.expires_at:
                 answer = WITHDRAWN if proposal.give_up() else EXPIRED
                 self.numbering.end(proposal.sequence)
                 self._answers.append((proposal.done, answer))
         if self.core.leader is None:
             self.outbox.prune()
-        elif waits and self.now >= self._replied_at + max(1.0, self.options.keepalive):
-            # A reply may have been lost.
-            self._replied_at = self.now
+        if self.core.leader is None or oldest != self._awaited[0]:
+            self._awaited = oldest, self.now
+        elif oldest and self.now >= self._awaited[1] + max(1.0, self.options.keepalive):
+            # Its reply may have been lost, even if later commands have been answered since.
+            self._awaited = oldest, self.now
             self._attach()
         self.queries.expire(self.now)
         self.subscriptions.drop_unwanted()

@@ -257,7 +257,7 @@ def test_entries_are_numbered_in_a_stream(numbering: Numbering, outbox: Outbox) 
     outbox.add(second)
     outbox.add(third)
     assert outbox.remote(0.1) == (100, 1, [second.entry, third.entry])
-    assert outbox.taken(100, 3) is True
+    assert outbox.taken(100, 3, 0.0) is True
     assert not outbox
     assert outbox.deadline() == FOREVER
 
@@ -267,19 +267,39 @@ def test_what_is_not_taken_is_sent_again_from_there(numbering: Numbering, outbox
     outbox.add(first)
     outbox.add(second)
     assert sent_in(outbox) == [first.entry, second.entry]
-    outbox.taken(100, 1)
+    outbox.taken(100, 1, 0.0)
     assert outbox.remote(0.9) is None
     assert outbox.deadline() == 1.0
     assert outbox.remote(1.0) == (100, 1, [second.entry])
+
+
+def test_new_proposals_do_not_postpone_the_retry(numbering: Numbering, outbox: Outbox) -> None:
+    proposals = begun(numbering, 4)
+    for proposal, now in zip(proposals, (0.0, 0.3, 0.6, 0.9), strict=True):
+        outbox.add(proposal)
+        assert sent_in(outbox, now) == [proposal.entry]
+        outbox.taken(100, 0, now)  # the first one was lost, so the leader rejects the others
+    assert outbox.deadline() == 1.0
+    assert outbox.remote(1.0) == (100, 0, [proposal.entry for proposal in proposals])
+    assert outbox.deadline() == 2.0
+
+
+def test_nothing_is_sent_again_while_the_leader_makes_progress(numbering: Numbering, outbox: Outbox) -> None:
+    for proposal in begun(numbering, 5):
+        outbox.add(proposal)
+    sent_in(outbox)
+    for count in range(1, 5):
+        assert outbox.remote(0.9 * count) is None
+        outbox.taken(100, count, 0.9 * count)
 
 
 def test_a_leader_that_has_lost_the_thread_is_found_out(numbering: Numbering, outbox: Outbox) -> None:
     for proposal in begun(numbering, 2):
         outbox.add(proposal)
     sent_in(outbox)
-    outbox.taken(100, 2)
-    assert outbox.taken(100, 1) is False
-    assert outbox.taken(99, 0) is True, "an answer about another stream says nothing"
+    outbox.taken(100, 2, 0.0)
+    assert outbox.taken(100, 1, 0.0) is False
+    assert outbox.taken(99, 0, 0.0) is True, "an answer about another stream says nothing"
 
 
 def test_starting_over_draws_another_stream(numbering: Numbering, outbox: Outbox) -> None:
@@ -288,7 +308,7 @@ def test_starting_over_draws_another_stream(numbering: Numbering, outbox: Outbox
         outbox.add(proposal)
     sent_in(outbox)
     outbox.restart([b"opening"], numbering.unanswered())
-    assert outbox.taken(100, 2) is True, "late, and about the old stream"
+    assert outbox.taken(100, 2, 0.0) is True, "late, and about the old stream"
     assert outbox.remote(0.0) == (101, 0, [b"opening", *(proposal.entry for proposal in proposals)])
 
 
@@ -308,7 +328,7 @@ def test_no_more_than_a_window_is_on_the_way(numbering: Numbering, outbox: Outbo
         outbox.add(encode_entry(b"x"))
     assert len(sent_in(outbox)) == WINDOW
     assert sent_in(outbox) == []
-    outbox.taken(100, 4)
+    outbox.taken(100, 4, 0.0)
     assert len(sent_in(outbox)) == 4
 
 
@@ -385,7 +405,7 @@ class Story:
                     found = self.numbering.end(sequence)
                     if found is not None:
                         found.done(reply)
-            if (reliable or self.random.random() < 0.7) and not self.outbox.taken(stream, expected):
+            if (reliable or self.random.random() < 0.7) and not self.outbox.taken(stream, expected, self.now):
                 self.restart()
 
     def renew(self) -> None:

@@ -430,15 +430,60 @@ def test_what_a_home_has_lost_without_a_word_is_sent_again_in_the_end() -> None:
     lab.hear(Taken(submit.stream, 2, True))
     for _ in range(200):
         lab.turn(0.1)
-        for ask in lab.heard(Ask):
-            lab.hear(Answer(ask.number, 5, OK, (0, 0)))
-        for renew in lab.heard(Renew):
-            lab.hear(Renewed(session, renew.number, True, 1, 0))
+        keep_alive(lab, session)
         for _ in lab.heard(Attach):
             lab.hear(Attached(session, 5, OPEN, [], []))
         if lab.heard(Submit):
             return
     raise AssertionError("it waits for ever for what nobody has any more")
+
+
+def keep_alive(lab: Lab, session: int) -> None:
+    """Answer pings and renewals, so that the client stays with its member."""
+    for ask in lab.heard(Ask):
+        lab.hear(Answer(ask.number, 5, OK, (0, 0)))
+    for renew in lab.heard(Renew):
+        lab.hear(Renewed(session, renew.number, True, 1, 0))
+
+
+def test_new_writes_do_not_postpone_the_retry_of_a_lost_submit() -> None:
+    lab = Lab()
+    session = lab.open()
+    lost = lab.put()
+    lab.heard(Submit)
+    for _ in range(3):
+        lab.turn(0.1)
+        keep_alive(lab, session)
+        lab.put()
+    assert [submit for submit in lab.heard(Submit) if submit.entries[0] == lost.entry]
+
+
+def test_replies_to_later_writes_do_not_postpone_the_recovery_of_a_lost_reply() -> None:
+    lab = Lab()
+    session = lab.open()
+    lost = lab.put()
+    for index in range(6, 21):
+        lab.turn(0.1)
+        keep_alive(lab, session)
+        later = lab.put()
+        stream = lab.heard(Submit)[-1].stream
+        reply = later.sequence, (replies.OK, index, 1)
+        lab.hear(Taken(stream, later.sequence + 1, True), Replies(session, index, [reply]))
+    (attach,) = lab.heard(Attach)
+    assert attach.unanswered == [lost.sequence]
+
+
+def test_no_reply_is_requested_again_while_writes_are_answered_in_order() -> None:
+    lab = Lab()
+    session = lab.open()
+    pending = lab.put()
+    for index in range(6, 40):
+        lab.turn(0.1)
+        keep_alive(lab, session)
+        reply, pending = (pending.sequence, (replies.OK, index, 1)), lab.put()
+        stream = lab.heard(Submit)[-1].stream
+        lab.hear(Taken(stream, pending.sequence + 1, True), Replies(session, index, [reply]))
+    assert not lab.heard(Attach)
 
 
 def test_a_session_that_ended_takes_what_was_sent_in_it_along() -> None:

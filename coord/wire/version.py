@@ -15,7 +15,7 @@ from coord.errors import IdentityError
 
 #: The protocol versions this software speaks: it takes frames of any of them. A version has one byte, and is never 0.
 OLDEST = 1
-NEWEST = 2
+NEWEST = 3
 
 #: The features that only some versions in OLDEST to NEWEST allow, and the first that does: commands, kinds of messages
 #: and batches, formats on disk, new meanings of old things. Remove an entry once OLDEST has reached its version.
@@ -27,6 +27,7 @@ features: dict[str, int] = {
     "long names": 2,
     "renewals with age": 2,
     "side calls": 2,
+    "decision ttl": 3,
 }
 
 

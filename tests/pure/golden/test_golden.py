@@ -104,7 +104,7 @@ def test_frames_of_clients(version: int, rewrite: bool) -> None:
         assert client_codec.decode_from_home(read[name], CLIENT_IDENTITY) == (home, FROM_HOME[name])
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", COMMANDS_OF)
 def test_commands_and_what_they_do(version: int, rewrite: bool) -> None:
     """A command that gets another meaning makes members of two releases go apart: hence the replies and the hashes."""
     assert {decoded[0] for some in COMMANDS_OF.values() for _, _, decoded in some} == command_checks._CHECKS.keys(), (
@@ -219,6 +219,7 @@ def test_control_frames(rewrite: bool) -> None:
 
 
 def test_all_golden_files_are_looked_at() -> None:
-    names = {f"{name}_v{version}.txt" for name in ("wire", "client", "commands") for version in VERSIONS}
+    names = {f"{name}_v{version}.txt" for name in ("wire", "client") for version in VERSIONS}
+    names |= {f"commands_v{version}.txt" for version in COMMANDS_OF}
     names |= {f"{name}_v1.txt" for name in ("batches", "identity", "segment", "snapshot", "backup", "control")}
     assert {path.name for path in HERE.glob("*.txt")} == names | {"state_v3.txt"} | OF_PAXOS

@@ -1,4 +1,4 @@
-"""The simulated network: it loses, doubles, damages, reorders and delays frames, and its links can be cut or clogged.
+"""The simulated network: it loses, doubles, damages, reorders and delays frames. Links can be cut, clogged or reset.
 
 It carries bytes and outlives the processes: a frame on its way to a process that dies arrives at its successor, as with
 sockets that reconnect. `coord.transports.memory`, for members with threads of their own, drops such frames, and so
@@ -8,7 +8,7 @@ would hide mistakes that this network shows. What must not live here: when links
 from __future__ import annotations
 
 import random
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
@@ -64,6 +64,8 @@ class Network:
         self._clogged: dict[Link, float] = {}
         self._longest_clog = 0.0
         self._held: dict[Link, deque[bytes]] = {}
+        #: How often each link was reset. A frame arrives only if this count is the same as when it was sent.
+        self._resets: Counter[Link] = Counter()
 
     def send(self, source: str, target: str, frame: bytes) -> None:
         """Send a frame. It always draws the same number of random numbers, so no frame's fate depends on another's."""
@@ -93,13 +95,16 @@ class Network:
                 self.damaged += 1
                 bit = int(held * 8 * len(frame))
                 frame = frame[: bit // 8] + bytes([frame[bit // 8] ^ (1 << bit % 8)]) + frame[bit // 8 + 1 :]
-        timeline.at(arrival, self._arrive, link, frame)
+        timeline.at(arrival, self._arrive, link, frame, self._resets[link])
         if not self.calm and duplicate < conditions.duplicate:
             self.doubled += 1
-            timeline.at(arrival + (conditions.delay + conditions.jitter) * 5 * second, self._arrive, link, frame)
+            arrival += (conditions.delay + conditions.jitter) * 5 * second
+            timeline.at(arrival, self._arrive, link, frame, self._resets[link])
 
-    def _arrive(self, link: Link, frame: bytes) -> None:
-        if link in self._cut:
+    def _arrive(self, link: Link, frame: bytes, resets: int) -> None:
+        if resets != self._resets[link]:
+            self.lost += 1
+        elif link in self._cut:
             self._hold(link, frame)
         else:
             self._deliver(link[1], link[0], frame)
@@ -110,7 +115,11 @@ class Network:
         else:
             self.lost += 1
 
-    # Cuts and clogs.
+    # Cuts, clogs and resets.
+
+    def reset(self, links: Iterable[Link]) -> None:
+        """Drop the frames in flight on these links, as a TCP reset does. Frames sent afterwards are delivered."""
+        self._resets.update(links)
 
     def cut(self, links: Iterable[Link]) -> None:
         """Cut these links, (source, target): nothing sent or on its way there arrives before they are mended."""
@@ -132,7 +141,7 @@ class Network:
         for link in links:
             self._cut.discard(link)
             for frame in self._held.pop(link, ()):
-                self._timeline.after(self.conditions.delay, self._arrive, link, frame)
+                self._timeline.after(self.conditions.delay, self._arrive, link, frame, self._resets[link])
 
     @property
     def slowest(self) -> float:

@@ -41,6 +41,7 @@ class Faults:
         knobs = world.knobs
         self._every(knobs.partition_every, "partition", self._partition)
         self._every(knobs.clog_every, "clog", self._clog)
+        self._every(knobs.reset_every, "reset", self._reset)
         self._every(knobs.crash_every, "crash", self._crash)
         self._every(knobs.stop_every, "stop", self._stop)
         self._every(knobs.pause_every, "pause", self._pause)
@@ -146,6 +147,15 @@ class Faults:
         links = [pair for pair in between([victim], others) if rng.random() < 0.7]
         world.say("clog", f"for {seconds:.2f} s: " + ", ".join(f"{source} to {target}" for source, target in links))
         world.network.clog(links, seconds)
+
+    def _reset(self, rng: random.Random) -> None:
+        """Reset a member's connections right after it has sent a write, so that there are frames to lose."""
+        world, victim = self._world, self._victim(rng)
+        links = between([victim], [name for name in world.names if rng.random() < 0.7])
+        process = world.living(victim)
+        if process is not None:
+            world.write(process, 1)
+        world.timeline.after(rng.uniform(0, 2 * world.knobs.conditions.delay), world.reset, links)
 
     def _false_evidence(self, rng: random.Random) -> None:
         """Somebody is told that somebody died: long ago, and it is back; or it never did."""

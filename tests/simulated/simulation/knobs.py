@@ -56,6 +56,8 @@ class Knobs:
     # Troubles.
     partition_every: float = NEVER
     clog_every: float = NEVER
+    #: A connection is reset, and loses the frames in flight.
+    reset_every: float = NEVER
     crash_every: float = NEVER
     #: A member is stopped as a user stops it.
     stop_every: float = NEVER
@@ -106,6 +108,8 @@ class Knobs:
     #: Several clients' worth of plain writes at once.
     burst_every: float = NEVER
     burst: int = 8
+    #: Every member keeps writing while the faults heal: see `steady_load`.
+    steady_load: bool = False
     keys: int = 4
     #: Of several keys at once; without them each key's history stands for itself.
     transactions: bool = True
@@ -177,6 +181,7 @@ def draw(seed: int) -> Knobs:
     harms = spare > 0
     in_order = bool(one_of("in order", 0, 1))
     pace = one_of("pace", 0.3, 0.3, 1)
+    uncommitted = int(one_of("uncommitted", 1, 900, 64 << 20, 64 << 20))
     return Knobs(
         members=members,
         registers=bool(one_of("registers", 0, 0, 0, 1)),
@@ -193,7 +198,7 @@ def draw(seed: int) -> Knobs:
             "max_append_bytes": int(one_of("append bytes", 1, 600, 1 << 20)),
             # Where messages overtake each other, all but the first few of a large window are refused, again and again.
             "max_inflight_messages": int(one_of("inflight", 1, 2, 64 if in_order else 8)),
-            "max_uncommitted_bytes": int(one_of("uncommitted", 1, 900, 64 << 20, 64 << 20)),
+            "max_uncommitted_bytes": uncommitted,
             "snapshot_entries": int(one_of("snapshot entries", 1 << 30, 8, 20, 80)),
             "snapshot_chunk_bytes": int(one_of("chunk bytes", 100, 400, 4096)),
             "history_revisions": int(one_of("history", 5, 40, 10_000)),
@@ -219,6 +224,7 @@ def draw(seed: int) -> Knobs:
         ),
         partition_every=one_of("partitions", NEVER, 0.7, 1.5, 4),
         clog_every=one_of("clogs", NEVER, NEVER, 2),
+        reset_every=one_of("resets", NEVER, NEVER, 0.3, 2),
         crash_every=one_of("crashes", NEVER, NEVER, 0.7, 3),
         stop_every=one_of("stops", NEVER, NEVER, 3),
         pause_every=one_of("pauses", NEVER, NEVER, 2),
@@ -249,6 +255,8 @@ def draw(seed: int) -> Knobs:
         reads=int(one_of("reads", 3, 10) if lease_reads else one_of("reads", 0, 3, 10)),
         burst_every=one_of("bursts", NEVER, NEVER, 0.5),
         burst=int(one_of("burst", 4, 30)),
+        # A leader with room for only a few entries cannot keep up with it.
+        steady_load=bool(one_of("steady load", 0, 1, 1)) and uncommitted > 900,
         keys=int(one_of("keys", 1, 4, 12)),
         transactions=bool(one_of("transactions", 0, 0, 1)),
         value_bytes=int(one_of("value bytes", 1, 20, 150)),

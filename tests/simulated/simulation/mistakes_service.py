@@ -33,6 +33,7 @@ from simulation.mutation import (
     mutant,
     narrow_windows,
     pulled_snapshots,
+    resets_under_load,
     restarts,
     silent_members,
     snapshots,
@@ -98,6 +99,19 @@ EXACTLY_ONCE = [
         (Outbox, "remote", "if now >= self._retry_at:", "if False:"),
         (Outbox, "deadline", "return self._retry_at", 'return float("inf")'),
         world=narrow_windows,
+    ),
+    mutant(
+        "every new proposal postpones the retry of a lost one",
+        "found here",
+        (Outbox, "remote", "if not self._on_the_way:", "if True:"),
+        world=resets_under_load,
+    ),
+    mutant(
+        "an append that a connection reset dropped is not sent again",
+        "trap 20",
+        (leader, "_refused", "progress.become_probe(", "bool("),
+        (leader, "on_heartbeat_response", "progress.lost_since(message.round, message.verified)", "False"),
+        world=resets_under_load,
     ),
     mutant(
         "a member whose session was ended does not open another",

@@ -11,6 +11,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
+from coord.testing.hardware import Hardware
+from coord.testing.network import Conditions
 from simulation.knobs import NEVER, Knobs, draw
 from simulation.rewrite import Edit, rewritten
 from simulation.world import RECOVERY_TIMEOUTS, World
@@ -54,17 +56,19 @@ class Mutant:
         """How long the world of `seed` may last, by its own clock; 0 for a story."""
         if self.story is not None:
             return 0.0
-        knobs = self._knobs_of(seed)
+        knobs = self.knobs_of(seed)
         return knobs.chaos + RECOVERY_TIMEOUTS * float(knobs.options["election_timeout"][1])
 
     def _world_of(self, seed: int, peace: float) -> World:
-        knobs = self._knobs_of(seed)
+        knobs = self.knobs_of(seed)
         knobs.chaos = min(knobs.chaos, peace)
         return World(seed, knobs)
 
-    def _knobs_of(self, seed: int) -> Knobs:
+    def knobs_of(self, seed: int) -> Knobs:
         knobs = draw(seed)
         knobs.registers = False  # they have mistakes of their own
+        # Load hides mistakes that show only in an idle group. Worlds that need these two switch them on.
+        knobs.steady_load, knobs.reset_every = False, NEVER
         self.world(knobs)
         return knobs
 
@@ -181,6 +185,14 @@ def narrow_windows(knobs: Knobs) -> None:
     knobs.crash_every = knobs.partition_every = knobs.pause_every = knobs.clog_every = NEVER
     knobs.kill_new_leader, knobs.conditions.loss, knobs.think, knobs.false_evidence = 0.0, 0.3, 0.1, 0.0
     knobs.transfer_every = knobs.stall_every = NEVER
+
+
+def resets_under_load(knobs: Knobs) -> None:
+    """Connection resets are the only fault, and every member keeps writing after them."""
+    narrow_windows(knobs)
+    knobs.conditions, knobs.hardware = Conditions(), Hardware()
+    knobs.change_every = knobs.stop_every = knobs.jump_every = NEVER
+    knobs.reset_every, knobs.steady_load, knobs.chaos = 0.3, True, 3.0
 
 
 def snapshots(knobs: Knobs) -> None:

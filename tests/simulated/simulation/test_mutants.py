@@ -16,6 +16,7 @@ import pytest
 from coord.raft import follower
 from simulation import caught, mutants
 from simulation.caught import Catch
+from simulation.knobs import draw
 from simulation.mistakes import MUTANTS, applied
 from simulation.mutants import BROKEN, MISSED, Hunt, hunt, oracle_of, summary
 from simulation.mutation import Mutant, as_drawn
@@ -43,7 +44,9 @@ def test_a_mistake_is_caught(mutant: Mutant) -> None:
 
 def _is_run_elsewhere(mutant: Mutant, catch: Catch) -> bool:
     """`test_stories` tells all stories, and `test_simulation` runs the first worlds as they are drawn."""
-    return mutant.story is not None or (mutant.world is as_drawn and catch.seed in SEEDS and catch.peace <= PEACE)
+    if mutant.story is not None:
+        return True
+    return catch.seed in SEEDS and catch.peace <= PEACE and mutant.knobs_of(catch.seed) == draw(catch.seed)
 
 
 #: Each world in which a mistake is caught, once.

@@ -35,6 +35,7 @@ _RARE = {
     "lock handed to a successor",
     "lock shared",
     "misdirected",
+    "progress under steady load",
     "read answered by its leader",
     "read answered to a follower",
     "read answered within a lease",

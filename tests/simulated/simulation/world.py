@@ -37,6 +37,7 @@ from simulation.promises import Promises
 from simulation.register_clients import RegisterClients
 from simulation.replies import Replies
 from simulation.rules import Rules
+from simulation.steady_load import SteadyLoad
 from simulation.steward import Steward
 from simulation.truth import Truth
 
@@ -191,6 +192,7 @@ class World(Simulation):
         self.clients.begin()
         self.lock_clients.begin()
         self.register_clients = RegisterClients(self)
+        self.steady_load = SteadyLoad(self)
 
     # -----------------------------------------------------------------------------------------------------------------
     # The two phases.
@@ -206,7 +208,7 @@ class World(Simulation):
             self._advance(min(self.timeline.now + _LOOK_EVERY, self.knobs.chaos))
         self._make_peace()
         self.allow_time()
-        while unfinished := self._unfinished() or self.register_clients.unfinished():
+        while unfinished := self.steady_load.stalled() or self._unfinished() or self.register_clients.unfinished():
             if self.timeline.now > self._recovered_by:
                 raise Stuck(f"at {self.timeline.now:.4f}: " + "; ".join(unfinished) + self._describe_all())
             self._advance(self.timeline.now + _LOOK_EVERY)
@@ -227,13 +229,18 @@ class World(Simulation):
         alive = self.alive()
         behind = len(alive) * self.truth.committed - sum(p.replica.machine.applied_index for p in alive)
         waiting = sum(p.replica.unanswered for p in processes)
-        hardware, conditions = knobs.hardware, knobs.conditions
-        turn = hardware.turn_delay + hardware.timer_delay
-        one = 2 * (2 * hardware.sync_time + 3 * conditions.delay + turn) + 0.02
         # What a leader has no room for is sent again only after a while; with tight limits that is every entry.
         again: float = 4 * knobs.options.get("heartbeat", 0.15) / min(knobs.rates)
         tight: bool = knobs.options.get("max_uncommitted_bytes", _ROOMY) < _ROOMY
-        return one * (uncommitted + behind + waiting) + again * (waiting + self.lock_clients.entries_to_come()) * tight
+        retries = again * (waiting + self.lock_clients.entries_to_come()) * tight
+        return self.commit_time * (uncommitted + behind + waiting) + retries
+
+    @property
+    def commit_time(self) -> float:
+        """An upper estimate of the seconds that a healthy group takes to commit one entry."""
+        hardware = self.knobs.hardware
+        turn = hardware.turn_delay + hardware.timer_delay
+        return 2 * (2 * hardware.sync_time + 3 * self.knobs.conditions.delay + turn) + 0.02
 
     def _locks_left(self) -> float:
         """How long what dead members held may be in the way: until their sessions are over, and then its delay."""
@@ -608,6 +615,11 @@ class World(Simulation):
     def cut(self, links: Iterable[Link]) -> None:
         if not self.calm:
             super().cut(links)
+
+    def reset(self, links: list[Link]) -> None:
+        if not self.calm:
+            self.say("reset", ", ".join(f"{source} to {target}" for source, target in links))
+            self.network.reset(links)
 
     def heal(self) -> None:
         if not self.network.whole:

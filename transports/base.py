@@ -26,8 +26,12 @@ GONE = "gone"
 #: The peer's process seems to stand still. `why` tells whether its system answers. Only after `doubt`, and no proof.
 STILL = "still"
 STANDS_STILL, UNREACHABLE = "stands still", "cannot be reached"
-#: The peer and this process do not accept each other's keys. `why` says what is wrong, as a sentence about the peer.
+#: An explicit refusal: the peer rejected this process's key, only one end has keys, or no key is known for the peer.
+#: `why` is a sentence about the peer.
 DENIED = "denied"
+#: Several handshakes in a row ended without a reason. A wrong key for the peer and a faulty network both look like
+#: this, so it is not an authentication failure. `why` is a sentence about the peer.
+INTERRUPTED = "interrupted"
 
 
 @dataclass(slots=True, frozen=True)

@@ -19,7 +19,7 @@ import zmq
 from coord.system.logs import Log
 from coord.transports import nonblocking
 from coord.transports.address import Address, Target
-from coord.transports.base import DENIED, DOWN, GONE, STILL, UP, PeerEvent
+from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, STILL, UP, PeerEvent
 from coord.transports.direct import BESIDE, Connection
 from coord.transports.inquiry import Inquiry
 from coord.transports.poller import Poller
@@ -34,14 +34,14 @@ _zmq_send: Any = nonblocking.find(_extension, "zmq_send") if _extension else Non
 _EVENTS, _POLLIN, _NOBLOCK = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.NOBLOCK)
 _EVENT = struct.Struct("=Hi")
 _KEYS_AT_ONE_END = "it has keys, and this process has none, or the other way round"
-_ANOTHER_KEY = "it has another key than is known for it here"
-#: Why there will be no connection, as a sentence about the peer. After the first two libzmq does not try again.
-_DENIALS = {
-    zmq.Event.HANDSHAKE_FAILED_AUTH: "it does not know this process's key",
-    zmq.Event.HANDSHAKE_FAILED_PROTOCOL: _KEYS_AT_ONE_END,
-    zmq.Event.HANDSHAKE_FAILED_NO_DETAIL: _ANOTHER_KEY,
-}
-_MONITORED = zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.DISCONNECTED | sum(_DENIALS)
+_KEY_REJECTED = "it does not know this process's key"
+#: A CURVE server that cannot decrypt the first command closes the connection without a reply.
+_HANGS_UP = (
+    "the connection keeps closing during the handshake; either it has another key than is known for it here, or the "
+    "network drops connections"
+)
+_FAILED = zmq.Event.HANDSHAKE_FAILED_NO_DETAIL | zmq.Event.HANDSHAKE_FAILED_PROTOCOL | zmq.Event.HANDSHAKE_FAILED_AUTH
+_MONITORED = zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.DISCONNECTED | _FAILED
 
 #: A dying process closes its descriptors one by one, the connection perhaps before the listener; so one answer is not
 #: enough. All probes take a third of a second, far less than an election timeout; after that, proof no longer helps.
@@ -89,12 +89,12 @@ class Link:
 
     __slots__ = (
         "_dealer",
-        "_denied",
-        "_denied_why",
         "_dial_at",
         "_dial_pause",
+        "_failed_keys",
         "_greeting",
         "_inquiry",
+        "_logged_why",
         "_monitor",
         "_probe",
         "_probe_at",
@@ -142,8 +142,8 @@ class Link:
         self._inquiry: Inquiry | None = None
         #: The key with which the peer is, or was last, dialled; and the keys that failed since the last connection.
         self.key = b""
-        self._denied: set[bytes] = set()
-        self._denied_why = ""
+        self._failed_keys: set[bytes] = set()
+        self._logged_why = ""
 
     def take_targets(self, targets: list[Target]) -> None:
         """Use what a lookup found; no targets mean that it failed. While not connected, move on to the next target."""
@@ -238,9 +238,9 @@ class Link:
         self._target = target
         known = self._services.keys_of(self.peer)
         if not known:
-            self._give_up("no key is known for it here")
+            self._give_up(DENIED, "no key is known for it here")
             return
-        self.key = next((key for key in known if key not in self._denied), known[0])
+        self.key = next((key for key in known if key not in self._failed_keys), known[0])
         try:
             dealer = self._services.make_dealer(self.peer, target, self.key)
         except zmq.ZMQError:
@@ -292,7 +292,7 @@ class Link:
             elif kind == zmq.Event.DISCONNECTED:
                 self._dial_later()
                 return
-            elif kind in _DENIALS and not self.up and self._deny(kind):
+            elif kind & _FAILED and not self.up and self._handshake_failed(kind):
                 return
         # A socket runs libzmq's internal commands only when it is called. This makes a new connection usable at once,
         # and keeps the commands from piling up in a socket that sends nothing.
@@ -306,28 +306,30 @@ class Link:
         self._dial_pause = min(2 * self._dial_pause, DIAL_PAUSE_MAX)
         self._update_due()
 
-    def _deny(self, kind: int) -> bool:
-        """The two ends do not agree on keys, or so it seems. True: the sockets are closed, and new ones will follow."""
+    def _handshake_failed(self, kind: int) -> bool:
+        """Try the peer's next key, or find out why none works. Returns True if the sockets were closed."""
+        if kind == zmq.Event.HANDSHAKE_FAILED_AUTH:
+            # The peer could decrypt the handshake, so there is no point in trying its other keys.
+            self._close_sockets()
+            self._give_up(DENIED, _KEY_REJECTED)
+            return True
         known = self._services.keys_of(self.peer)
-        first = self.key not in self._denied
-        self._denied.add(self.key)
+        first = self.key not in self._failed_keys
+        self._failed_keys.add(self.key)
         if kind == zmq.Event.HANDSHAKE_FAILED_NO_DETAIL and first and known == [self.key]:
-            return False  # perhaps the connection only ended in the middle of the handshake; but not twice in a row
+            return False  # a single interrupted handshake is not worth a warning
         self._close_sockets()
-        if self._denied.issuperset(known):
-            self._denied.clear()
-            if kind == zmq.Event.HANDSHAKE_FAILED_NO_DETAIL:
-                self._ask_who_answers()
-            else:
-                self._give_up(_DENIALS[zmq.Event(kind)])
+        if self._failed_keys.issuperset(known):
+            self._failed_keys.clear()
+            self._ask_who_answers()
         else:
             self._resolve_at = self._services.clock()  # dial with the next key at once
             self._update_due()
         return True
 
     def _ask_who_answers(self) -> None:
-        """The other end hung up without a reason. It may be a proxy that has nobody behind it, or a member that has
-        noticed first that only one end has keys: see who greets there."""
+        """Read the other end's greeting, because the handshake failed without a refusal. The greeting shows whether
+        it is a member at all, rather than a proxy with no backend, and whether it uses keys."""
         assert self._target is not None
         self._dial_later()
         greeting = self._greeting = Greeting(self._target)
@@ -346,7 +348,10 @@ class Link:
         has_keys = mechanism == b"CURVE"
         if mechanism and (has_keys or self.key):
             self._dial_at = math.inf
-            self._give_up(_ANOTHER_KEY if has_keys and self.key else _KEYS_AT_ONE_END)
+            if has_keys and self.key:
+                self._give_up(INTERRUPTED, _HANGS_UP)
+            else:
+                self._give_up(DENIED, _KEYS_AT_ONE_END)
         else:
             self._dial_later()
 
@@ -356,12 +361,12 @@ class Link:
             self._services.poller.forget(greeting.fileno())
             greeting.close()
 
-    def _give_up(self, why: str) -> None:
+    def _give_up(self, kind: str, why: str) -> None:
         """Report why there is no connection, and try again after a while."""
-        if why != self._denied_why:
-            self._denied_why = why
+        if why != self._logged_why:
+            self._logged_why = why
             _log.warning("cannot talk to peer %s: %s; trying again", self.peer, why)
-        self._services.report(PeerEvent(DENIED, self.peer, why))
+        self._services.report(PeerEvent(kind, self.peer, why))
         self._schedule_lookup(always=True)
 
     def _read_dealer(self) -> None:
@@ -373,8 +378,8 @@ class Link:
         self._stop_probing()
         self.up = True
         self.reached = self._target
-        self._denied.clear()
-        self._denied_why = ""
+        self._failed_keys.clear()
+        self._logged_why = ""
         self.send = sender(self._dealer)
         self._drop_direct()
         if not self.key and self._target is not None:

@@ -21,7 +21,7 @@ from typing import Protocol
 
 from coord.member.context import MemberContext
 from coord.raft.roles import FOLLOWER
-from coord.transports.base import DENIED, GONE, STILL, PeerEvent
+from coord.transports.base import DENIED, GONE, INTERRUPTED, STILL, PeerEvent
 
 #: The silence after which to ask, and the time that an answer may take. The shortest election timeout says what pauses
 #: the members are expected to have, so both are parts of it; and a single late heartbeat is no silence.
@@ -56,7 +56,7 @@ class PeerNews:
         for event in events:
             if event.kind == GONE:
                 core.peer_gone(self._replica.now, event.peer)
-            elif event.kind == DENIED:
+            elif event.kind in (DENIED, INTERRUPTED):
                 self._replica.refusals.denied[event.peer] = event.why
             elif event.kind == STILL and event.peer == core.leader and core.leader_contact <= self._asked_at:
                 core.peer_gone(self._replica.now, event.peer, event.why)

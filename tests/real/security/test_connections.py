@@ -53,23 +53,63 @@ def test_all_may_have_one_key(folder: Path, connect: Connect) -> None:
             node.stop()
 
 
-@pytest.mark.parametrize("who", ["no key", "an unknown key", "another key than the members have"])
+@pytest.mark.parametrize("who", ["no key", "an unknown key"])
 def test_a_stranger_is_told_so_at_once_and_the_group_goes_on(
     locked: Locked, connect: Connect, who: str, folder: Path
 ) -> None:
     generate(str(folder / "stranger.key"))
-    stranger = coord.Keys.load(folder / "stranger.key")
-    known = dict.fromkeys("abc", stranger.public.hex())
-    keys = {
-        "no key": None,
-        "an unknown key": coord.Keys.load(folder / "stranger.key", locked.allowed),
-        "another key than the members have": coord.Keys(locked.keys("worker").secret.hex(), members=known),
-    }
-    with pytest.raises(coord.AuthenticationError, match="do not trust each other's keys"):
+    keys = {"no key": None, "an unknown key": coord.Keys.load(folder / "stranger.key", locked.allowed)}
+    why = {"no key": "this process has none", "an unknown key": "it does not know this process's key"}
+    with pytest.raises(coord.AuthenticationError, match=f"do not trust each other's keys.*{why[who]}"):
         connect(list(locked.peers.values()), group="locked", keys=keys[who], timeout=60)
     locked.nodes["a"].config["after"] = True
     if who == "an unknown key":
         assert sum(locked.dropped(name, "unknown_key") for name in "abc") >= 1
+
+
+def test_a_wrong_key_for_the_members_is_named_as_a_possible_cause(locked: Locked, connect: Connect) -> None:
+    """The members close the connection without a reply, as a faulty network would, so the client keeps trying."""
+    wrong = dict.fromkeys("abc", coord.Keys("17" * 32).public.hex())
+    keys = coord.Keys(locked.keys("worker").secret.hex(), members=wrong)
+    timeouts = iter((0.5, 2, 8, 60))
+    while True:
+        with pytest.raises(coord.Unavailable) as raised:
+            connect(list(locked.peers.values()), group="locked", keys=keys, timeout=next(timeouts))
+        if "either it has another key than is known for it here" in str(raised.value):
+            break
+    locked.nodes["a"].config["after"] = True
+
+
+class Interrupts(socketserver.BaseRequestHandler):
+    """Relays to `server.target`, but closes the first `server.cuts` connections at the CURVE HELLO."""
+
+    def handle(self) -> None:
+        with suppress(OSError), socket.create_connection(self.server.target) as far:
+            other = {self.request: far, far: self.request}
+            while True:
+                source = select.select(list(other), [], [])[0][0]
+                data = source.recv(65536)
+                if not data:
+                    return
+                if b"HELLO" in data and self.server.cuts:
+                    self.server.cuts -= 1
+                    return
+                other[source].sendall(data)
+
+
+def test_interrupted_handshakes_are_not_an_authentication_failure() -> None:
+    keys, port = coord.Keys("17" * 32), free_port()
+    with (
+        coord.Node("a", bind=f"tcp://127.0.0.1:{port}", keys=keys, registry=None),
+        socketserver.ThreadingTCPServer(("127.0.0.1", 0), Interrupts) as relay,
+    ):
+        relay.target, relay.cuts, relay.daemon_threads = ("127.0.0.1", port), 5, True
+        threading.Thread(target=relay.serve_forever, args=(0.01,)).start()
+        try:
+            coord.connect(f"tcp://127.0.0.1:{relay.server_address[1]}", keys=keys, timeout=60).stop()
+        finally:
+            relay.shutdown()
+        assert relay.cuts == 0
 
 
 class HangsUpFirst(socketserver.BaseRequestHandler):
@@ -160,7 +200,7 @@ def test_a_member_says_why_there_is_no_leader(locked: Locked) -> None:
         lambda: node._caller.loop is not None and node._caller.loop.engine.refusals.denied,
         "b hears that a has another key",
     )
-    with pytest.raises(coord.Unavailable, match="a and this process do not trust each other: it has another key"):
+    with pytest.raises(coord.Unavailable, match="either it has another key than is known for it here"):
         node.config.put("k", 1, timeout=0.5)
 
 

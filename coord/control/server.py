@@ -157,6 +157,11 @@ class ControlServer:
             os.close(self._wake_write)
             raise
 
+    def listener_changed(self) -> None:
+        """Wake the accepting thread, which may still wait on the socket that `Listener.rebind` replaced. Must not be
+        called during or after `wind_up`."""
+        os.write(self._wake_write, b"x")
+
     def wind_up(self) -> None:
         """Take no more requests. Those under way go on, but commands that hold a lock are told to end their programs.
         Idempotent."""
@@ -206,7 +211,9 @@ class ControlServer:
             ready = wait_readable([listener.fileno(), self._wake_read], math.inf)
             if self._closing:
                 return
-            if listener.fileno() in ready:
+            if self._wake_read in ready:
+                os.read(self._wake_read, 1)
+            elif listener.fileno() in ready:
                 try:
                     connection, _ = listener.accept()
                 except OSError as error:

@@ -39,7 +39,7 @@ def relative(path: Path) -> str:
 ARROWS: dict[str, tuple[str, ...]] = {
     "coord": ("coord",),
     "coord.errors": (),
-    "coord.system.logs": (),
+    "coord.system.logs": ("coord.system.texts",),
     "coord.options": ("coord.errors",),
     "coord.raft": ("coord.raft",),
     "coord.machine": ("coord.machine", "coord.errors"),
@@ -49,7 +49,10 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "coord.wire.peer_codec": ("coord.raft", "coord.wire.frame", "coord.wire.version"),
     "coord.engine.counters": ("coord.wire.frame", "coord.raft.roles"),
     "coord.storage": ("coord.storage", "coord.raft", "coord.errors", "coord.system.threads"),
-    "coord.transports": ("coord.transports", "coord.errors", "coord.system.logs", "coord.system.green_threads"),
+    "coord.transports": (
+        *("coord.transports", "coord.errors"),
+        *("coord.system.logs", "coord.system.green_threads", "coord.system.paths"),
+    ),
     "coord.metrics": ("coord.metrics", "coord.engine.counters"),
     "coord.metrics.register": ("coord.metrics", "coord.errors", "coord.system", "coord.transports.address"),
     #: The one that may reach for the command line, and only once a command has come.

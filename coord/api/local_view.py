@@ -287,7 +287,7 @@ def _absent(replica: Replica) -> str:
         return why
     silent, refusals = replica.silent_members(), replica.refusals
     why = f"nothing heard from {', '.join(silent)}" if silent else "an election is under way"
-    denied = [f"{peer} and this process do not trust each other: {reason}" for peer, reason in refusals.denied.items()]
+    denied = [f"cannot connect to {peer}: {reason}" for peer, reason in refusals.denied.items()]
     return "; ".join([why, *denied[:1], *list(refusals.elsewhere.values())[:1]])
 
 

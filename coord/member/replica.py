@@ -165,6 +165,8 @@ class Replica(ShortTurn):
         self.membership_requests, self.service = MembershipRequests(self, self.registers.changes), Service(self, group)
         self.joining = Joining(self, group, addresses, volatile)
         self.seeking, self.absence = Seeking(self, group, addresses.get(identity.name, ""), seeds), Absence(self)
+        #: Called with each frame that `decode` rejects.
+        self.overhearers = [self.seeking.overhear]
         self.refusals, self.leaders, self.peer_news = Refusals(self, group), LeaderHistory(self), PeerNews(self)
         self.outbox = Outbox(lambda: rng.getrandbits(64), 4 * options.heartbeat, options.max_batch_bytes)
         self._outbox_term = 0
@@ -383,7 +385,8 @@ class Replica(ShortTurn):
             if self.counters.dropped(error.reason):
                 _net_log.warning("%s: dropped a frame: %s (first of its kind)", self.identity.name, error)
             self.refusals.answer(error.stranger)
-            self.seeking.overhear(frame)
+            for overhear in self.overhearers:
+                overhear(frame)
             return
         if type(message) is Unknown and is_for_one(frame) and same_cluster(sender, self.identity):
             self.core.refused_by(self.now, sender.name, sender.incarnation, message.reason)

@@ -48,10 +48,10 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "coord.wire.frame": ("coord.wire.version",),
     "coord.wire.peer_codec": ("coord.raft", "coord.wire.frame", "coord.wire.version"),
     "coord.engine.counters": ("coord.wire.frame", "coord.raft.roles"),
-    "coord.storage": ("coord.storage", "coord.raft", "coord.errors", "coord.system.threads"),
+    "coord.storage": ("coord.storage", "coord.raft", "coord.errors", "coord.system.threads", "coord.system.ownership"),
     "coord.transports": (
         *("coord.transports", "coord.errors"),
-        *("coord.system.logs", "coord.system.green_threads", "coord.system.paths"),
+        *("coord.system.logs", "coord.system.green_threads", "coord.system.paths", "coord.system.ownership"),
     ),
     "coord.metrics": ("coord.metrics", "coord.engine.counters"),
     "coord.metrics.register": ("coord.metrics", "coord.errors", "coord.system", "coord.transports.address"),

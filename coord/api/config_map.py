@@ -109,8 +109,10 @@ class ConfigMap(MutableMapping[str, Any]):
         """The value of `key`, or `default`.
 
         A plain read unless told otherwise. `linearizable`: as new as any write that finished before this call began;
-        may block, Unavailable without a quorum. `max_age`: TooStale if the local copy may be older than so many
-        seconds. `min_revision`: wait until the local copy includes that revision; Unavailable if it does not in time.
+        may block, Unavailable without a quorum. `max_age`: include every write that finished more than this many
+        seconds before the call. If `age()` is higher, the read waits up to `max_age` seconds for the leader to confirm
+        the copy, then raises TooStale. `min_revision`: wait until the local copy includes that revision; Unavailable if
+        it does not in time.
         """
         encoded = self._caller.config_as_of(linearizable, timeout, max_age, min_revision).value(key)
         return default if encoded is None else decode_value(encoded)
@@ -177,7 +179,8 @@ class ConfigMap(MutableMapping[str, Any]):
         return self._caller.config().revision
 
     def age(self) -> float:
-        """Seconds since the local copy was last known to be up to date; infinite if it never was."""
+        """Return an upper bound on the staleness of plain reads, in seconds: a read that starts now includes every
+        write that finished longer ago than that. Infinite until the copy is first confirmed. Never blocks."""
         self._caller.running_loop().check()
         return self._caller.view.age()
 

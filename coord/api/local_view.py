@@ -80,7 +80,7 @@ class LocalView:
         caller, loop = self._caller, self._loop
         deadline = caller.deadline(loop, timeout)
         if linearizable:
-            caller.confirm_reads(timeout)
+            self._confirm(timeout)
         if min_revision is not None:
             machine = self._replica.machine
             if machine.applied_index < min_revision and not loop.when(
@@ -89,9 +89,23 @@ class LocalView:
                 raise Unavailable(
                     f"revision {min_revision} had not arrived in time; the local copy is at {machine.applied_index}"
                 )
-        if max_age is not None and (age := self.age()) > max_age:
-            raise too_stale(age, max_age)
+        if max_age is not None and not linearizable and self.age() > max_age:
+            self._refresh(max_age, deadline)
         return self.config
+
+    def _confirm(self, timeout: float | None) -> None:
+        """Wait until the copy includes every write that was committed before this call."""
+        began = self._loop.clock()
+        self._caller.confirm_reads(timeout)
+        self._replica.freshness.confirm(began)
+
+    def _refresh(self, max_age: float, deadline: float) -> None:
+        """Have the leader confirm the copy, or raise TooStale. Waits no longer than `max_age` seconds."""
+        if self.leader() is not None:
+            with suppress(Unavailable):
+                self._confirm(max(0.0, min(max_age, deadline - self._loop.clock())))
+                return
+        raise too_stale(self.age(), max_age)
 
     def is_ready(self) -> bool:
         replica = self._replica

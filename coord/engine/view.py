@@ -119,7 +119,7 @@ class View(Protocol):
         ...
 
     def age(self) -> float:
-        """Seconds since `config` was last known to be up to date."""
+        """Return an upper bound on the staleness of reads of `config` that start now, in seconds."""
         ...
 
     def group_time(self) -> int:
@@ -241,4 +241,7 @@ def late(unsent: bool, seconds: float, why: str, leader: str | None) -> CoordErr
 
 
 def too_stale(age: float, max_age: float) -> TooStale:
-    return TooStale(f"the local copy may be {age:.3f} s old, more than max_age={max_age:g}; nothing was read")
+    return TooStale(
+        f"The local copy may be {age:.3f} s old, more than max_age={max_age:g}, and no leader confirmed it in time. "
+        "Nothing was read. Retry, or allow a higher max_age."
+    )

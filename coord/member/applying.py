@@ -124,7 +124,13 @@ class Applying(ReplicaStatus):
             changed = self.snapshots.drop_changes()
         eventful, self._published = self._published != self.machine.eventful, self.machine.eventful
         if eventful:
+            was_open = self.own.is_open
             self.own.applied()
+            if self.own.is_open and not was_open:
+                # Opening a session is a round trip through the log, and the first one after a start.
+                self.freshness.confirm(self.own.lease.confirmed_at)
+        if self.freshness.pending:
+            self.freshness.advance(self.machine.applied_index)
         self.requests.publish(events := self.machine.take_lock_events() if eventful else ())
         if events and self.leader_tasks is not None:
             for event in events:

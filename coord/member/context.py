@@ -55,7 +55,7 @@ class MemberContext(Protocol):
         ...
 
     def age(self, now: float) -> float:
-        """Seconds since the local state was last known to be the group's newest."""
+        """Return an upper bound on the staleness of the local state, in seconds."""
         ...
 
     def silence(self, name: str) -> float:

@@ -29,6 +29,7 @@ from coord.member import joining
 from coord.member.absence import Absence
 from coord.member.clients.service import Service
 from coord.member.divergence import Comparison
+from coord.member.freshness import Freshness
 from coord.member.joining import Joining
 from coord.member.leader_history import LeaderHistory
 from coord.member.leader_tasks import LeaderTasks
@@ -172,7 +173,7 @@ class Replica(ShortTurn):
         self._outbox_term = 0
         self._housekeeping_due = now
         self._disk_full = self._identity_due = False
-        self.reads, self._heard = Reads(), {}
+        self.reads, self.freshness, self._heard = Reads(), Freshness(self), {}
         self._epoch = epoch
         self.leader_tasks: LeaderTasks | None = None
         #: When the next turn is due.
@@ -224,6 +225,7 @@ class Replica(ShortTurn):
         self.reads.add(reads)
         self._run_timers(now, due, now >= self.core.heartbeat_due or answered_round != self.core.answered_round)
         self._work()
+        self.freshness.note_quorum()
         self.own.tell()
         self._submitted = False
         self._answer()
@@ -268,6 +270,7 @@ class Replica(ShortTurn):
             # A leader renews by the same rule as all others: it may have been deposed without knowing it.
             self.leader_tasks.renew(session, partial(self.own.answered, session, number))
         elif core.leader is not None:
+            self.freshness.renewal_sent(session, number)
             self.send(core.leader, Keepalive(core.term, session, number))
 
     def fail(self, error: CoordError) -> None:
@@ -301,7 +304,7 @@ class Replica(ShortTurn):
         if now >= self._housekeeping_due - heartbeat * self.options.heartbeat / 2:
             self._housekeep()
             self._housekeeping_due += heartbeat * self.options.heartbeat / 8  # the next heartbeat may be a bit late
-        if heartbeat and now >= self.own.renewable_at:
+        if self.freshness.refresh(heartbeat) or (heartbeat and now >= self.own.renewable_at):
             self.own.renew_now()
             due = True
         if due:  # each of these says in `_deadline` when it has something to do again
@@ -370,7 +373,7 @@ class Replica(ShortTurn):
             deadline = min(deadline, self._housekeeping_due + self.options.keepalive)
         if self.core.leader is not None:
             # Without a leader nothing can be sent again: a retry that is overdue would make every turn due at once.
-            deadline = min(deadline, self.outbox.deadline(), self.reads.due())
+            deadline = min(deadline, self.outbox.deadline(), self.reads.due(), self.freshness.deadline())
         if self.leader_tasks is not None:
             deadline = min(deadline, self.leader_tasks.deadline())
         self._rest_due = min(deadline, self.joining.deadline(), self.own.deadline(), self.service.due())
@@ -403,8 +406,9 @@ class Replica(ShortTurn):
             self._step_core(sender, message)  # type: ignore[arg-type]
         elif isinstance(message, Keepalive):
             if message.term == self.core.term and self.leader_tasks is not None:
-                self.leader_tasks.renew(message.session, partial(self._renewed, sender.name, message))
+                self.leader_tasks.renew(message.session, partial(self.freshness.answer_renewal, sender.name, message))
         elif isinstance(message, KeepaliveResponse):
+            self.freshness.renewal_answered(message)
             self.own.on_response(sender.name, message)
         elif isinstance(message, Introduction):
             self.joining.introduced(sender, message)
@@ -418,11 +422,6 @@ class Replica(ShortTurn):
             self.registers.step(sender, message)
         else:
             self.service.step(sender, message)
-
-    def _renewed(self, owner: str, message: Keepalive, alive: bool) -> None:
-        self.send(
-            owner, KeepaliveResponse(self.core.term, message.session, message.number, self.core.cluster_time(), alive)
-        )
 
     def _step_core(self, sender: Identity, message: Message) -> None:
         if self.core.membership.has(sender.name, sender.incarnation):

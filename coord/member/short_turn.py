@@ -177,6 +177,7 @@ class ShortTurn(Applying):
         progress.disk_slow = False
         if number > progress.acked_round:
             leader.note_round(core, progress, number)
+            self.freshness.note_quorum()
         if progress.acked(index) and index > core.commit and leader.advance_commit(core):
             self.reads_until = -math.inf  # an append may tell others of this commit before it is applied here
         return True
@@ -189,6 +190,7 @@ class ShortTurn(Applying):
             return False
         self._hear(name)
         leader.on_heartbeat_response(self.core, name, HeartbeatResponse(self.core.term, number, verified))
+        self.freshness.note_quorum()
         return True
 
     def _is_only_heartbeat_due(self, now: float) -> bool:
@@ -207,6 +209,8 @@ class ShortTurn(Applying):
         if core.log.last_index != last or not self._is_steady(core):
             core.looked = False
             return
+        if self._lone:
+            self.freshness.note_quorum()
         self.leader_tasks.expire_sessions()
         self._due_by(self.leader_tasks.deadline())  # which was not known while the log took no more
         self._due = max(core.now, min(self._rest_due, core.heartbeat_due, self.reads.due()))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from coord.engine.turn import Turn
 from coord.machine.state_machine import Machine
+from coord.member.freshness import Freshness
 from coord.member.registers import Registers
 from coord.raft.core import Core
 from coord.raft.quorum import majority
@@ -17,6 +18,7 @@ class ReplicaStatus(Turn):
     """The part of a replica that others ask."""
 
     core: Core
+    freshness: Freshness
     registers: Registers
     machine: Machine
     #: The end of a leader's read lease: until then the local state is the group's newest, for a reader that looks at
@@ -33,10 +35,8 @@ class ReplicaStatus(Turn):
         return None if core.transfer_state is not None else core.transfer_failure or "it was given up"
 
     def age(self, now: float) -> float:
-        """Seconds since the local state was last known to be the group's newest. From any thread."""
-        core = self.core
-        known = core.quorum_contact() if core.leads_surely else core.fresh_at
-        return max(0.0, now - known)
+        """Return an upper bound on the staleness of the local state, in seconds. From any thread."""
+        return max(0.0, now - self.freshness.fresh_at)
 
     def group_time(self) -> int:
         """Cluster time as this member knows it now, nanoseconds; a follower may be a keepalive behind."""

@@ -24,6 +24,7 @@ from coord.raft.messages import (
     Halt,
     Heartbeat,
     HeartbeatResponse,
+    IndexedKeepaliveResponse,
     InstallSnapshot,
     Introduce,
     Introduction,
@@ -224,6 +225,7 @@ _MESSAGES: dict[type, Callable[[Any], str]] = {
     Keepalives: lambda m: f"{len(m.renewals)} sessions",
     KeepaliveResponses: lambda m: f"{len(m.renewals)} sessions",
     KeepaliveResponse: lambda m: f"session {m.session:x} number {m.number}{'' if m.alive else ', which is over'}",
+    IndexedKeepaliveResponse: lambda m: f"{_MESSAGES[KeepaliveResponse](m)}, index {m.index}",
 }
 
 _COMMANDS: dict[type, Callable[[Any], str]] = {

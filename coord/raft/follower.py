@@ -122,8 +122,6 @@ def follow_commit(core: State, committed: int, verified: int) -> None:
     """Raise the commit index to the leader's, but only over whole batches, and only over entries that this member is
     known to share with the leader (trap 17)."""
     index = committed if committed < verified else verified
-    if committed <= index or committed <= core.commit:
-        core.fresh_at = core.now
     if index > core.commit:
         core.commit, _ = core.log.newest_not_above(index, core.term)
         if core.pull is not None and core.pull.meta.index <= core.commit:

@@ -221,6 +221,14 @@ class KeepaliveResponse:
 
 
 @dataclass(slots=True)
+class IndexedKeepaliveResponse(KeepaliveResponse):
+    """A KeepaliveResponse that also bounds the staleness of the receiver's state. Since version 3."""
+
+    #: Every entry that was committed when the Keepalive was sent has at most this log index.
+    index: int
+
+
+@dataclass(slots=True)
 class Introduction:
     """Tells a member whose log may not name the sender yet where to answer it. A member without a log also learns from
     it which group it was taken into."""
@@ -347,7 +355,7 @@ class KeepaliveResponses:
     renewals: list[tuple[int, int, bool]]
 
 
-SessionMessage = Keepalive | KeepaliveResponse | Keepalives | KeepaliveResponses
+SessionMessage = Keepalive | KeepaliveResponse | IndexedKeepaliveResponse | Keepalives | KeepaliveResponses
 SeedMessage = Seek | SeekResponse | Founding
 #: Every message between members.
 AnyMessage = (

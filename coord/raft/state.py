@@ -129,8 +129,6 @@ class State:
         self.transfer_failure = ""  # why the last one failed
         #: Leader: requested changes that wait until enough voters have answered, and since when.
         self.asked_for: dict[Change, float] = {}
-        #: When this member was last known to have everything that its leader had committed.
-        self.fresh_at = float("-inf")
         #: Leader: a stalled disk was handled; when it woke from a long pause, until that is handled; seconds overslept.
         self.stall_handled, self.woke_at, self.overslept = False, float("-inf"), 0.0
         #: Follower: the log agrees with this term's leader up to here; and the newest round answered.

@@ -33,6 +33,7 @@ from coord.raft.messages import (
     Founding,
     Heartbeat,
     HeartbeatResponse,
+    IndexedKeepaliveResponse,
     Introduction,
     Keepalive,
     KeepaliveResponse,
@@ -304,6 +305,7 @@ _KINDS: dict[int, _Kind] = {
         _kind(27, Seek, "QNQN", _Text(), since=2),
         _kind(28, SeekResponse, "NB", _Text(), since=2),
         _kind(29, Founding, "", _Pledge(), since=2),
+        _kind(30, IndexedKeepaliveResponse, "QNN?N", since=3),
     )
 }
 _KIND_OF: dict[Callable[..., AnyMessage], _Kind] = {kind.build: kind for kind in _KINDS.values()}

@@ -28,6 +28,7 @@ features: dict[str, int] = {
     "renewals with age": 2,
     "side calls": 2,
     "decision ttl": 3,
+    "renewals with index": 3,
 }
 
 

@@ -148,7 +148,7 @@ KNOWN_FIELDS: dict[type, set[str]] = {
         *("older_snapshot", "log", "commit", "handed", "applied", "history", "membership_committed", "seen", "gone"),
         "refusing",
         *("granted", "refused", "haste", "vetoes", "progress", "rounds", "reads", "forwarded", "proposed"),
-        *("term_start", "clock_base", "led_since", "transfer_state", "transfer_failure", "fresh_at"),
+        *("term_start", "clock_base", "led_since", "transfer_state", "transfer_failure"),
         *(
             "asked_for",
             "attempts",

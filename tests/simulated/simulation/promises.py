@@ -71,7 +71,7 @@ class Promises:
                 "P4: tells of a commit while reads by its lease do not see it",
                 process,
             )
-        if kind in _LEADERS_WORDS:
+        if isinstance(message, _LEADERS_WORDS):
             leader = self._truth.leaders.get(message.term)
             self._truth.require(leader == own, f"{kind.__name__} of term {message.term}, which another leads", process)
         # A pre-vote speaks of another term.

@@ -88,7 +88,7 @@ class _Oracles(Watcher):
             self._world.faults.new_leader(process)
 
     def sending(self, process: Process, to: str, message: AnyMessage) -> None:
-        if type(message) is KeepaliveResponse:
+        if isinstance(message, KeepaliveResponse):
             self._world.rules.acknowledges(process, message)
             self._world.acknowledgement_leaves = True
         self._world.promises.sending(process, to, message)

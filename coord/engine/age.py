@@ -1,0 +1,43 @@
+"""Tracks how fresh a copy of the replicated state is, for members and for clients' caches.
+
+The arrival of a message proves nothing about the present, because it may have waited in a socket for any length of
+time. Only a round trip does: if a request was sent at time `t` on this process's clock, and the answer names a log
+index, then a copy that has reached that index includes every write that was committed before `t`.
+
+What must not live here: how the round trips are made (`coord.member.freshness`, `coord.remote.connection`).
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+
+#: Answers kept while the copy has not reached their index. Dropping one only makes the reported age higher.
+_PENDING_MAX = 64
+
+
+class Age:
+    """An upper bound on the staleness of one copy."""
+
+    def __init__(self) -> None:
+        #: The copy includes every write that was committed before this time. Any thread may read it.
+        self.fresh_at = -math.inf
+        #: (log index, time) of answers that the copy has not reached, oldest first.
+        self.pending: deque[tuple[int, float]] = deque(maxlen=_PENDING_MAX)
+
+    def confirm(self, time: float) -> None:
+        """Record that the copy is up to date as of `time`. Any thread may call this: a lost update keeps a valid, older
+        time."""
+        self.fresh_at = max(self.fresh_at, time)
+
+    def expect(self, index: int, time: float, reached: int) -> None:
+        """Record that the copy, which is at `reached`, is up to date as of `time` once it includes `index`."""
+        if index <= reached:
+            self.confirm(time)
+        else:
+            self.pending.append((index, time))
+
+    def advance(self, reached: int) -> None:
+        """Record that the copy now includes the log index `reached`."""
+        while self.pending and self.pending[0][0] <= reached:
+            self.confirm(self.pending.popleft()[1])

@@ -1,0 +1,106 @@
+"""Keeps the bound on the staleness of a member's copy (`coord.engine.age`) low.
+
+A leader's copy is up to date as of the last round that a quorum answered. A follower needs a round trip to the leader
+every few heartbeats. It renews its session then, because the leader confirms a renewal with a quorum anyway and adds
+its log index to the answer. Before protocol version 3, or if the last renewal did not confirm the copy, the follower
+makes a linearizable read, which costs the group a round of messages.
+
+What must not live here: the reads of callers (`coord.engine.reads`, `coord.api.local_view`).
+"""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+from typing import Any, Protocol
+
+from coord.engine.age import Age
+from coord.engine.reads import Confirmation, Reads
+from coord.member.context import MemberContext
+from coord.raft.messages import IndexedKeepaliveResponse, Keepalive, KeepaliveResponse
+from coord.raft.roles import FOLLOWER
+from coord.wire.version import active
+
+#: Heartbeats between two round trips. The answer takes one more, so by default a follower's age stays below 1 s.
+_HEARTBEATS = 5
+#: How many unanswered renewals are remembered.
+_SENT_MAX = 32
+
+
+class Reading(MemberContext, Protocol):
+    @property
+    def reads(self) -> Reads: ...
+
+
+class Freshness(Age):
+    """The age of one member's copy, and the round trips that confirm it."""
+
+    def __init__(self, replica: Reading) -> None:
+        super().__init__()
+        self._replica = replica
+        #: When each unanswered renewal was sent, by session and number.
+        self._sent: dict[tuple[int, int], float] = {}
+        self._refreshed_at = -math.inf
+        self._is_reading = False
+
+    # -- on a leader
+
+    def note_quorum(self) -> None:
+        """Record the last round that a quorum has answered, if this member leads."""
+        core = self._replica.core
+        if core.leads_surely:
+            self.expect(core.commit, core.quorum_contact(), self._replica.machine.applied_index)
+
+    def answer_renewal(self, follower: str, renewal: Keepalive, alive: bool) -> None:
+        """Answer a follower's renewal, which a quorum has confirmed."""
+        replica = self._replica
+        fields = replica.core.term, renewal.session, renewal.number, replica.core.cluster_time(), alive
+        if self._renewals_have_index():
+            replica.send(follower, IndexedKeepaliveResponse(*fields, replica.machine.applied_index))
+        else:
+            replica.send(follower, KeepaliveResponse(*fields))
+
+    def _renewals_have_index(self) -> bool:
+        return active("renewals with index", self._replica.core.membership.protocol)
+
+    # -- on a follower
+
+    def deadline(self) -> float:
+        """When `refresh` is due even without a heartbeat."""
+        core = self._replica.core
+        if core.role != FOLLOWER or core.leader is None:
+            return math.inf
+        return max(self._replica.now, self._refreshed_at + (_HEARTBEATS + 0.5) * core.settings.heartbeat)
+
+    def refresh(self, heartbeat: bool) -> bool:
+        """Start a round trip if one is due, or nearly due and this turn has a `heartbeat` to answer. Returns whether
+        the caller must renew the session now."""
+        replica = self._replica
+        if replica.now + heartbeat * replica.options.heartbeat < self.deadline():
+            return False
+        if not self._renewals_confirm() and not self._is_reading:
+            self._is_reading = True
+            replica.reads.add([Confirmation(partial(self._on_read, replica.now))])
+        self._refreshed_at = replica.now
+        return self._renewals_have_index()
+
+    def _renewals_confirm(self) -> bool:
+        """Whether a renewal is enough: its answer has an index, and the last round trip has confirmed the copy."""
+        return self._renewals_have_index() and self.fresh_at >= self._refreshed_at
+
+    def _on_read(self, began: float, error: Any) -> None:
+        self._is_reading = False
+        if error is None:
+            self.confirm(began)
+
+    def renewal_sent(self, session: int, number: int) -> None:
+        self._sent[session, number] = self._replica.now
+        if self._renewals_confirm():
+            self._refreshed_at = self._replica.now
+        if len(self._sent) > _SENT_MAX:
+            del self._sent[next(iter(self._sent))]
+
+    def renewal_answered(self, message: KeepaliveResponse) -> None:
+        sent_at = self._sent.pop((message.session, message.number), None)
+        if sent_at is not None and isinstance(message, IndexedKeepaliveResponse):
+            self.expect(message.index, sent_at, self._replica.machine.applied_index)

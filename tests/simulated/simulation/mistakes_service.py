@@ -16,6 +16,7 @@ from coord.machine.history import Difference, History
 from coord.machine.sessions import Session
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import Cut
+from coord.member.freshness import Freshness
 from coord.member.leader_tasks import LeaderTasks
 from coord.member.replica import Replica
 from coord.member.snapshots import Snapshots
@@ -32,11 +33,13 @@ from simulation.mutation import (
     moving_watches,
     mutant,
     narrow_windows,
+    paused_members,
     pulled_snapshots,
     resets_under_load,
     restarts,
     silent_members,
     snapshots,
+    stale_leaders,
     watched_snapshots,
     wiped_disks,
 )
@@ -112,6 +115,24 @@ EXACTLY_ONCE = [
         (leader, "_refused", "progress.become_probe(", "bool("),
         (leader, "on_heartbeat_response", "progress.lost_since(message.round, message.verified)", "False"),
         world=resets_under_load,
+    ),
+    mutant(
+        "a follower counts its age from the arrival of the leader's answer",
+        "found here",
+        (Freshness, "renewal_answered", "message.index, sent_at,", "message.index, self._replica.now,"),
+        world=paused_members,
+    ),
+    mutant(
+        "a follower is fresh before it has applied what the leader confirmed",
+        "found here",
+        (Freshness, "renewal_answered", "self.expect(message.index,", "self.expect(0,"),
+        world=narrow_windows,
+    ),
+    mutant(
+        "a leader is fresh without an answer from a quorum",
+        "found here",
+        (Freshness, "note_quorum", "core.quorum_contact()", "core.now"),
+        world=stale_leaders,
     ),
     mutant(
         "a member whose session was ended does not open another",

@@ -195,6 +195,12 @@ def resets_under_load(knobs: Knobs) -> None:
     knobs.reset_every, knobs.steady_load, knobs.chaos = 0.3, True, 3.0
 
 
+def paused_members(knobs: Knobs) -> None:
+    """Members are paused while the others keep writing, and then read the frames that have waited for them."""
+    three_members(knobs)
+    knobs.pause_every, knobs.think, knobs.clients = 1.0, 0.05, 3
+
+
 def snapshots(knobs: Knobs) -> None:
     """Taken all the time, slow to write, and often overtaken by the log."""
     knobs.options["snapshot_entries"], knobs.hardware.snapshot_time = 6, 1.0

@@ -20,6 +20,9 @@ if TYPE_CHECKING:
     from coord.testing.process import Process
     from simulation.world import World
 
+#: Seconds by which two floating-point computations of one duration may differ.
+_ROUNDING = 1e-6
+
 
 class Violation(AssertionError):
     """The group broke a promise."""
@@ -39,6 +42,7 @@ class Truth:
         self.golden: list[Batch] = []
         self._firsts: list[int] = []
         self._committed_in: list[int] = []
+        self._committed_at: list[float] = []
         #: The one true state, its hash at the end of each batch, and all changes of the config map.
         self.machine = Machine()
         self.hashes: dict[int, int] = {0: self.machine.state_hash}
@@ -76,6 +80,7 @@ class Truth:
             self.golden.append(batch)
             self._firsts.append(batch.first)
             self._committed_in.append(core.term)
+            self._committed_at.append(self.world.timeline.now)
             self._apply(batch)
             self.hashes[batch.last] = self.machine.state_hash
 
@@ -104,6 +109,20 @@ class Truth:
 
     def golden_at(self, index: int) -> Batch:
         return self.golden[bisect_right(self._firsts, index) - 1]
+
+    def staleness(self, applied: int) -> float:
+        """Return the seconds since the first entry after log index `applied` was committed; 0 if there is none."""
+        if applied >= self.committed:
+            return 0.0
+        return self.world.timeline.now - self._committed_at[bisect_right(self._firsts, applied + 1) - 1]
+
+    def check_age(self, process: Process) -> None:
+        """A1: `age()` is an upper bound on the staleness of the member's copy, measured by the member's own clock."""
+        replica = process.replica
+        stale = self.staleness(replica.machine.applied_index) * self.world.clocks[process.name].rate
+        age = replica.age(process.local())
+        if age + _ROUNDING < stale:
+            self.require(False, f"A1: reports an age of {age:.4f} s, but its copy is {stale:.4f} s stale", process)
 
     def golden_before(self, term: int) -> int:
         """The last index committed in a term older than `term`."""

@@ -108,6 +108,7 @@ class _Oracles(Watcher):
         if process.failure is None:
             self._world.rules.after_turn(process)
             self._world.leases.after_turn(process)
+            self._world.truth.check_age(process)
 
 
 class World(Simulation):

@@ -23,6 +23,7 @@ COMMANDS = {
     "registers": "gaps and rates of registers beside those of the map",
     "campaigns": "members that come, go and are replaced under load; misuse; crowds of clients",
     "opening": "processes that share a member, and the one that runs it killed again and again",
+    "deployed": "three hosts with keys, forked workers and cached clients, under partitions, resets, kills and pauses",
     "starved": "what a busy host costs the group that it leads",
     "hostile": "a group with keys under ten attacks",
     "scale": "a million keys",

@@ -27,6 +27,7 @@ JUDGES = frozenset(
     {
         "tests/safety.py",
         "campaigns/judge.py",
+        "deployed/checks.py",
         "faults/judge.py",
         "faults/second_opinion.py",
         "locks/judge.py",

@@ -41,6 +41,7 @@ class Clients:
         value_bytes: int,
         writers: int,
         readers: int,
+        watch_from: int = 1,
     ) -> None:
         self._node = node
         self._recorder = recorder
@@ -54,7 +55,7 @@ class Clients:
         self._threads = [self._thread(self._write, f"writer {number}") for number in range(writers)]
         self._threads += [self._thread(self._read, f"reader {number}") for number in range(readers)]
         self._threads.append(self._thread(self._look, "looker"))
-        self._watching = [threading.Thread(target=self._watch, args=("watch",), daemon=True)]
+        self._watching = [threading.Thread(target=self._watch, args=("watch", watch_from), daemon=True)]
         self._watching.append(threading.Thread(target=self._tell_roles, daemon=True))
         for thread in (*self._threads, *self._watching):
             thread.start()
@@ -219,9 +220,9 @@ class Clients:
 
         vars(watches)["publish"] = note
 
-    def _watch(self, name: str) -> None:
-        """Every change there ever was, as far back as it is kept, until the member ends."""
-        since, number = 1, 0
+    def _watch(self, name: str, since: int) -> None:
+        """Record every change from revision `since` on, as far back as it is kept, until the member ends."""
+        number = 0
         while True:
             try:
                 watch = self._node.config.watch(PREFIX, from_revision=since, conflate=False)

@@ -241,6 +241,20 @@ def check_local_reads(recorded: Recorded, log: Log) -> int:
     return checked
 
 
+def check_ages(recorded: Recorded, log: Log) -> int:
+    """Check that a read with a bounded age includes every write that was acknowledged before its `as_of` time."""
+    floors = _Floors(recorded)
+    bounded = [call for call in recorded.of("look") if call.outcome == OK and "as_of" in call.asked]
+    for call in bounded:
+        key = call.asked["key"]
+        floor = log.at(key, floors.floor(key, call.asked["as_of"]))
+        try:
+            _check_found(call, log, key, call.revision, call.answer["value"], floor)
+        except AssertionError as error:
+            raise AssertionError(f"a read was older than its bound: {error}: {call}") from None
+    return len(bounded)
+
+
 def check_watches(recorded: Recorded, log: Log) -> int:
     """Each watch tells changes in order, without a gap."""
     known = sorted(log.changes)

@@ -12,6 +12,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterable
+from pathlib import Path
 
 from faults.proxy import Link, Proxy
 from ports import free_addresses
@@ -169,6 +170,25 @@ class Namespaces(Network):
             discipline = f"qdisc replace dev to-{name} root tbf rate {rate} burst 16kb latency 100ms"
             self._run("router", ["tc", *discipline.split()])
 
+    def reset(self, *ways: Way) -> int:
+        """Abort all TCP connections of these ways at the sender's end.
+
+        Returns the number of bytes that the senders had written and the receivers had not acknowledged. If the ways
+        were cut before, these bytes are lost. Returns 0 on a kernel without CONFIG_INET_DIAG_DESTROY.
+        """
+        unacknowledged = 0
+        for sender, receiver in ways:
+            command = f"ss --kill --tcp --numeric --no-header state established dst {self._host(receiver)}"
+            # One line for each aborted connection: Recv-Q, Send-Q, local address, peer address.
+            unacknowledged += sum(int(line.split()[1]) for line in self._run(sender, command.split()).splitlines())
+        return unacknowledged
+
+    def dropped(self) -> int:
+        """Return the number of packets that the router has received and not forwarded."""
+        names, values = Path(f"/proc/{self._holders['router'].pid}/net/snmp").read_text().splitlines()[:2]
+        counters = dict(zip(names.split(), values.split(), strict=True))
+        return int(counters["InReceives"]) - int(counters["ForwDatagrams"])
+
     def mend(self) -> None:
         super().mend()
         for name in self.names:
@@ -223,18 +243,19 @@ class Namespaces(Network):
         if lines:
             self._run(where, ["ip", "-batch", "-"], "\n".join(lines) + "\n")
 
-    def _run(self, where: str, command: list[str], text: str = "", check: bool = True) -> None:
+    def _run(self, where: str, command: list[str], text: str = "", check: bool = True) -> str:
         entered = ["nsenter", f"--net=/proc/{self._holders[where].pid}/ns/net", *command]
         done = subprocess.run(entered, input=text, capture_output=True, text=True, check=False)
         if check and done.returncode != 0:
             raise PermissionError(f"{' '.join(command)} in {where}: {done.stderr.strip()}")
+        return done.stdout
 
 
 def namespaces_allowed() -> bool:
     """Whether they can be made, wired and cut here."""
     if os.environ.get("COORD_FAULTS_NETWORK") == "proxies":
         return False
-    if os.geteuid() != 0 or not all(shutil.which(tool) for tool in ("ip", "unshare", "nsenter")):
+    if os.geteuid() != 0 or not all(shutil.which(tool) for tool in ("ip", "ss", "unshare", "nsenter")):
         return False
     try:
         network = Namespaces("ab")

@@ -90,6 +90,8 @@ class Snapshots:
         self._background = background
         self._core: Core | None = None
         self._last_cut = 0
+        #: The log index of the newest snapshot that this process has started to write.
+        self.cut_index = 0
         self._cutting = False
         self._pulling: tuple[SnapshotMeta, SnapshotSink] | None = None
         self._ready: _Ready | None = None
@@ -251,7 +253,7 @@ class Snapshots:
             self._cut_done(finished)
 
     def _cut(self, core: Core, last: int, term: int) -> None:
-        self._cutting = True
+        self._cutting, self.cut_index = True, last
         meta = self._described(core, last, term)
         # Once the last chunk is taken, nothing refers any more to the state that they are made of.
         chunks = self._machine.cut().chunks(breathe)

@@ -24,7 +24,7 @@ _RANGES = {
 
 @dataclass(slots=True, frozen=True)
 class Limits:
-    """A command that would leave the state over one of these limits is refused; one that only frees room always passes.
+    """A command that would leave the state over one of these limits is refused; `coord.machine.quotas` has details.
 
     All members must start with equal limits, because they are part of the state hash. Raises ValueError out of range.
     """

@@ -10,7 +10,16 @@ from collections.abc import Iterable, Sequence
 
 import msgpack
 
-from coord.machine import command_checks, commands, key_commands, lock_commands, move, replies, transaction_commands
+from coord.machine import (
+    command_checks,
+    commands,
+    key_commands,
+    lock_commands,
+    move,
+    quotas,
+    replies,
+    transaction_commands,
+)
 from coord.machine.cluster_clock import ClusterClock
 from coord.machine.commands import BadCommand, Command
 from coord.machine.config_store import ConfigStore, key_bytes
@@ -333,8 +342,8 @@ class Machine:
         older = table.live.get(table.owners.get(owner, 0))
         if older is not None and older.id != replaces:
             return replies.OWNER_IN_USE, older.id
-        if len(table.live) - (older is not None) >= self.limits.sessions:
-            return replies.QUOTA, "sessions", self.limits.sessions
+        if (refusal := quotas.session_refusal(self, owner, older is not None)) is not None:
+            return refusal
         if older is not None:
             self._end_session(index, older, SUPERSEDED, gone)
         table.add(Session(id, owner, instance, ttl, index))
@@ -350,6 +359,7 @@ class Machine:
         """End `session` and delete its ephemeral keys (none is inherited) at one revision; return how many. The same
         entry passes its locks on, or puts them under delay if its process may still be at work; `gone`: it is not."""
         writes: list[Write] = [(key, self.store.row(key), None) for key in sorted(session.keys)]
+        writes = quotas.with_ending_key(self, session, writes)
         self._commit(index, writes, self.store.sizes_after(writes)[0])
         if session.requests:
             delayed = event == EXPIRED or not gone
@@ -486,7 +496,6 @@ class Machine:
 
     def refusal(self, session: Session, writes: list[Write]) -> Reply | None:
         """Return the reply if a limit or another session's ephemeral key forbids `writes`."""
-        limits = self.limits
         puts = False
         for key, before, after in writes:
             if after is None:
@@ -494,14 +503,9 @@ class Machine:
             puts = True
             if before is not None and before[4] and before[4] != session.id:
                 return replies.OWNED_BY_OTHER, key, before[4]
-            if len(after[0]) > limits.value_bytes:
-                return replies.QUOTA, "value_bytes", limits.value_bytes
-        size, keys = self.store.sizes_after(writes)
-        if puts and size > limits.state_bytes:
-            return replies.QUOTA, "state_bytes", limits.state_bytes
-        if puts and keys > limits.keys:
-            return replies.QUOTA, "keys", limits.keys
-        return None
+            if len(after[0]) > self.limits.value_bytes:
+                return replies.QUOTA, "value_bytes", self.limits.value_bytes
+        return quotas.size_refusal(self, writes) if puts else None
 
     def _commit(self, index: int, writes: Sequence[Write], size: int) -> None:
         """Make `writes`, which have been checked. No writes make no revision and no event."""

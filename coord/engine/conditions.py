@@ -1,40 +1,78 @@
-"""The conditions that callers of `coord.engine.loop.Loop.when` wait for.
+"""The requests that other threads make of a loop's thread: calls (`Loop.call`) and conditions (`Loop.when`).
 
-What must not live here: the waiting itself.
+What must not live here: the loop itself (`coord.engine.loop`).
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
 from typing import Any
 
 from coord.errors import CoordError
 from coord.system.threads import Waiter
 
+#: Seconds that a caller allows its own process's background thread to respond, even if its timeout is shorter. Without
+#: this, `timeout=0` would expire before the thread could report what it already knows.
+RESPONSE_SECONDS = 0.5
+
 #: A function that returns None until the condition is true, and who waits for that.
 Condition = tuple[Callable[[], Any], Waiter]
 
 
+class Call:
+    """A function for the loop's thread to run, unless its caller has stopped waiting by then."""
+
+    def __init__(self, function: Callable[[], Any], waiter: Waiter) -> None:
+        #: Whichever thread pops the function decides: the loop's thread runs it, the caller cancels it.
+        self._pending = [function]
+        self._waiter = waiter
+
+    def run(self) -> None:
+        if (function := self._claim()) is not None:
+            try:
+                self._waiter.done((function(), None))
+            except Exception as error:
+                self._waiter.done((None, error))
+
+    def wait(self, timeout: float) -> bool:
+        """Return whether the function has run. On a timeout, it is cancelled unless it is already running."""
+        if self._waiter.wait(max(timeout, RESPONSE_SECONDS)):
+            return True
+        return self._claim() is None and self._waiter.wait(RESPONSE_SECONDS)
+
+    def result(self) -> Any:
+        """Return the function's result, or raise its exception."""
+        result, error = self._waiter.answer
+        if error is not None:
+            raise error
+        return result
+
+    def _claim(self) -> Callable[[], Any] | None:
+        try:
+            return self._pending.pop()
+        except IndexError:
+            return None
+
+
 class Conditions:
     def __init__(self) -> None:
-        #: Only the loop's thread touches these.
+        #: Only the loop's thread touches this.
         self.awaited: list[Condition] = []
-        #: Any thread adds those that it has given up.
-        self.abandoned: deque[Condition] = deque()
 
     def add(self, condition: Condition) -> None:
         self.awaited.append(condition)
 
+    def discard(self, condition: Condition) -> None:
+        self.awaited = [entry for entry in self.awaited if entry is not condition]
+
     def look(self) -> None:
         """Wake the callers whose condition has come true."""
-        gone = [self.abandoned.popleft() for _ in range(len(self.abandoned))]
         waiting = []
         for entry in self.awaited:
             value = entry[0]()
             if value is not None:
                 entry[1].done(value)
-            elif entry not in gone:
+            else:
                 waiting.append(entry)
         self.awaited = waiting
 

@@ -23,7 +23,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from coord.engine.conditions import Conditions
+from coord.engine.conditions import RESPONSE_SECONDS, Call, Conditions
 from coord.engine.engine import Engine, Submission
 from coord.engine.proposals import Maker, Proposal
 from coord.engine.reads import Read
@@ -163,6 +163,7 @@ class Loop:
     def start(self, timeout: float) -> None:
         """Set up, and return once the member runs. Raises what went wrong; Unavailable when it took too long."""
         refuse_eventlet()
+        timeout = max(timeout, RESPONSE_SECONDS)
         deadline = self.clock() + timeout
         start_thread(self._thread, deadline)
         if not self._ready.wait(max(0.0, deadline - self.clock())):
@@ -272,36 +273,34 @@ class Loop:
         self._wake()
 
     def call(self, function: Callable[[], Any], timeout: float) -> Any:
-        """Run `function` on the loop thread and return its result, or raise what it raised."""
+        """Run `function` on the loop's thread and return its result, or raise its exception. Raises Unavailable if the
+        thread does not respond within `timeout`, or `RESPONSE_SECONDS` if that is longer."""
         self.check()
         if threading.current_thread() is self._thread:
             return function()
-        waiter = self.waiter()
-
-        def run() -> None:
-            try:
-                waiter.done((function(), None))
-            except Exception as error:
-                waiter.done((None, error))
-
-        self._calls.append(run)
-        self._wake()
-        if not waiter.wait(timeout):
-            raise Unavailable(f"member {self.name!r} did not answer within {timeout:g} s: its thread is starved")
-        result, error = waiter.answer
-        if error is not None:
-            raise error
-        return result
+        call = Call(function, self.waiter())
+        self.post(call.run)
+        if not call.wait(timeout):
+            seconds = max(timeout, RESPONSE_SECONDS)
+            raise Unavailable(f"member {self.name!r} did not answer within {seconds:g} s: its thread is starved")
+        return call.result()
 
     def when(self, condition: Callable[[], Any], deadline: float) -> Any:
-        """Wait until `condition()` is not None, and return its value. The loop's thread calls it after each turn. None
-        when `deadline` has passed. Raises the reason if the member stops meanwhile."""
+        """Wait until `condition()` is not None, and return its value; None when `deadline` has passed. The loop's
+        thread calls it after each turn, at least once even if `deadline` is in the past. Raises the reason if the
+        member stops meanwhile."""
+        (value,) = self._await(lambda: (condition(),), max(deadline - self.clock(), RESPONSE_SECONDS)) or (None,)
+        if value is not None or (left := deadline - self.clock()) <= 0:
+            return value
+        return self._await(condition, left)
+
+    def _await(self, condition: Callable[[], Any], seconds: float) -> Any:
+        self.check()
         waiter = self.waiter()
         entry = (condition, waiter)
-        self.call(partial(self._conditions.add, entry), max(0.0, deadline - self.clock()))
-        if not waiter.wait(deadline - self.clock()):
-            self._conditions.abandoned.append(entry)
-            return None
+        self.post(partial(self._conditions.add, entry))
+        if not waiter.wait(seconds):
+            self.post(partial(self._conditions.discard, entry))
         if isinstance(waiter.answer, CoordError):
             raise fresh(waiter.answer)
         return waiter.answer

@@ -48,7 +48,7 @@ from coord.api.watch_async import Watch as Watch
 from coord.client import Client
 from coord.engine.proposals import Maker
 from coord.engine.reads import Read
-from coord.errors import CoordError, LeadershipLost, LockTimeout, QueueFull
+from coord.errors import CoordError, LeadershipLost, LockTimeout
 from coord.machine import commands
 from coord.machine.replies import intent_in
 from coord.machine.values import Value
@@ -317,6 +317,12 @@ class ConfigMap:
         """As `Caller.write`."""
         caller, loop = self._coordinator.caller, self._coordinator.caller.running_loop()
         deadline = caller.deadline(loop, timeout)
+        caller.require_time(timeout)
+        if not loop.engine.own.is_open:
+            await self._coordinator.call(caller.await_session, deadline)
+            if (left := deadline - loop.clock()) <= 0:
+                raise caller.no_answer(True, timeout)
+            timeout = left
         reply = await self._propose(maker, arguments, timeout)
         while id := intent_in(reply):
             decided = await self._coordinator.call(caller.view.await_decision, id, deadline)
@@ -329,7 +335,7 @@ class ConfigMap:
         caller, landing = self._coordinator.caller, Landing[Any]()
         begin = partial(caller.propose_for, landing, maker, arguments, timeout, lambda reply: reply)
         if not begin(blocking=False) and not await self._coordinator.call(begin, blocking=True):
-            raise QueueFull("too many requests of this process are waiting already, so this one had no effect")
+            raise caller.queue_full()
         return await landing.future
 
 
@@ -343,7 +349,7 @@ async def _confirm_reads(caller: Caller, timeout: float | None) -> None:
     read = Read(landing.set_result)
     try:
         loop.read(read)
-        error = await asyncio.wait_for(landing.future, caller.deadline(loop, timeout) - loop.clock())
+        error = await asyncio.wait_for(landing.future, caller.read_deadline(loop, timeout) - loop.clock())
     except asyncio.TimeoutError:
         raise caller.no_answer(True, timeout) from None
     finally:

@@ -15,11 +15,13 @@ from typing import Any, NoReturn, Protocol
 
 from coord.api.config_writes import check_revision
 from coord.api.status import Status
+from coord.engine.conditions import RESPONSE_SECONDS
 from coord.engine.loop import Loop
 from coord.engine.proposals import EXPIRED, WITHDRAWN, Maker, Proposal
 from coord.engine.reads import Read
 from coord.engine.view import Reader, View
-from coord.errors import ClosedError, CoordError, ForkedError, QueueFull
+from coord.errors import ClosedError, CoordError, ForkedError, OutcomeUnknown, QueueFull, Unavailable
+from coord.machine.commands import WINDOW
 from coord.machine.replies import DENIED, intent_in
 from coord.options import Options
 from coord.system import forks
@@ -144,6 +146,32 @@ class Caller:
     def deadline(self, loop: Loop, timeout: float | None) -> float:
         return loop.clock() + self._seconds(timeout)
 
+    def read_deadline(self, loop: Loop, timeout: float | None) -> float:
+        """Return the deadline of a linearizable read. The only voter needs no other process to confirm a read, so it
+        has time to respond even with `timeout=0`."""
+        return loop.clock() + max(self._seconds(timeout), RESPONSE_SECONDS if loop.engine.core.lone else 0.0)
+
+    def require_time(self, timeout: float | None) -> None:
+        """Raise Unavailable for `timeout=0`, so that no request is sent whose outcome the caller cannot wait for."""
+        if self._seconds(timeout) == 0:
+            self.running_loop().check()
+            raise self.no_answer(True, 0.0)
+
+    def await_session(self, deadline: float) -> None:
+        """Unless the session is open, wait for the next attempt to open it; raise QuotaExceeded if that is refused.
+
+        A command that is sent before then takes effect if a later attempt succeeds, so it could not be reported as
+        refused. Returns immediately if no leader is known, and at `deadline` if there is no outcome.
+        """
+        loop = self.running_loop()
+        own = loop.engine.own
+        if own.is_open:
+            return
+        previous = own.refusal
+        loop.when(lambda: own.is_open or own.refusal is not previous or not self.view.is_ready() or None, deadline)
+        if (refusal := own.refusal) is not None:
+            raise fresh(refusal)
+
     def _seconds(self, timeout: float | None) -> float:
         seconds = self.default_timeout if timeout is None else timeout
         is_number = type(seconds) is float or (isinstance(seconds, int | float) and not isinstance(seconds, bool))
@@ -182,11 +210,17 @@ class Caller:
         loop = self.running_loop()
         seconds = self._seconds(timeout)
         deadline = loop.clock() + seconds
+        if not seconds:
+            self.require_time(seconds)
+        if not loop.engine.own.is_open:
+            self.await_session(deadline)
+            if (seconds := deadline - loop.clock()) <= 0:
+                raise self.no_answer(True, timeout)
         waiter = loop.waiter()
         side_write = self.side_write
         proposal = (loop.propose if side_write is None else loop.begin)(maker, arguments, waiter.done, seconds)
         if proposal is None:
-            raise QueueFull(_QUEUE_FULL.format(loop.engine.unanswered))
+            raise self.queue_full()
         try:
             if side_write is not None and (reply := side_write(loop, proposal, deadline)) is not None:
                 return reply
@@ -223,8 +257,11 @@ class Caller:
         loop = self.running_loop()
         future, seconds = loop.future(), self._seconds(timeout)
         done = _Completion(self, future, convert, timeout)
-        if loop.propose(maker, arguments, done, seconds, loop.clock() + seconds) is None:
-            raise QueueFull(_QUEUE_FULL.format(loop.engine.unanswered))
+        if (refusal := loop.engine.own.refusal) is not None:
+            loop.check()
+            done(refusal)
+        elif loop.propose(maker, arguments, done, seconds, loop.clock() + seconds) is None:
+            raise self.queue_full()
         return future
 
     def propose_for(
@@ -249,7 +286,7 @@ class Caller:
         loop = self.running_loop()
         if loop.clock() < loop.engine.reads_until:
             return
-        deadline = self.deadline(loop, timeout)
+        deadline = self.read_deadline(loop, timeout)
         waiter = loop.waiter()
         read = Read(waiter.done)
         loop.read(read)
@@ -266,7 +303,22 @@ class Caller:
 
     def no_answer(self, unsent: bool, timeout: float | None) -> CoordError:
         """The exception for a call that got no answer. unsent: the call certainly had no effect."""
-        return self.view.no_answer(unsent, self.default_timeout if timeout is None else timeout)
+        error = self.view.no_answer(unsent, self.default_timeout if timeout is None else timeout)
+        if timeout == 0 and isinstance(error, Unavailable) and self.view.is_ready():
+            return Unavailable(_NO_TIME, leader=error.leader)
+        refusal = None if self.loop is None else self.loop.engine.own.refusal
+        if refusal is not None and isinstance(error, OutcomeUnknown):
+            return OutcomeUnknown(f"{error}. {refusal}", leader=error.leader)
+        return error
+
+    def queue_full(self) -> QueueFull:
+        """Return the exception for a write that found no room in this process."""
+        waiting, most = self.running_loop().engine.unanswered, self.options.max_pending
+        limit = f"max_pending={most}" if most <= WINDOW else f"{WINDOW}, counted from the oldest pending write"
+        return QueueFull(
+            f"The write was refused and had no effect. {waiting} writes of this process are pending, and the limit is "
+            f"{limit}. Retry when some have completed."
+        )
 
 
 @dataclass(slots=True)
@@ -304,4 +356,4 @@ def caller_of(coordinator: HandleMaker | Caller) -> Caller:
     return coordinator if isinstance(coordinator, Caller) else coordinator._caller
 
 
-_QUEUE_FULL = "{} requests of this process are waiting already, so this one was refused and had no effect; slow down"
+_NO_TIME = "No time is left to wait for a response from the group. The call had no effect. Retry with a longer timeout."

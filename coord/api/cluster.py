@@ -56,12 +56,12 @@ class Cluster:
         """
         _check(name)
         parse_peer(address, "address")
-        self._view().change(ADD, name, address, learner, False, timeout)
+        self._view_to_change(timeout).change(ADD, name, address, learner, False, timeout)
 
     def promote(self, name: str, *, timeout: float | None = None) -> None:
         """Give a learner a vote as soon as it has caught up. Blocks until that is committed. Errors as for `add`."""
         _check(name)
-        self._view().change(PROMOTE, name, "", False, False, timeout)
+        self._view_to_change(timeout).change(PROMOTE, name, "", False, False, timeout)
 
     def demote(self, name: str, *, timeout: float | None = None) -> None:
         """Make a voter a learner, until `promote`. Blocks until its vote counts no more. A leader then hands over.
@@ -69,7 +69,7 @@ class Cluster:
         MembershipError if fewer than three voters would be left, or too few of them answer. Errors as for `add`.
         """
         _check(name)
-        self._view().change(DEMOTE, name, "", True, False, timeout)
+        self._view_to_change(timeout).change(DEMOTE, name, "", True, False, timeout)
 
     def remove(self, name: str, *, force: bool = False, timeout: float | None = None) -> None:
         """Remove a member; it stops by itself when it hears of that. Blocks until it is no member any more. A leader
@@ -79,7 +79,7 @@ class Cluster:
         majority has to agree: if a majority is lost for good, use `coord recover`. Errors as for `add`.
         """
         _check(name)
-        self._view().change(REMOVE, name, "", False, force, timeout)
+        self._view_to_change(timeout).change(REMOVE, name, "", False, force, timeout)
 
     def replace(self, name: str, address: str, *, force: bool = False, timeout: float | None = None) -> None:
         """Replace a member whose disk is lost with a new one of the same name, which has an empty data directory.
@@ -87,7 +87,7 @@ class Cluster:
         needs as many of the other members as before, so it is never less safe than it was. Errors as for `remove`."""
         _check(name)
         parse_peer(address, "address")
-        self._view().change(REPLACE, name, address, False, force, timeout)
+        self._view_to_change(timeout).change(REPLACE, name, address, False, force, timeout)
 
     # -- ending sessions
 
@@ -97,7 +97,7 @@ class Cluster:
         the ttl of the session and the lock-delay, as if the owner had been cut off. Then it opens a new session.
 
         `session`: as in `lock.describe().holders`. Blocks until the group knows of it. A client needs the right
-        `admin`. Errors as for `config.put`.
+        `admin`. Errors as for `config.put`, but a full config map does not refuse it.
         """
         ConfigMap(self._caller).put(ending_key(session), True, ttl=_ENDING_SECONDS, timeout=timeout)
 
@@ -119,7 +119,7 @@ class Cluster:
         Raises Unavailable if this member does not lead, the target cannot take over, or it takes too long; the leader
         then leads on, unless the group has elected another meanwhile.
         """
-        self._view().transfer(to, timeout)
+        self._view_to_change(timeout).transfer(to, timeout)
 
     # -- within
 
@@ -127,6 +127,10 @@ class Cluster:
         """The view to ask through. ClosedError or ForkedError if this coordinator does not run."""
         self._caller.running_loop().check()
         return self._caller.view
+
+    def _view_to_change(self, timeout: float | None) -> View:
+        self._caller.require_time(timeout)
+        return self._view()
 
 
 def _check(name: str) -> None:

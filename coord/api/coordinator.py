@@ -92,12 +92,17 @@ class Coordinator:
         raise AssertionError("a coordinator says how")
 
     def wait_ready(self, timeout: float | None = None) -> bool:
-        """Wait until the group can be asked through this coordinator: a leader is known, and plain reads are up to
-        date. False if that takes longer than `timeout` seconds."""
+        """Wait until this coordinator can use the group: a leader is known, plain reads are up to date, and the group
+        has not refused its session (`max_sessions`). Return False if that takes longer than `timeout` seconds;
+        `timeout=0` returns the current state."""
         loop = self._caller.running_loop()
         loop.check()
+        view, own = self._caller.view, loop.engine.own
         deadline = self._caller.deadline(loop, timeout)
-        return bool(loop.when(lambda: self._caller.view.is_ready() or None, deadline))
+        # Waits for the session too: a refusal arrives one round trip after the leader is known.
+        if timeout != 0 and loop.when(lambda: (own.is_open and view.is_ready()) or None, deadline):
+            return True
+        return view.is_ready() and own.refusal is None
 
     def wait(self, timeout: float | None = -1) -> bool:
         """Block until this coordinator has stopped. Returns True once `stop` was called, by another thread or a signal

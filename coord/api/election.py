@@ -281,8 +281,8 @@ class Election(Candidate):
             elected = term is not None and term.elected and not term.ending and not term.leadership.stopping.is_set()
             return elected or not self._wanted or self._error is not None or isinstance(self._refusal, Moved)
 
-        if not seconds:
-            # Not to wait for others is not the same as not to wait for the answer.
+        if not seconds and loop.engine.own.refusal is None:
+            # As for a lock, `timeout=0` does not wait in the queue, but does wait for the group's response.
             await_answer(self, loop, self._caller.default_timeout)
         with self._condition:
             if not self._wait_for(loop, known, seconds):
@@ -302,7 +302,8 @@ class Election(Candidate):
     def _not_elected(self, seconds: float) -> CoordError:
         if not self._wanted:
             return LockTimeout(f"election {self.name!r}: resigned or closed before it was won")
-        why = f"; it was refused: {self._refusal}" if self._refusal is not None else ""
+        refusal = self._caller.running_loop().engine.own.refusal or self._refusal
+        why = f"; it was refused: {refusal}" if refusal is not None else ""
         return LockTimeout(f"election {self.name!r} was not won within {seconds:g} s{why}")
 
     def _serve(

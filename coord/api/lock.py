@@ -33,7 +33,6 @@ from coord.errors import (
     ConfigurationError,
     LockTimeout,
     NotHeld,
-    Unavailable,
 )
 from coord.machine import commands
 from coord.security.permissions import ELECTION as ELECTION
@@ -337,21 +336,25 @@ class Acquisition:
         #: The hold that is being acquired, and is held at the end of the steps; None if it was not granted in time.
         self.hold: Hold | None = None
 
-    def steps(self, waiter: Callable[[Loop], W]) -> Generator[Step[W] | Callable[[], bool], bool, None]:
+    def steps(self, waiter: Callable[[Loop], W]) -> Generator[Step[W] | Callable[[], Any], Any, None]:
         """Yield what to do next, and receive its result: for a `Step`, whether the answer came in time; for a function,
         which may block, what it returned. `waiter` makes the waiter for each `Step`. Call `give_up` unless the steps
         run to their end."""
         lock, loop, deadline = self._lock, self._loop, self._deadline
+        if not loop.engine.own.is_open and lock._caller.view.is_ready():
+            yield partial(lock._caller.await_session, min(deadline, loop.clock() + lock._caller.default_timeout))
         while True:
             told = waiter(loop)
             hold = self.hold = lock._new_hold(loop, told.done, self._waits)
             request = request_of(hold)
             lock._occupy(hold, self._user, self._in_block)
             if not self._waits and lock._caller.view.lacks_majority():
-                raise lock._caller.no_answer(True, 0.0)
+                raise lock._caller.view.no_answer(True, 0.0)
             loop.post(Submission(loop.engine.requests.ask, request))
             lost = False
             if not (yield Step(told, deadline - loop.clock())) and request.give_up():
+                if (refusal := loop.engine.own.refusal) is not None:
+                    raise fresh(refusal)
                 if not self._waits:
                     raise lock._caller.no_answer(True, None)
             elif request.outcome == REFUSED:
@@ -380,11 +383,7 @@ class Acquisition:
 def _is_known(loop: Loop, hold: Hold, deadline: float) -> bool:
     """Block until it is known whether the lease of a granted hold stands or has ended. False if that takes too long."""
     lease = lease_of(hold)
-    try:
-        known = loop.when(lambda: bool(lease.ended or lease.stands(loop.clock())) or None, deadline)
-    except Unavailable:
-        return False
-    return known is not None
+    return loop.when(lambda: bool(lease.ended or lease.stands(loop.clock())) or None, deadline) is not None
 
 
 # ---------------------------------------------------------------------------------------------------------------------

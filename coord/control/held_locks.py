@@ -53,6 +53,8 @@ if TYPE_CHECKING:
 HOLDS_MAX = 48
 #: Seconds between two looks at the holder while a command waits.
 _LOOK_SECONDS = 1.0
+#: Seconds that `--timeout 0` waits for the group's response; less than the command waits for this member.
+_TRY_SECONDS = 4.0
 #: Seconds within which the rest of a frame has to arrive.
 _FRAME_SECONDS = 1.0
 #: Seconds by which a lease has to grow before the command is told.
@@ -76,6 +78,9 @@ class Holds:
         """Serve one hold, from the request to the release. Gone, BadControlFrame and OSError: the connection failed;
         the hold has ended all the same."""
         timeout = arguments.pop("timeout")
+        if timeout == 0:
+            # As `Lock.acquire`: try once, without waiting in the queue.
+            timeout, arguments["wait"] = _TRY_SECONDS, False
         held = _Held(self, self._caller, connection, **arguments)
         try:
             with self._changed:
@@ -171,9 +176,11 @@ class _Held:
         self._wake_write.close()
 
     def serve(self, timeout: float | None) -> None:
+        deadline = clock() + timeout if timeout is not None else float("inf")
+        self._caller.await_session(min(deadline, clock() + _TRY_SECONDS))
         self._loop.post(partial(self._loop.engine.requests.ask, request_of(self._hold)))
         try:
-            if not self._acquire(clock() + timeout if timeout is not None else float("inf")):
+            if not self._acquire(deadline):
                 return
             self._keep()
         finally:

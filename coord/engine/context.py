@@ -24,6 +24,8 @@ class Leading(Protocol):
     term: int
     #: The newest cluster time heard of, nanoseconds.
     clock_base: int
+    #: Whether this is a member and the group's only voter.
+    lone: bool
 
 
 class Granted(Protocol):

@@ -564,7 +564,7 @@ def refusal(request: Request, reply: replies.Reply) -> CoordError:
     if status == replies.QUEUE_FULL:
         return QueueFull(f"{reply[1]} requests wait for lock {name!r} already (max_waiters); this one had no effect")
     if status == replies.QUOTA:
-        return QuotaExceeded(f"lock {name!r} would exceed the limit {reply[1]}={reply[2]}; nothing was changed")
+        return QuotaExceeded(f"lock {name!r} would exceed the limit max_{reply[1]}={reply[2]}; nothing was changed")
     if status == replies.NOT_ALLOWED:
         return not_allowed(reply[1])
     if to := replies.moved_to(reply):

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from coord.engine.lease import EXPIRED, JEOPARDY, LAPSED, SUSPENDED, VALID, Lease
-from coord.errors import ClosedError, CoordError, OutcomeUnknown
+from coord.errors import ClosedError, CoordError, OutcomeUnknown, QuotaExceeded
 from coord.machine import commands, replies, sessions
 from coord.raft.batch import encode_entry
 from coord.raft.messages import KeepaliveResponse
@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 _NANOSECONDS = 1_000_000_000
 #: How many unanswered renewals are remembered.
 _SENT_MAX = 32
+#: The longest delay, in seconds, before a session that was refused is requested again. Callers wait for that attempt.
+_RETRY_SECONDS = 1.0
 
 _LOST = (
     "its session ended before this process was told what became of it, so whether the write happened is not known; "
@@ -68,6 +70,8 @@ class OwnSession:
         self._alone = alone
         self.lease = Lease(context.numbering.session, context.options)
         self.is_open = False
+        #: Why the last attempt to open the session was refused: a new object for each attempt. None once it is open.
+        self.refusal: QuotaExceeded | None = None
         #: This member stops: its session is being closed, and no other opened.
         self.leaving = False
         self._closing = False
@@ -114,12 +118,23 @@ class OwnSession:
             self._replaces = reply[1]
             context.restart_outbox()
         elif status == replies.QUOTA:
-            self._ask_again_at = context.now + self._options.keepalive
+            self._ask_again_at = context.now + min(self._options.keepalive, _RETRY_SECONDS)
+            if not self.is_open:  # a client may learn that a later attempt succeeded before it gets this reply
+                self._refused(reply[2])
         elif status in (replies.SESSION_ENDED, replies.SESSION_ID_IN_USE):
             if status == replies.SESSION_ENDED:
                 # A snapshot skipped the entries that opened and ended the session, and maybe commands sent in it.
                 self.lose_sent()
             self.renew(sessions.ENDED)
+
+    def _refused(self, limit: int) -> None:
+        name, first = shown(self._context.identity.name), self.refusal is None
+        self.refusal = QuotaExceeded(
+            f"{name!r} cannot open a session, which it needs for writes and locks. The group has reached "
+            f"max_sessions={limit}. Stop other clients or raise the limit; this process retries automatically."
+        )
+        if first:
+            _log.warning("%s", self.refusal)
 
     def applied(self) -> None:
         """After each step of the replicated state: the session may have been opened, or ended, or both at once."""
@@ -138,7 +153,7 @@ class OwnSession:
             assert self._asked_at is not None, "a session that nobody asked for"
             self.lease.begin(self._asked_at, self._context.now)
             self._renew_at = self._context.now
-            self.is_open = True
+            self.is_open, self.refusal = True, None
 
     # -- keeping alive
 

@@ -88,6 +88,7 @@ class Attachment:
 
     #: Not one of a member's roles.
     role = "client"
+    lone = False
 
     def __init__(self) -> None:
         #: The address of the home, once the home has told how the session stands; None before.

@@ -52,6 +52,7 @@ class Ledger:
         loop = self.loop
         loop.check()
         deadline, version = caller.deadline(loop, timeout), 0
+        caller.await_session(deadline)
         while (known := self._stem)[0] != (session := loop.engine.numbering.session):
             if loop.engine.own.is_open:
                 stem, version = caller.view.stem(session, max(_GATHER_SECONDS, deadline - loop.clock()))

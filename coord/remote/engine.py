@@ -570,7 +570,6 @@ class Remote(HomeConnection):
             self._awaited = oldest, self.now
             self._attach()
         self.queries.expire(self.now)
-        self.subscriptions.drop_unwanted()
         self.requests.housekeep()
 
     def _deadline(self) -> float:

@@ -22,6 +22,7 @@ from campaigns.campaign import OPTIONS, Campaign, finish
 from campaigns.lab import CALM, CampaignLab, CampaignMember, error_of, named
 from faults.record import read_records
 from processes.harness import PATIENCE, MemberGone
+from safety import never
 
 HEAD = ["done", "said", "writes of the group meanwhile", "longest gap, ms"]
 #: Writes that the group must get done while it is misused.
@@ -142,33 +143,44 @@ def changes_at_once(misuse: Misuse) -> None:
         return f"all made, one after the other; members are {members}"
 
     misuse.case("three changes at once, twice", "all made.*are a, b, c$", together, serving="abc")
+    _change_behind_another(misuse)
+    for name in "xyz":
+        del lab.network.addresses[name]
+
+
+def _change_behind_another(misuse: Misuse) -> None:
+    """Ask for a second change while the first cannot commit, because both followers are paused."""
+    lab = misuse.lab
     leader = lab.leads()
     followers = lab.others(leader)
 
+    def add(name: str, timeout: float) -> str:
+        return misuse.change(leader, "add", name, address=lab.address(name), learner=True, timeout=timeout)
+
     def hurried() -> str:
-        first = lab[leader].ask("change", kind="add", name="x", address=lab.address("x"), learner=True, timeout=20.0)
-        said = misuse.change(leader, "add", "y", address=lab.address("y"), learner=True, timeout=HURRY)
+        # The first call times out, and its change stays in the leader's log.
+        add("x", HURRY / 3)
+        said = add("y", HURRY)
+        pending = sorted({"x", "y"} & lab[leader].call("members").keys())
+        never(len(pending) > 1, "the leader started a change while another one had not committed")
         for follower in followers:
             lab.resume(follower)
-        with contextlib.suppress(coord.OutcomeUnknown):
-            first.result(PATIENCE)
         lab.leads()
-        return said
+        return f"{said}; pending: {', '.join(pending)}"
 
+    answers = (
+        "MembershipError: .*another change is under way.*; pending: x$",
+        # On a busy machine, the first change may not have started. Then the second one is pending instead.
+        "OutcomeUnknown: .*; pending: y$",
+        # Or the leader, without answers from its followers, has stepped down, or its thread did not run in time.
+        "Unavailable: no leader|(Unavailable|OutcomeUnknown): .*starved",
+    )
     with lab.deed("both followers stand still", disturbs=True):
         for follower in followers:
             lab.pause(follower)
-        misuse.case(
-            "a change while another one is under way, in a hurry",
-            # A machine that is too busy: the leader, which hears nobody, has given up by then.
-            "MembershipError: .*another change is under way|Unavailable: no leader",
-            hurried,
-            serving="abc",
-        )
-    if "x" in lab[lab.leads()].call("members"):
-        lab.change(lab.leads(), "remove", "x")
-    for name in "xyz":
-        del lab.network.addresses[name]
+        misuse.case("a change while another one is under way, in a hurry", "|".join(answers), hurried, serving="abc")
+    for name in sorted({"x", "y"} & lab[lab.leads()].call("members").keys()):
+        lab.change(lab.leads(), "remove", name)
 
 
 def majorities(misuse: Misuse) -> None:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from coord.storage.directory import boot_id
 from coord.system.clock import clock
 from coord.system.logs import Log
+from coord.system.ownership import keep_owner
 
 _log = Log("coord.host")
 
@@ -41,8 +42,10 @@ class Promises:
         self._before = self._written = promised(directory)
         self._failed = False
         self._file = -1
+        path = os.path.join(directory, _FILE)
         try:
-            self._file = os.open(os.path.join(directory, _FILE), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+            keep_owner(path, self._file)
         except OSError as error:
             self._complain(error)
 

@@ -24,8 +24,8 @@ from coord.storage.files import Files, OsFiles
 from coord.storage.records import unknown_format
 from coord.storage.recovery import SEGMENT_PREFIX
 from coord.storage.snapshots import PREFIX as SNAPSHOT_PREFIX
+from coord.system.ownership import LOCK as LOCK
 
-LOCK = "LOCK"
 IDENTITY = "identity"
 RESERVE = "reserve"
 BOOT = "boot"
@@ -321,6 +321,8 @@ def _read_or_explain(files: Files, path: str) -> StoredIdentity | None:
     try:
         return read_identity(files, path)
     except (DamagedIdentity, OSError) as error:
+        if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE, errno.EACCES):
+            raise _not_usable(path, error) from error  # the file may be intact, so do not advise emptying the directory
         raise StorageError(
             f"the identity file in data_dir {path!r} cannot be trusted: {error}; nothing was changed; restore it, or "
             "empty the directory and let the member join anew"

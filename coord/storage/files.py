@@ -18,6 +18,8 @@ import threading
 from collections.abc import Sequence
 from typing import Protocol
 
+from coord.system.ownership import keep_owner
+
 #: The most buffers one pwritev takes (IOV_MAX on Linux).
 _BUFFERS_MAX = 1024
 #: Up to here copying the buffers together is cheaper than describing them to the kernel one by one.
@@ -86,11 +88,9 @@ class Files(Protocol):
 
 
 class OsFiles:
-    """The real disk."""
+    """The real disk. Files and directories that root creates get the owner of the directory that contains them."""
 
-    def __init__(self, *, keep_owner: bool = False) -> None:
-        """keep_owner: what root makes in a directory belongs to whom the directory belongs."""
-        self._keep_owner = keep_owner and os.geteuid() == 0
+    def __init__(self) -> None:
         # Which handles are locks, and which process took them; see `close`.
         self._lock_owners: dict[int, int] = {}
         #: Kept for the moment at which this process may open no more: the log needs one to go on. Only with a lock.
@@ -127,6 +127,7 @@ class OsFiles:
             if not os.path.isdir(path):
                 raise
             return
+        keep_owner(path)
         self.sync_directory(parent)
 
     def names(self, path: str) -> list[str]:
@@ -153,7 +154,7 @@ class OsFiles:
     def lock(self, path: str, content: bytes) -> int:
         descriptor = os.open(path, _LOCK, 0o600)
         try:
-            self._hand_over(descriptor, path)
+            keep_owner(path, descriptor)
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             os.ftruncate(descriptor, 0)
             os.pwrite(descriptor, content, 0)
@@ -175,7 +176,7 @@ class OsFiles:
     def create(self, path: str, size: int) -> int:
         descriptor = self._open(path, _CREATE)
         try:
-            self._hand_over(descriptor, path)
+            keep_owner(path, descriptor)
             if size:
                 _allocate(descriptor, size)
         except BaseException:
@@ -183,11 +184,6 @@ class OsFiles:
             os.unlink(path)
             raise
         return descriptor
-
-    def _hand_over(self, descriptor: int, path: str) -> None:
-        if self._keep_owner:
-            directory = os.stat(os.path.dirname(path) or ".")
-            os.fchown(descriptor, directory.st_uid, directory.st_gid)
 
     def write(self, handle: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
         total = sum(map(len, buffers))

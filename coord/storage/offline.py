@@ -249,7 +249,7 @@ def open_stopped(
     ConfigurationError: there is no member's data. IdentityError: a process runs the member. StorageError: the data is
     damaged, or cannot be read; then nothing was changed.
     """
-    disk: Files = OsFiles(keep_owner=True) if files is None else files
+    disk: Files = OsFiles() if files is None else files
     path = path.rstrip("/") or "/"
     identity = _identity_of(disk, path)
     directory = open_directory(

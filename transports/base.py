@@ -89,6 +89,11 @@ class Transport(Protocol):
         not stopped. Nothing is reported if there is no telling."""
         ...
 
+    def rebind(self) -> None:
+        """Listen again wherever a socket file was deleted or replaced, or a socket was closed for lack of file
+        descriptors. Call it about once a second. Never blocks; a failure is logged, and the next call retries."""
+        ...
+
     def wake(self) -> None:
         """End the current or next `poll` at once. From any thread, also after `close`."""
         ...

@@ -161,6 +161,13 @@ class Callers:
         for fd in (*self.listening, self._statm, self._spare):
             os.close(fd)
 
+    def forget_all(self) -> None:
+        """Call this before unbinding the ROUTER: libzmq closes the sockets then without reporting a disconnect."""
+        self.read()
+        self.listening.clear()
+        self._callers.clear()
+        self._silent.clear()
+
     def read(self) -> None:
         """Read from the monitor which connections began, and which ended."""
         while True:

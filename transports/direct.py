@@ -17,16 +17,16 @@ import socket
 import struct
 import sys
 from contextlib import suppress
-from functools import partial
 
 from coord.transports import nonblocking
 from coord.transports.base import Arrival
-from coord.transports.ipc import DIRECT, Paths
 from coord.transports.poller import Poller
 from coord.transports.room import is_plenty
 
 #: The only frame on a connection of libzmq beside a direct one. Without it, that would pass for a stranger's.
 BESIDE = b"\0direct"
+#: Added to the path of an endpoint, for the socket that accepts direct connections.
+_SUFFIX = ".direct"
 
 LENGTH = struct.Struct("<I")
 _CREDENTIALS = struct.Struct("=iII")
@@ -53,8 +53,10 @@ class Connection:
 
     def send(self, frame: bytes) -> bool:
         """False: it is dropped, because too much waits or the peer is gone. Only while there is a `socket`."""
+        return self._write(LENGTH.pack(len(frame)) + frame)
+
+    def _write(self, data: bytes) -> bool:
         assert self.socket is not None
-        data = LENGTH.pack(len(frame)) + frame
         if self._unsent:
             if len(self._unsent) > _BACKLOG_FRAMES * self._direct.longest:
                 return False
@@ -137,7 +139,7 @@ class Connection:
 
 
 class Direct:
-    """All direct connections of one transport, and the sockets at which it accepts them."""
+    """All connections of one transport that its loop serves itself, without libzmq."""
 
     def __init__(self, poller: Poller, longest: int, dropped: dict[str, int], *, wanted: bool) -> None:
         """longest: bytes of a frame at most. dropped: where longer ones are counted. wanted: False makes none."""
@@ -147,57 +149,51 @@ class Direct:
         self.readable: dict[Connection, None] = {}
         #: Those that others made, by route.
         self.accepted: dict[bytes, Connection] = {}
-        #: The routes of the side connections among them.
-        self._sides: set[bytes] = set()
-        self._wanted = wanted and sys.platform == "linux"
+        #: The routes of those that came through the `attach` address.
+        self.workers: set[bytes] = set()
+        #: The routes of those that stand in for a connection to the ROUTER.
+        self._beside_libzmq: set[bytes] = set()
+        self.wanted = wanted and sys.platform == "linux"
         self._connections: set[Connection] = set()
-        self._listeners: list[socket.socket] = []
         self._numbers = itertools.count()
 
     @property
     def beside(self) -> int:
         """How many of libzmq's connections to this end have a direct one beside them."""
-        return len(self.accepted) - len(self._sides)
+        return len(self._beside_libzmq)
 
-    def listen(self, endpoint: str, paths: Paths) -> None:
-        """Accept connections beside those to this endpoint of libzmq, if that can be. A path must be claimed."""
-        if not self._wanted:
-            return
-        name = _name_beside(endpoint)
-        with suppress(OSError):
-            if name.startswith("\0"):
-                listener = socket.create_server(name, family=socket.AF_UNIX)
-            else:
-                listener = paths.listen_beside(name)
-            self._listeners.append(listener)
-            listener.setblocking(False)
-            self.poller.watch(listener.fileno(), partial(self._accept, listener))
+    def accept(self, connected: socket.socket, *, worker: bool) -> None:
+        """Serve a direct connection that a peer made, or close it. worker: it came through the `attach` address."""
+        if _set_up(connected) and (connection := self._serve(Connection, connected)) is not None:
+            if worker:
+                self.workers.add(connection.route)
+            elif not _is_side(connected):
+                self._beside_libzmq.add(connection.route)
 
-    def _accept(self, listener: socket.socket) -> None:
-        try:
-            accepted, name = listener.accept()
-        except BlockingIOError:
-            return
-        except OSError:
-            # No descriptor is left. Whoever waits here has sent frames already, and must learn to use libzmq.
-            self._stop_listening(listener)
-            return
+    def accept_worker(self, kind: type[Connection], connected: socket.socket) -> None:
+        """Serve a connection to the `attach` address itself. kind: the class that implements its protocol."""
+        self.make_room(connected.fileno())
+        connected.setblocking(False)
+        if (connection := self._serve(kind, connected)) is not None:
+            self.workers.add(connection.route)
+
+    def _serve(self, kind: type[Connection], connected: socket.socket) -> Connection | None:
         # libzmq's own routes have 5 bytes, and it lets no peer choose one of more than 255.
-        if _set_up(accepted) and (connection := self._adopt(accepted, b"%256d" % next(self._numbers))) is not None:
+        connection = self._adopt(kind, connected, b"%256d" % next(self._numbers))
+        if connection is not None:
             self.accepted[connection.route] = connection
             self.readable[connection] = None
-            if name:
-                self._sides.add(connection.route)
+        return connection
 
     def dial(self, endpoint: str, route: bytes) -> Connection | None:
         """Connect to the process at this endpoint of libzmq; None if that cannot be. route: of what comes back."""
-        connected = _dial(endpoint, named=False) if self._wanted else None
-        return None if connected is None else self._adopt(connected, route)
+        connected = _dial(endpoint, named=False) if self.wanted else None
+        return None if connected is None else self._adopt(Connection, connected, route)
 
-    def _adopt(self, connected: socket.socket, route: bytes) -> Connection | None:
+    def _adopt(self, kind: type[Connection], connected: socket.socket, route: bytes) -> Connection | None:
         """Make a connection of the socket, or close it."""
         try:
-            connection = Connection(self, connected, route)
+            connection = kind(self, connected, route)
         except OSError:
             connected.close()
             return None
@@ -221,34 +217,29 @@ class Direct:
         return arrived
 
     def make_room(self, newest: int) -> None:
-        """Give descriptors back before clients lack them. newest: that of the last connection to libzmq."""
+        """Give descriptors back before clients lack them. newest: that of the last connection accepted."""
         if self.accepted and not is_plenty(newest, _CROWDED):
             for connection in self.accepted.values():
-                connection.hang_up()
+                if type(connection) is Connection:  # the others have no way to fall back on
+                    connection.hang_up()
 
     def forget(self, connection: Connection) -> None:
         """The connection is closed."""
         self._connections.discard(connection)
         self.readable.pop(connection, None)
         self.accepted.pop(connection.route, None)
-        self._sides.discard(connection.route)
-
-    def _stop_listening(self, listener: socket.socket) -> None:
-        self._listeners.remove(listener)
-        self.poller.forget(listener.fileno())
-        listener.close()
+        self.workers.discard(connection.route)
+        self._beside_libzmq.discard(connection.route)
 
     def close(self) -> None:
-        for listener in list(self._listeners):
-            self._stop_listening(listener)
         for connection in list(self._connections):
             connection.close()
 
     def abandon(self) -> None:
         """In a forked child: close its descriptors, and leave the parent's connections as they are."""
-        for opened in (*self._listeners, *(connection.socket for connection in self._connections)):
-            if opened is not None:
-                opened.close()
+        for connection in self._connections:
+            if connection.socket is not None:
+                connection.socket.close()
         self.readable.clear()
         self.accepted.clear()
 
@@ -259,12 +250,19 @@ def dial_side(endpoint: str) -> socket.socket | None:
     return _dial(endpoint, named=True)
 
 
+def _is_side(accepted: socket.socket) -> bool:
+    try:
+        return bool(accepted.getpeername())
+    except OSError:
+        return True  # it has ended, so it stands in for nothing
+
+
 def _dial(endpoint: str, *, named: bool) -> socket.socket | None:
     try:
         opened = socket.socket(socket.AF_UNIX)
     except OSError:
         return None
-    return opened if _set_up(opened, _name_beside(endpoint), named=named) else None
+    return opened if _set_up(opened, name_beside(endpoint), named=named) else None
 
 
 def _set_up(opened: socket.socket, connect_to: str = "", *, named: bool = False) -> bool:
@@ -292,9 +290,9 @@ def user_of(connected: socket.socket) -> int:
     return int(_CREDENTIALS.unpack(found)[1])
 
 
-def _name_beside(endpoint: str) -> str:
+def name_beside(endpoint: str) -> str:
     """A name that no more processes reach than the endpoint itself: a path beside a path, and otherwise an abstract
     name, which belongs to the network namespace as a port does."""
     if endpoint.startswith("ipc://") and not endpoint.startswith("ipc://@"):
-        return endpoint.removeprefix("ipc://") + DIRECT
+        return endpoint.removeprefix("ipc://") + _SUFFIX
     return f"\0coord {endpoint}"

@@ -1,4 +1,4 @@
-"""The right to a Unix socket's path. Without it, libzmq would silently take the path from a process that listens there.
+"""Socket files, and the right to their paths. Without a claim, a process could take over a path that another serves.
 
 What must not live here: where such a path is (`coord.transports.places`).
 """
@@ -8,25 +8,82 @@ from __future__ import annotations
 import contextlib
 import errno
 import fcntl
-import math
 import os
 import socket
 import stat
 
 from coord.errors import ConfigurationError
 from coord.system.logs import Log
-from coord.transports.address import Address, Target, explain_bind, look_up
+from coord.system.ownership import LOCK, keep_owner
+from coord.transports.address import Address, Target, explain_bind
+from coord.transports.places import restore_directory
 from coord.transports.probe import somebody_listens
-from coord.transports.room import is_scarce
 
 _log = Log("coord.net")
 
-#: Seconds between two looks at how many descriptors are left.
-_LOOK_SECONDS = 0.5
 #: Connections that may wait until they are accepted.
 _BACKLOG = 128
-#: Added to a path, for the socket of `coord.transports.direct`.
-DIRECT = ".direct"
+
+
+class SocketFile:
+    """The file of a listening Unix socket. It never removes a file that another program uses."""
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+        self._identity: tuple[int, int] | None = None
+
+    def listen(self, *, private: bool) -> socket.socket:
+        """Create the file and return its listening socket. Raises OSError.
+
+        private: only this user may connect, whatever the umask is. Otherwise the group may too, if the umask allows it.
+        """
+        self.remove_stale()
+        listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        try:
+            listener.bind(self.path)
+            made = os.lstat(self.path)
+            self._identity = made.st_dev, made.st_ino
+            # Before `listen`: nobody can connect until then.
+            os.chmod(self.path, stat.S_IMODE(made.st_mode) & (0o600 if private else 0o770))
+            # The owner of a data directory is trusted with its member. The owner of any other directory is not.
+            if os.path.lexists(os.path.join(os.path.dirname(self.path), LOCK)):
+                keep_owner(self.path)
+            listener.listen(_BACKLOG)
+        except BaseException:
+            listener.close()
+            self.remove()
+            raise
+        return listener
+
+    def remove_stale(self) -> None:
+        """Remove a socket that a killed process left behind. Raises OSError if anything else is at the path."""
+        try:
+            mode = os.lstat(self.path).st_mode
+        except FileNotFoundError:
+            return
+        if not stat.S_ISSOCK(mode):
+            raise OSError(errno.ENOTSOCK, os.strerror(errno.ENOTSOCK))
+        if somebody_listens(Target("", socket.AF_UNIX, self.path)):
+            raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(self.path)
+
+    def exists(self) -> bool:
+        """Return whether the path still leads to the file that `listen` created. Raises OSError."""
+        return self._identity is not None and _identify(self.path) == self._identity
+
+    def move(self, path: str) -> None:
+        """Rename the file, if it still exists. Established connections stay open."""
+        with contextlib.suppress(OSError):
+            if self.exists():
+                os.rename(self.path, path)
+        self.path = path
+
+    def remove(self) -> None:
+        with contextlib.suppress(OSError):
+            if self.exists():
+                os.unlink(self.path)
+        self._identity = None
 
 
 class PathClaim:
@@ -36,193 +93,114 @@ class PathClaim:
     or if this process may not write to the directory.
     """
 
-    def __init__(self, address: Address, field: str = "bind") -> None:
-        """`field`: the setting that an error message names."""
-        self._field = field
-        self._path = address.path
+    def __init__(self, address: Address, field: str, *, private: bool) -> None:
+        """field: the setting that an error message names. private: see `SocketFile.listen`."""
+        self._address, self._field, self._private = address, field, private
+        self._file = SocketFile(address.path)
         self._lock_path = f"{address.path}.lock"
         #: Where the socket is while it is hidden.
         self._away = f"{address.path}.away"
-        self._bound: tuple[int, int] | None = None
         self._lock_fd = -1
+        self._lock_identity: tuple[int, int] | None = None
+        #: False while `renew` cannot get the path back.
+        self.held = True
         try:
-            self._lock_fd = self._take_lock()
-            self._refuse_foreign(address)
-            if self._is_socket(self._away):
-                _unlink(self._away)  # of a process that was killed
+            self._take_lock()
+            self._file.remove_stale()
         except OSError as error:
-            self._let_go()
+            self._release_lock()
             raise ConfigurationError(_explain(address, field, error)) from error
-        except ConfigurationError:
-            self._let_go()
-            raise
-
-    def bound(self) -> None:
-        """The socket is there now: remember it, so that `release` removes this one and no other."""
         with contextlib.suppress(OSError):
-            self._bound = self._identify(self._path)
+            SocketFile(self._away).remove_stale()
+
+    def listen(self) -> socket.socket:
+        """Create the socket file and return its listening socket. Raises ConfigurationError."""
+        try:
+            return self._file.listen(private=self._private)
+        except OSError as error:
+            raise ConfigurationError(_explain(self._address, self._field, error)) from error
+
+    def renew(self, *, closed: bool = False) -> socket.socket | None:
+        """Create the lock file and the socket file again if they were deleted or replaced. Returns the new listening
+        socket, or None if the old one is still good or there cannot be one yet. Logs a failure instead of raising it.
+
+        closed: the caller has closed the listening socket, so it needs a new one in any case.
+        """
+        if self.hidden:
+            return None
+        listener = None
+        try:
+            if _identify(self._lock_path) != self._lock_identity:
+                self._take_lock()
+            if closed or not self._file.exists():
+                listener = self._file.listen(private=self._private)
+        except OSError as error:
+            if self.held:
+                why = _explain(self._address, self._field, error)
+                _log.warning("Cannot listen on %s again: %s. Retrying every second.", self._address.text, why)
+            self.held = False
+            return None
+        self.held = True
+        if listener is not None:
+            _log.warning("Listening on %s again. Its socket had been deleted, replaced or closed.", self._address.text)
+        return listener
+
+    @property
+    def hidden(self) -> bool:
+        return self._file.path == self._away
 
     def hide(self, hidden: bool) -> None:
-        """Have the socket where nobody finds it, or put it back. Connections that exist stay."""
-        old, new = (self._path, self._away) if hidden else (self._away, self._path)
-        with contextlib.suppress(OSError):
-            if self._bound is not None and self._identify(old) == self._bound:
-                os.rename(old, new)
+        """Move the socket file to where no peer finds it, or move it back. Established connections stay open."""
+        self._file.move(self._away if hidden else self._address.path)
 
     def release(self) -> None:
-        """Remove the socket, which libzmq leaves behind, and give up the path. Call it once the socket is closed."""
-        self.hide(False)
-        with contextlib.suppress(OSError):
-            if self._bound is not None and self._identify(self._path) == self._bound:
-                _unlink(self._path)
-        self._let_go()
+        """Remove the socket file and give up the path. Call it once the socket is closed."""
+        self._file.remove()
+        self._release_lock()
 
     def abandon(self) -> None:
         """In a forked child: close our copy of the lock. The parent still holds it."""
-        if self._lock_fd >= 0:
-            os.close(self._lock_fd)
-            self._lock_fd = -1
+        fd, self._lock_fd = self._lock_fd, -1
+        if fd >= 0:
+            with contextlib.suppress(OSError):  # it is closed all the same
+                os.close(fd)
 
-    def _take_lock(self) -> int:
+    def _take_lock(self) -> None:
+        restore_directory(self._lock_path)
         while True:
             fd = os.open(self._lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
             try:
+                keep_owner(self._lock_path, fd)
                 fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 held = os.fstat(fd)
                 # The process that held the lock before may have removed the file after we opened it. Then we have
                 # locked a file that no other process can find.
-                if self._identify(self._lock_path) == (held.st_dev, held.st_ino):
-                    return fd
+                if _identify(self._lock_path) == (held.st_dev, held.st_ino):
+                    break
             except OSError:
                 os.close(fd)
                 raise
             os.close(fd)
+        self.abandon()  # the lock on a deleted file, if there was one
+        self._lock_fd, self._lock_identity = fd, (held.st_dev, held.st_ino)
 
-    def _refuse_foreign(self, address: Address) -> None:
-        """Refuse a path in use without a lock: by a program that does not know of the lock, or by a user's file."""
-        try:
-            mode = os.lstat(self._path).st_mode
-        except FileNotFoundError:
-            return
-        if not stat.S_ISSOCK(mode):
-            raise ConfigurationError(
-                f"{self._field}: {self._path} exists and is not a socket, so it is left alone; remove it or choose "
-                "another path"
-            )
-        if somebody_listens(look_up(address)[0]):
-            raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
-
-    def _let_go(self) -> None:
+    def _release_lock(self) -> None:
         if self._lock_fd < 0:
             return
         # Only an empty file is ours. Remove it before the lock is released: otherwise another process could lock the
-        # file and then lose it.
-        fd, self._lock_fd = self._lock_fd, -1
-        if os.fstat(fd).st_size == 0:
-            _unlink(self._lock_path)
-        with contextlib.suppress(OSError):  # it is closed all the same
-            os.close(fd)
-
-    @staticmethod
-    def _is_socket(path: str) -> bool:
-        try:
-            return stat.S_ISSOCK(os.lstat(path).st_mode)
-        except FileNotFoundError:
-            return False
-
-    @staticmethod
-    def _identify(path: str) -> tuple[int, int] | None:
-        try:
-            found = os.lstat(path)
-        except FileNotFoundError:
-            return None
-        return found.st_dev, found.st_ino
-
-
-class Paths:
-    """The Unix sockets at which one transport listens.
-
-    Nobody finds them while this process has hardly any descriptors left. Without one for a new connection, libzmq (up
-    to 4.3.5 at least) aborts the process.
-    """
-
-    def __init__(self) -> None:
-        self._claims: list[PathClaim] = []
-        #: The sockets for direct connections: each path, and what it led to.
-        self._beside: dict[str, os.stat_result] = {}
-        self._look_at = -math.inf
-        self._hidden = False
-
-    def listen(self, address: Address, field: str, *, private: bool) -> int:
-        """Listen there, see `listen_at`; returns the descriptor. ConfigurationError or OSError if that cannot be."""
-        claim = PathClaim(address, field)
-        self._claims.append(claim)
-        listener = listen_at(address.path, private=private)
-        claim.bound()
-        return listener.detach()
-
-    def listen_beside(self, path: str) -> socket.socket:
-        """Listen at a claimed path with DIRECT added, for this user alone. Raises OSError."""
-        if os.path.lexists(path) and (
-            not stat.S_ISSOCK(os.lstat(path).st_mode) or somebody_listens(Target("", socket.AF_UNIX, path))
-        ):
-            raise FileExistsError(path)
-        listener = listen_at(path, private=True)
+        # file and then lose it. If that fails, the next start reuses the file.
         with contextlib.suppress(OSError):
-            self._beside[path] = os.lstat(path)
-        return listener
-
-    def mind(self, now: float) -> None:
-        """Look, now and then, how many descriptors are left."""
-        if not self._claims or now < self._look_at:
-            return
-        self._look_at = now + _LOOK_SECONDS
-        hide = is_scarce()
-        if hide != self._hidden:
-            self._hidden = hide
-            if hide:
-                _log.warning("this process has hardly any descriptors left, so others on this host cannot attach now")
-            for claim in self._claims:
-                claim.hide(hide)
-
-    def release(self) -> None:
-        """Give the paths up, once the sockets are closed."""
-        for path, made in self._beside.items():
-            with contextlib.suppress(OSError):
-                if os.path.samestat(made, os.lstat(path)):
-                    os.unlink(path)
-        for claim in self._claims:
-            claim.release()
-
-    def abandon(self) -> None:
-        """In a forked child."""
-        for claim in self._claims:
-            claim.abandon()
+            if _identify(self._lock_path) == self._lock_identity and os.fstat(self._lock_fd).st_size == 0:
+                os.unlink(self._lock_path)
+        self.abandon()
 
 
-def listen_at(path: str, *, private: bool) -> socket.socket:
-    """Listen at a path that this process has claimed. private: only this user may connect, whatever the umask is. Else
-    the socket's group may, too, if the umask allows that. Raises OSError."""
-    # A killed process left it behind: the claim has made sure that nobody listens there.
-    with contextlib.suppress(FileNotFoundError):
-        os.unlink(path)
-    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+def _identify(path: str) -> tuple[int, int] | None:
     try:
-        listener.bind(path)
-        # Before `listen`: nobody can connect until then.
-        os.chmod(path, stat.S_IMODE(os.lstat(path).st_mode) & (0o600 if private else 0o770))
-        listener.listen(_BACKLOG)
-    except BaseException:
-        listener.close()
-        raise
-    return listener
-
-
-def _unlink(path: str) -> None:
-    try:
-        os.unlink(path)
-    except OSError:
-        return  # gone already, or a directory that has become read-only: the next start copes with it
+        found = os.lstat(path)
+    except FileNotFoundError:
+        return None
+    return found.st_dev, found.st_ino
 
 
 def _explain(address: Address, field: str, error: OSError) -> str:
@@ -230,6 +208,10 @@ def _explain(address: Address, field: str, error: OSError) -> str:
         return (
             f"{field}: another process listens on {address.text}; stop it, or choose another path, "
             "for example one for each process: ipc:///run/app/coord-2.sock"
+        )
+    if error.errno == errno.ENOTSOCK:
+        return (
+            f"{field}: {address.path} exists and is not a socket, so it is left alone; remove it or choose another path"
         )
     if error.errno in (errno.EMFILE, errno.ENFILE):
         return explain_bind(address, field, error.errno, str(error.strerror))

@@ -462,6 +462,9 @@ class MemoryTransport:
     def key_of(self, route: bytes) -> bytes:
         return b""
 
+    def rebind(self) -> None:
+        """Do nothing: this transport has no socket files."""
+
     def watch(self, fd: int, ready: Callable[[], None]) -> None:
         raise NotImplementedError("nothing here has a descriptor")
 

@@ -64,18 +64,29 @@ def _takes_sockets(directory: str) -> bool:
     return True
 
 
+def restore_directory(path: str) -> None:
+    """Create the directory of `path` again if it is this user's directory for sockets, which a tmp cleaner may have
+    removed. Other directories are not coord's to create. Raises OSError."""
+    if os.path.dirname(path) == _OF_USER.format(uid=os.getuid()):
+        _make_private(os.path.dirname(path))
+
+
+def _make_private(path: str) -> None:
+    with contextlib.suppress(FileExistsError):
+        os.mkdir(path, 0o700)
+    status = os.lstat(path)
+    if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid() or status.st_mode & 0o077:
+        raise PermissionError(errno.EACCES, f"{path} is not this user's alone")
+
+
 def _directory_of_user(directory: str, name: str) -> str:
     found = _OF_USER.format(uid=os.getuid())
-    why = f"{found} is not this user's alone"
     try:
-        with contextlib.suppress(FileExistsError):
-            os.mkdir(found, 0o700)
-        status = os.lstat(found)
+        _make_private(found)
     except OSError as error:
         why = str(error)
     else:
-        if stat.S_ISDIR(status.st_mode) and status.st_uid == os.getuid() and not status.st_mode & 0o077:
-            return found
+        return found
     most = IPC_PATH_BYTES_MAX - _SUFFIX_BYTES - len(name) - 1
     raise ConfigurationError(
         f"data_dir {directory!r} can hold no socket: its path is too long, or its file system has none; and there is "

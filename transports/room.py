@@ -1,5 +1,5 @@
 """Whether this process may open more descriptors. libzmq ends the whole process if it lacks one at the wrong moment:
-while it makes a context, and when somebody connects to a Unix socket. So coord looks first.
+while it makes a context, binds a TCP address, or accepts a connection on a Unix socket. So coord checks first.
 """
 
 from __future__ import annotations
@@ -11,7 +11,9 @@ import resource
 
 #: What a context takes, with its first sockets.
 CONTEXT = 12
-#: Below so many, nobody may connect to Unix sockets until there are more.
+#: What binding a TCP address takes, including libzmq's lookup of the network interfaces.
+BIND = 2
+#: Below so many, the ROUTER's Unix socket is hidden until there are more.
 _FEW = 32
 
 

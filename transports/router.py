@@ -9,20 +9,19 @@ What must not live here: connections that do harm (`coord.transports.callers`), 
 from __future__ import annotations
 
 import math
+import socket
 from collections.abc import Callable
 from typing import Any
 
 import zmq
 
-from coord.errors import ConfigurationError
-from coord.transports.address import Address, bind_endpoint, explain_bind
 from coord.transports.base import Arrival
 from coord.transports.callers import Callers, source_of
 from coord.transports.curve import Door
 from coord.transports.direct import BESIDE
-from coord.transports.ipc import Paths
 from coord.transports.link import descriptor
 from coord.transports.poller import Poller
+from coord.transports.room import BIND, check_room
 
 #: Parts of malformed messages thrown away in one `receive`, for each frame asked for.
 PARTS_PER_FRAME = 4
@@ -77,28 +76,30 @@ class Router:
         poller.watch(callers.fd, callers.read)
         poller.watch(descriptor(router), self._on_ready)
 
-    def bind(self, address: Address, field: str, paths: Paths, beside: Callable[[str, Paths], None] | None) -> str:
-        """Listen there; returns the address as others dial it. beside: `Direct.listen`, if that is wanted."""
+    def bind(self, endpoint: str, *, ipv6: bool = False, listener: socket.socket | None = None) -> str:
+        """Listen at the endpoint, and return it as others dial it. Raises OSError or zmq.ZMQError.
+
+        listener: a socket that listens there already. libzmq takes it over.
+        """
         router = self._socket
-        endpoint, ipv6 = bind_endpoint(address)
         router.setsockopt(zmq.IPV6, int(ipv6))
+        if listener is None:
+            check_room(BIND)
+        router.setsockopt(zmq.USE_FD, -1 if listener is None else listener.detach())
         try:
-            if address.path and not address.path.startswith("@"):
-                # Not left to libzmq, which makes a socket for everybody where the umask is 0.
-                router.setsockopt(zmq.USE_FD, paths.listen(address, field, private=field == "attach"))
-            if beside is not None and (address.path or address.port):
-                # First, because a peer looks for it only once: when libzmq has let it in.
-                beside(endpoint, paths)
             router.bind(endpoint)
-        except (OSError, zmq.ZMQError) as error:
-            raise ConfigurationError(explain_bind(address, field, error.errno, error.strerror or str(error))) from error
         finally:
             router.setsockopt(zmq.USE_FD, -1)
         self._callers.read()
-        bound = router.getsockopt_string(zmq.LAST_ENDPOINT)
-        if beside is not None and not (address.path or address.port):
-            beside(bound, paths)
-        return bound
+        return router.getsockopt_string(zmq.LAST_ENDPOINT)
+
+    def rebind(self, listener: socket.socket) -> None:
+        """Replace the listening socket. libzmq closes the connections of the old one, and the peers reconnect."""
+        endpoint = self._socket.getsockopt_string(zmq.LAST_ENDPOINT)
+        self._callers.forget_all()
+        self._socket.unbind(endpoint)
+        self.bind(endpoint, listener=listener)
+        self.readable = True  # these calls may have cleared the descriptor's signal
 
     def receive(self, limit: int) -> list[Arrival]:
         """Up to `limit` frames. Call it while `readable`."""

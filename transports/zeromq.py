@@ -8,7 +8,8 @@ there is no hurry.
 
 What must not live here: what is inside a frame (`coord.wire.peer_codec`), one peer's connection
 (`coord.transports.link`), those that others made (`coord.transports.router`), the way past libzmq on one host
-(`coord.transports.direct`), a client's end (`coord.transports.dialer`), encryption (`coord.transports.curve`).
+(`coord.transports.direct`), a client's end (`coord.transports.dialer`), encryption (`coord.transports.curve`), the
+listening sockets (`coord.transports.listeners`).
 """
 
 from __future__ import annotations
@@ -32,8 +33,8 @@ from coord.transports.callers import Callers
 from coord.transports.contexts import terminate
 from coord.transports.curve import Door, Keyring
 from coord.transports.direct import Connection, Direct
-from coord.transports.ipc import Paths
 from coord.transports.link import Link, Services, milliseconds
+from coord.transports.listeners import Listeners
 from coord.transports.poller import Poller
 from coord.transports.resolver import Resolver
 from coord.transports.room import CONTEXT, check_room
@@ -138,7 +139,7 @@ class ZeroMQTransport:
         self._direct: Direct | None = None
         self._poller: Poller | None = None
         self._resolver: Resolver | None = None
-        self._paths = Paths()
+        self._listeners: Listeners | None = None
         self._callers: Callers | None = None
         self._links: dict[str, Link] = {}
         self._orphans: dict[str, Link] = {}
@@ -180,8 +181,12 @@ class ZeroMQTransport:
             self._direct = Direct(self._poller, self._max_frame_bytes, self._dropped, wanted=self._wants_direct)
             self._context = self._take_context()
             _open.add(self)
-            if self._bind is not None or self._attach is not None:
-                self._listen(self._poller, self._direct)
+            self._listeners = Listeners(self._poller, self._direct)
+            # This path needs no keys, because the processes that may use it may read the data, too.
+            if self._attach is not None:
+                self._attach_address = self._listeners.attach(self._attach)
+            if self._bind is not None:
+                self._listen(self._bind, self._poller, self._listeners)
         except (OSError, zmq.ZMQError) as error:
             self.close()
             raise ConfigurationError(
@@ -202,6 +207,8 @@ class ZeroMQTransport:
         steps: list[Callable[[], object]] = [link.close for link in links.values()]
         if self._resolver is not None:
             steps.append(self._resolver.close)
+        if self._listeners is not None:
+            steps.append(self._listeners.close)
         if self._direct is not None:
             steps.append(self._direct.close)
         if self._callers is not None:
@@ -211,7 +218,8 @@ class ZeroMQTransport:
         steps.append(self._door.close)
         if self._context is not None:
             steps.append(partial(self._end_context, self._context))
-        steps.append(self._paths.release)
+        if self._listeners is not None:
+            steps.append(self._listeners.release)
         if self._poller is not None:
             steps.append(self._poller.close)
         clean_up(_log, *steps)
@@ -238,7 +246,8 @@ class ZeroMQTransport:
         # No call into libzmq: in a child its sockets spin or abort. The links are kept, so that nothing finalizes them.
         self._orphans, self._links = self._links, {}
         self._router = None
-        self._paths.abandon()
+        if self._listeners is not None:
+            self._listeners.abandon()
         if self._direct is not None:
             self._direct.abandon()
         if self._poller is not None:
@@ -246,7 +255,7 @@ class ZeroMQTransport:
         if self._callers is not None:
             self._callers.abandon()
 
-    def _listen(self, poller: Poller, direct: Direct) -> None:
+    def _listen(self, address: Address, poller: Poller, listeners: Listeners) -> None:
         assert self._context is not None
         socket = self._socket = self._context.socket(zmq.ROUTER)
         self._set_common_options(socket)
@@ -259,14 +268,12 @@ class ZeroMQTransport:
             clock=clock,
         )
         self._router = Router(socket, callers, self._door, poller, longest=longest, dropped=dropped, clock=clock)
-        # Bound first: a socket that once asks for keys always does. This path needs none, because the processes that
-        # may use it may read the data, too.
-        if self._attach is not None:
-            self._attach_address = self._router.bind(self._attach, "attach", self._paths, direct.listen)
         self._door.lock(self._context, socket, poller)
-        if self._bind is not None:
-            beside = None if self._door.locked else direct.listen
-            self._address = self._router.bind(self._bind, "bind", self._paths, beside)
+        self._address = listeners.bind(address, self._router, direct=not self._door.locked)
+
+    def rebind(self) -> None:
+        if self._listeners is not None and not self._closed:
+            self._listeners.rebind()
 
     # -----------------------------------------------------------------------------------------------------------------
     # Peers.
@@ -400,14 +407,14 @@ class ZeroMQTransport:
 
     def patience(self, timeout: float) -> float:
         """Do what is due before a sleep. Returns how long that may be, `timeout` seconds at most."""
-        assert self._direct is not None
+        assert self._direct is not None and self._listeners is not None
         now, router, callers = self._clock(), self._router, self._callers
         if self._door.locked and self._door.mind(now):
             timeout = 0.0
         if router is not None and callers is not None:
             if now >= callers.due:
                 timeout = min(timeout, callers.mind(now, router.messages_wait, self._direct.beside))
-                self._paths.mind(now)
+                self._listeners.hide_if_scarce(now)
                 self._direct.make_room(callers.newest)
             if router.readable:
                 return 0.0
@@ -441,15 +448,15 @@ class ZeroMQTransport:
         return answers
 
     def reply(self, route: bytes, frame: bytes) -> bool:
-        if self._router is None or self._direct is None:
-            self._dropped["route_gone"] += 1
-            return False
         if len(frame) > self._max_frame_bytes:
             self._dropped["oversize"] += 1
             return False
-        connection = self._direct.accepted.get(route)
-        if connection is None:
+        connection = self._direct.accepted.get(route) if self._direct is not None else None
+        if connection is None and self._router is not None:
             return self._router.reply(route, frame)
+        if connection is None:
+            self._dropped["route_gone"] += 1
+            return False
         sent = connection.send(frame)
         self._dropped["route_full"] += not sent
         return sent
@@ -468,6 +475,10 @@ class ZeroMQTransport:
     def wake(self) -> None:
         if self._poller is not None:
             self._poller.wake()
+
+    def is_worker(self, route: bytes) -> bool:
+        """Return whether that connection is open and came through the `attach` address."""
+        return self._direct is not None and route in self._direct.workers
 
     def key_of(self, route: bytes) -> bytes:
         return self._door.callers.get(route, b"")

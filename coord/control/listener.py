@@ -10,7 +10,7 @@ import socket
 
 from coord.errors import ConfigurationError
 from coord.transports.address import Address, Target, look_up, parse_bind
-from coord.transports.ipc import PathClaim, listen_at
+from coord.transports.ipc import PathClaim
 from coord.transports.places import place_of
 
 #: The socket's name in the data directory.
@@ -45,15 +45,25 @@ class Listener:
     def __init__(self, address: Address) -> None:
         self.address = address
         self._pid = os.getpid()
-        self._claim = PathClaim(address, "control") if address.path else None
+        self._claim = PathClaim(address, "control", private=True) if address.path else None
         try:
-            self.socket = _listen(address)
-            if self._claim is not None:
-                self._claim.bound()
+            self.socket = _listen_on_port(address) if self._claim is None else self._claim.listen()
+            self.socket.setblocking(False)
         except BaseException:
             if self._claim is not None:
                 self._claim.release()
             raise
+
+    def renew(self) -> socket.socket | None:
+        """Create the socket file again if it was deleted or replaced. Returns the new socket, for `replace`."""
+        return self._claim.renew() if self._claim is not None else None
+
+    def replace(self, new: socket.socket) -> None:
+        """Continue with the socket that `renew` returned. The file descriptor keeps its number, because another thread
+        may be using it. That thread has to poll it again."""
+        with new:
+            new.setblocking(False)
+            os.dup2(new.fileno(), self.socket.fileno(), inheritable=False)
 
     def close(self) -> None:
         """Stop listening; from a forked child, this leaves the parent's listener alone. Idempotent."""
@@ -66,16 +76,11 @@ class Listener:
                 claim.abandon()
 
 
-def _listen(address: Address) -> socket.socket:
+def _listen_on_port(address: Address) -> socket.socket:
     target = target_of(address)
     try:
-        if address.path:
-            listener = listen_at(address.path, private=True)
-        else:
-            listener = socket.create_server(target.sockaddr, family=target.family)
-        listener.setblocking(False)
+        return socket.create_server(target.sockaddr, family=target.family)
     except OSError as error:
         raise ConfigurationError(
             f"control: cannot listen on {address.text}: {error.strerror or error}; choose another with --control"
         ) from error
-    return listener

@@ -79,7 +79,25 @@ class Control:
                 self._loop.later(_AGAIN_SECONDS, self._open)
             return
         self._loop.at_end.append(partial(self._let_go, listener))
+        self._loop.chores.append(partial(self._rebind, listener))
         self._watch(listener)
+
+    def _rebind(self, listener: Listener) -> None:
+        """Listen again if the socket file was deleted or replaced."""
+        # An earlier chore fails the member if the whole data directory is gone. Nothing may be created there then.
+        if self._loop.engine.failure is not None or not self._lock.acquire(blocking=False):
+            return
+        try:
+            if self._ending or (new := listener.renew()) is None:
+                return
+            self._loop.transport.forget(listener.socket.fileno())
+            listener.replace(new)
+            if self._server is not None:
+                self._server.listener_changed()
+            elif not self._begun:
+                self._watch(listener)
+        finally:
+            self._lock.release()
 
     def _watch(self, listener: Listener) -> None:
         descriptor = listener.socket.fileno()

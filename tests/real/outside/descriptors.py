@@ -1,10 +1,11 @@
-"""A process that has used up its descriptors. A script: ``descriptors.py start LEFT``, ``... attach`` or ``... write``.
+"""A process that has used up its descriptors. Arguments: ``start LEFT``, ``attach``, ``bind`` or ``write``.
 
 What must not live here: what is expected of it (`outside.test_failures`).
 """
 
 from __future__ import annotations
 
+import logging
 import os
 import resource
 import subprocess
@@ -13,9 +14,14 @@ import tempfile
 import threading
 
 import coord
+from coord.transports.curve import Door
+from ports import free_addresses
 
 OTHER = """
 import coord, sys
+coord.Lock  # loads everything, so that this process attaches without delay
+print(flush=True)
+input()
 with coord.open(data_dir=sys.argv[1], registry=None, timeout=60) as here:
     print(here.config["x"], flush=True)
 """
@@ -49,6 +55,17 @@ def main() -> None:
                 os.close(descriptor)
             with coord.open(data_dir=path, registry=None):
                 return
+        if sys.argv[1] == "bind":
+            taken = []
+            # The last step before the bind, as if another thread took the descriptors at that moment.
+            Door.lock = lambda *_: taken.extend(use_up())
+            try:
+                coord.Node("a", bind=next(free_addresses()), registry=None).start()
+            except coord.ConfigurationError:
+                print("refused")
+            for descriptor in taken:
+                os.close(descriptor)
+            return
         if sys.argv[1] == "write":
             options = coord.Options(wal_segment_bytes=64 << 10, snapshot_entries=100)
             with coord.Node(data_dir=path, registry=None, options=options) as node:
@@ -62,14 +79,15 @@ def main() -> None:
             return
         with coord.open(data_dir=path, registry=None) as here:
             here.config["x"] = 1
-            other = subprocess.Popen([sys.executable, "-c", f"input()\n{OTHER}", path], stdin=-1, stdout=-1, text=True)
-            taken = use_up()
-            pause = threading.Event()
-            while os.path.exists(f"{path}/attach.sock"):
-                pause.wait(0.01)
+            other = subprocess.Popen([sys.executable, "-c", OTHER, path], stdin=-1, stdout=-1, text=True)
             assert other.stdin is not None and other.stdout is not None
+            other.stdout.readline()
+            failed = threading.Event()
+            logging.getLogger("coord.net").addFilter(lambda record: "Cannot accept" in record.msg and failed.set())
+            taken = use_up()
             print(file=other.stdin, flush=True)
-            pause.wait(2)  # so long it tries in vain; had it attached, this process would be dead
+            while not failed.wait(0.01):
+                taken += use_up()  # the member may have had a file open
             here.config["x"] = 2
             for descriptor in taken:
                 os.close(descriptor)

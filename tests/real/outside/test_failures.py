@@ -41,11 +41,16 @@ def test_with_hardly_a_descriptor_left_a_start_says_so(left: int) -> None:
     assert output("descriptors.py", "start", str(left)) in ("started\n", "refused\n")
 
 
+def test_binding_a_port_without_a_descriptor_left_is_an_error() -> None:
+    """libzmq would abort the process while it looks up the network interfaces."""
+    assert output("descriptors.py", "bind") == "refused\n"
+
+
 def test_the_log_goes_on_without_a_descriptor_left() -> None:
     """It needs one now and then, for its next file and for snapshots."""
     assert output("descriptors.py", "write") == "written\n"
 
 
-def test_nobody_attaches_while_there_is_no_descriptor_left() -> None:
-    """libzmq would abort the process that runs the member. Whoever came meanwhile attaches later."""
+def test_a_worker_attaches_while_there_is_no_descriptor_left() -> None:
+    """libzmq would abort the process that runs the member. The worker gets in once there are descriptors again."""
     assert output("descriptors.py", "attach") == "served\n"

@@ -31,7 +31,7 @@ def dial():
 
     def connect(address):
         raw = stack.enter_context(socket.socket(socket.AF_UNIX))
-        raw.connect(direct._name_beside(address))
+        raw.connect(direct.name_beside(address))
         return raw
 
     with ExitStack() as stack:

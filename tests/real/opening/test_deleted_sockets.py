@@ -1,0 +1,75 @@
+"""A tmp cleaner deletes socket files and lock files while the workers of a host run."""
+
+from __future__ import annotations
+
+import shutil
+import stat
+from pathlib import Path
+
+import pytest
+
+import coord
+from cli.lab import output
+from coord.transports import places
+from opening.conftest import SMALL, Opener
+from opening.lab import until
+from processes.harness import PATIENCE
+
+
+def delete_and_wait(directory: Path) -> None:
+    files = list(directory.glob("*.sock*"))
+    assert len(files) >= 4
+    for file in files:
+        file.unlink()
+    until(lambda: all(file.exists() for file in files), "the files are back")
+
+
+def test_workers_and_commands_reach_the_member_again(opened: Opener, directory: Path) -> None:
+    first, data = opened(), directory / "data"
+    for number in range(2):  # before and after the first command has started the control server
+        first.config["k"] = number
+        delete_and_wait(data)
+        assert opened().config["k"] == number
+        assert output("get", "k", "-d", str(data)) == f"{number}\n"
+
+
+def test_the_directory_for_long_paths_is_created_again(
+    opened: Opener, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sockets, data = directory / "sockets", directory / ("d" * 100)
+    monkeypatch.setattr(places, "_OF_USER", str(sockets))
+    first, second = opened(data_dir=data), opened(data_dir=data)
+    first.config["k"] = 1
+    files = [sockets / file.name for file in sockets.rename(directory / "deleted").iterdir()]
+    until(lambda: all(file.exists() for file in files), "the files are back")
+    assert stat.S_IMODE(sockets.stat().st_mode) == 0o700
+    sockets.rename(directory / "deleted before a takeover")
+    first.stop()
+    assert second.config.get("k", linearizable=True) == 1
+
+
+def test_a_node_listens_again_at_its_ipc_address(directory: Path) -> None:
+    address = f"ipc://{directory}/a.sock"
+    with coord.Node("a", bind=address, options=SMALL, registry=None) as node:
+        node.config["k"] = 1
+        (directory / "a.sock").unlink()
+        with coord.connect(address, timeout=PATIENCE) as client:
+            assert client.config["k"] == 1
+
+
+def test_a_deleted_data_directory_stays_empty(opened: Opener, directory: Path) -> None:
+    first, data = opened(), directory / "data"
+    hold = first.lock("job").acquire()
+    assert hold is not None
+    shutil.rmtree(data.rename(directory / "deleted"))
+    data.mkdir()
+    until(lambda: not hold.held(), "the member has stopped")
+    assert list(data.iterdir()) == []
+
+
+def test_the_member_restarts_if_its_directory_lock_is_deleted(opened: Opener, directory: Path) -> None:
+    first, lock = opened(), directory / "data" / "LOCK"
+    first.config["k"] = 1
+    lock.unlink()
+    until(lock.exists, "the directory is locked again")
+    assert first.config.get("k", linearizable=True) == 1

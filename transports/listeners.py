@@ -1,0 +1,190 @@
+"""The sockets on which a transport listens: `bind`, `attach`, and one for direct connections beside each of them.
+
+Socket files can disappear while a member runs, because tmp cleaners delete them. `Listeners.rebind` creates them again.
+
+What must not live here: the files and their locks (`coord.transports.ipc`), the accepted connections
+(`coord.transports.direct`, `coord.transports.zmtp`, `coord.transports.router`).
+"""
+
+from __future__ import annotations
+
+import math
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+import zmq
+
+from coord.errors import ConfigurationError
+from coord.system.logs import Log
+from coord.transports.address import Address, bind_endpoint, explain_bind
+from coord.transports.direct import Direct, name_beside
+from coord.transports.ipc import PathClaim, SocketFile
+from coord.transports.poller import Poller
+from coord.transports.room import is_scarce
+from coord.transports.router import Router
+from coord.transports.zmtp import ZmtpConnection
+
+_log = Log("coord.net")
+
+#: Seconds between two checks of how many file descriptors are left.
+_CHECK_SECONDS = 0.5
+
+
+class _Acceptor:
+    """Accepts connections on the loop's thread, and passes each one to `accepted`."""
+
+    def __init__(self, poller: Poller, accepted: Callable[[socket.socket], None]) -> None:
+        self._poller, self._accepted = poller, accepted
+        #: None while it does not listen.
+        self.socket: socket.socket | None = None
+
+    def use(self, listener: socket.socket) -> None:
+        """Listen on this socket instead of the previous one."""
+        self.close()
+        self.socket = listener
+        listener.setblocking(False)
+        self._poller.watch(listener.fileno(), partial(self._accept, listener))
+
+    def _accept(self, listener: socket.socket) -> None:
+        try:
+            connected, _ = listener.accept()
+        except (BlockingIOError, ConnectionAbortedError):
+            return
+        except OSError as error:
+            # Closing tells the waiting peers to try again, and keeps the loop from spinning until `rebind`.
+            _log.warning("Cannot accept connections from this host: %s. Retrying.", error)
+            self.close()
+            return
+        self._accepted(connected)
+
+    def close(self) -> None:
+        if self.socket is not None:
+            self._poller.forget(self.socket.fileno())
+        self.abandon()
+
+    def abandon(self) -> None:
+        """Close the socket without touching the poller, which a forked child shares with its parent."""
+        listener, self.socket = self.socket, None
+        if listener is not None:
+            listener.close()
+
+
+class _DirectAcceptor(_Acceptor):
+    """Accepts direct connections beside an endpoint. It is optional: without it, frames use the endpoint itself."""
+
+    def __init__(self, poller: Poller, accepted: Callable[[socket.socket], None], endpoint: str) -> None:
+        super().__init__(poller, accepted)
+        self._name = name_beside(endpoint)
+        self._file = None if self._name.startswith("\0") else SocketFile(self._name)
+
+    def listen(self) -> None:
+        """Listen if possible, unless it does already. If the endpoint is a path, this process must have claimed it."""
+        with suppress(OSError):
+            if self._file is None:
+                if self.socket is None:
+                    self.use(socket.create_server(self._name, family=socket.AF_UNIX))
+            elif self.socket is None or not self._file.exists():
+                self.use(self._file.listen(private=True))
+
+    def remove_file(self) -> None:
+        if self._file is not None:
+            self._file.remove()
+
+
+class Listeners:
+    """All listening sockets of one transport."""
+
+    def __init__(self, poller: Poller, direct: Direct) -> None:
+        self._poller, self._direct = poller, direct
+        self._workers = _Acceptor(poller, partial(direct.accept_worker, ZmtpConnection))
+        self._attach_claim: PathClaim | None = None
+        self._bind_claim: PathClaim | None = None
+        self._router: Router | None = None
+        #: By the claim on the endpoint's path; None for an endpoint that has no file.
+        self._beside: dict[PathClaim | None, _DirectAcceptor] = {}
+        self._check_at = -math.inf
+
+    def attach(self, address: Address) -> str:
+        """Listen for the workers of this host, and return the address that they dial. Raises ConfigurationError."""
+        claim = self._attach_claim = PathClaim(address, "attach", private=True)
+        self._workers.use(claim.listen())
+        endpoint = bind_endpoint(address)[0]
+        self._listen_beside(endpoint, claim, workers=True)
+        return endpoint
+
+    def bind(self, address: Address, router: Router, *, direct: bool) -> str:
+        """Make the ROUTER listen, and return the address that peers dial. Raises ConfigurationError.
+
+        direct: also accept direct connections, which are not encrypted.
+        """
+        self._router = router
+        endpoint, ipv6 = bind_endpoint(address)
+        claim = None
+        if address.path and not address.path.startswith("@"):
+            # Not left to libzmq, which makes a socket for everybody where the umask is 0.
+            claim = self._bind_claim = PathClaim(address, "bind", private=False)
+        if direct and (address.path or address.port):
+            # First, because a peer dials it only once, right after libzmq has accepted its connection.
+            self._listen_beside(endpoint, claim, workers=False)
+        try:
+            bound = router.bind(endpoint, ipv6=ipv6, listener=claim.listen() if claim else None)
+        except (OSError, zmq.ZMQError) as error:
+            raise ConfigurationError(
+                explain_bind(address, "bind", error.errno, error.strerror or str(error))
+            ) from error
+        if direct and not (address.path or address.port):
+            self._listen_beside(bound, None, workers=False)
+        return bound
+
+    def _listen_beside(self, endpoint: str, claim: PathClaim | None, *, workers: bool) -> None:
+        if self._direct.wanted:
+            accepted = partial(self._direct.accept, worker=workers)
+            acceptor = self._beside[claim] = _DirectAcceptor(self._poller, accepted, endpoint)
+            acceptor.listen()
+
+    def rebind(self) -> None:
+        """See `Transport.rebind`."""
+        attach, bind = self._attach_claim, self._bind_claim
+        if attach is not None and (listener := attach.renew(closed=self._workers.socket is None)):
+            self._workers.use(listener)
+        replacement = bind.renew() if bind is not None else None
+        for claim, acceptor in self._beside.items():
+            if claim is None or claim.held:
+                acceptor.listen()
+        if replacement is not None:
+            assert self._router is not None, "it has a claim"
+            self._router.rebind(replacement)
+
+    def hide_if_scarce(self, now: float) -> None:
+        """Hide the ROUTER's socket file while few file descriptors are left. libzmq (up to 4.3.5 at least) aborts the
+        process if it has none for a new connection to a Unix socket."""
+        claim = self._bind_claim
+        if claim is None or now < self._check_at:
+            return
+        self._check_at = now + _CHECK_SECONDS
+        hide = is_scarce()
+        if hide != claim.hidden:
+            if hide:
+                _log.warning("This process has almost no file descriptors left, so its ipc address is unavailable.")
+            claim.hide(hide)
+
+    def close(self) -> None:
+        """Stop accepting connections. The ROUTER closes its own socket."""
+        for acceptor in (self._workers, *self._beside.values()):
+            acceptor.close()
+
+    def release(self) -> None:
+        """Remove the files and give up the paths. Call it after all sockets are closed."""
+        for acceptor in self._beside.values():
+            acceptor.remove_file()
+        for claim in filter(None, (self._attach_claim, self._bind_claim)):
+            claim.release()
+
+    def abandon(self) -> None:
+        """In a forked child: close the file descriptors, and leave the parent's files alone."""
+        for acceptor in (self._workers, *self._beside.values()):
+            acceptor.abandon()
+        for claim in filter(None, (self._attach_claim, self._bind_claim)):
+            claim.abandon()

@@ -17,7 +17,10 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
+from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError, IdentityError, Unavailable
+from coord.member.replica import Replica
+from coord.member.worker_versions import WorkerVersions
 from coord.member_process import Helper
 from coord.metrics.register import load
 from coord.node import Node, Source
@@ -44,6 +47,7 @@ from coord.transports.base import Transport
 from coord.transports.places import place_of
 from coord.transports.probe import somebody_listens
 from coord.transports.zeromq import ZeroMQTransport
+from coord.wire.version import OLDEST, features
 
 _log = Log("coord.host")
 
@@ -78,6 +82,16 @@ class HostMember(Node):
 
     def _transport(self) -> Transport:
         return ZeroMQTransport(self._bind, attach=self._attach, **self._transport_settings())
+
+    def _build(self, loop: Loop, rng: random.Random, directory: DataDirectory | None) -> Replica:
+        replica = super()._build(loop, rng, directory)
+        assert directory is not None and isinstance(loop.transport, ZeroMQTransport)
+        lowest = features["seeds"] if self._seeds else OLDEST
+        versions = WorkerVersions(replica, directory.path, loop.transport.is_worker, lowest)
+        versions.update()  # before the first loop iteration, which may raise the cluster protocol version
+        loop.chores.append(versions.update)
+        replica.overhearers.append(versions.overhear)
+        return replica
 
     def _open_directory(self) -> DataDirectory | None:
         # A takeover may happen while this process forks, and the child must not keep the lock.

@@ -34,6 +34,7 @@ from coord.system.clock import clock
 from coord.system.green_threads import instead_of_threads
 from coord.system.logs import Log
 from coord.wire.client_messages import CLIENT_NAME_BYTES_MAX, owner_of
+from coord.wire.version import NEWEST
 
 _log = Log("coord.host")
 
@@ -219,7 +220,7 @@ class Opened(Client):
         self._host = Host(self._make_member, *places, self._wanted, self._lost, self._make_apart)
         try:
             self._host.start(timeout)
-            self._life = LifeLock(self._data_dir, self._caller.owner.rpartition("~")[2])
+            self._life = LifeLock(self._data_dir, self._caller.owner.rpartition("~")[2], NEWEST)
             super().start(max(0.0, deadline - clock()))
             if self._healthcheck is not None:
                 watch_health(self.session, self._caller.running_loop(), self._healthcheck)

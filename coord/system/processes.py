@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from coord.system.logs import Log
+from coord.system.ownership import keep_owner
 
 _log = Log("coord.session")
 
@@ -61,6 +62,17 @@ def open_process(process: Process) -> int:
         os.close(fd)
         raise ProcessLookupError(errno.ESRCH, "its number is another's by now")
     return fd
+
+
+def may_be_alive(process: Process) -> bool:
+    """Return False if the process is certainly gone. Raises OSError if this system cannot tell."""
+    if process.host.partition("/")[0] != _host().partition("/")[0]:
+        return False  # it ran before the last reboot
+    try:
+        os.close(open_process(process))
+    except OSError as error:
+        return not isinstance(error, ProcessLookupError)
+    return True
 
 
 def _host() -> str:
@@ -114,6 +126,7 @@ class Book:
         flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | (os.O_TRUNC if mode == "w" else os.O_APPEND)
         try:
             with open(os.open(self._path, flags, 0o600), mode, encoding="utf-8") as file:
+                keep_owner(self._path, file.fileno())
                 file.write("".join(lines))
         except OSError as error:
             _log.info("who is attached cannot be noted in %s: %s", self._path, error)

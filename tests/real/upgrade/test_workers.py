@@ -1,0 +1,140 @@
+"""Workers of an earlier release, taken from git, share a data directory with workers of this one."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import coord
+from checkout import ROOT
+from coord.member import worker_versions
+from coord.storage.lives import LifeLock
+from coord.wire.version import NEWEST
+from opening.lab import until
+from ports import free_addresses
+
+#: The newest protocol version of each release.
+RELEASES = {"c4cdd0d": 1, "ec146c5": 2}
+OPTIONS = coord.Options(wal_segment_bytes=64 << 10, session_ttl=300.0, default_timeout=60.0)
+#: Increments a counter for each line of input.
+WORKER = """
+import sys, coord
+options = coord.Options(wal_segment_bytes=64 << 10, session_ttl=300.0, default_timeout=60.0)
+if sys.argv[1].startswith("tcp:"):
+    here = coord.connect(sys.argv[1], options=options)
+else:
+    here = coord.open("a", data_dir=sys.argv[1], bind=sys.argv[2], options=options, registry=None)
+for line in sys.stdin:
+    print(here.config.update("count", lambda count: count + 1, default=0), flush=True)
+here.stop()
+"""
+
+
+@pytest.fixture
+def directory() -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(prefix="coord") as path:
+        yield Path(path)
+
+
+@pytest.fixture(params=RELEASES)
+def release(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
+@pytest.fixture
+def start_old(release: str, directory: Path) -> Iterator[Callable[..., subprocess.Popen[str]]]:
+    archive = subprocess.run(
+        ["git", "archive", release, "coord", "transports", "metrics"], cwd=ROOT, capture_output=True
+    )
+    if archive.returncode:
+        pytest.skip(f"this checkout lacks the commit {release}")
+    subprocess.run(["tar", "x"], input=archive.stdout, cwd=directory, check=True)
+
+    def start(*arguments: object) -> subprocess.Popen[str]:
+        command = [sys.executable, "-c", WORKER, *map(str, arguments)]
+        process = stack.enter_context(subprocess.Popen(command, stdin=-1, stdout=-1, text=True, cwd=directory))
+        stack.callback(process.kill)
+        write(process)
+        return process
+
+    with ExitStack() as stack:
+        yield start
+
+
+def write(process: subprocess.Popen[str]) -> None:
+    assert process.stdin is not None and process.stdout is not None
+    print(file=process.stdin, flush=True)
+    assert process.stdout.readline(), "the old worker cannot write"
+
+
+def replica_of(opened: Any) -> Any:
+    return until(lambda: opened._host.member, "this process runs the member")._caller.loop.engine
+
+
+def test_the_version_rises_only_after_the_last_old_worker(
+    release: str, directory: Path, start_old: Callable[..., subprocess.Popen[str]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data, address = directory / "data", next(free_addresses())
+    settings: dict[str, Any] = {"data_dir": data, "bind": address, "options": OPTIONS, "registry": None}
+    first, stays, client = start_old(data, address), start_old(data, address), start_old(address)
+    with coord.open("a", **settings) as new:
+        # While paused it can neither take over nor attach, so only the data directory shows that it exists.
+        stays.send_signal(signal.SIGSTOP)
+        os.waitpid(stays.pid, os.WUNTRACED)
+        first.communicate()
+        new.config["new"] = 1
+        assert replica_of(new).core.membership.protocol == RELEASES[release]
+        stays.send_signal(signal.SIGCONT)
+        write(stays)
+    write(stays)  # now it runs the member
+    monkeypatch.setattr(worker_versions, "_RETURN_SECONDS", 0.0)
+    with coord.open("a", **settings) as new:
+        stays.communicate()
+        write(client)  # which cannot run the member, and so does not count
+        until(lambda: replica_of(new).core.membership.protocol == NEWEST, "the version rises")
+        write(client)
+
+
+def test_a_member_with_an_old_worker_follows_a_group_that_has_upgraded(directory: Path) -> None:
+    peers = dict(zip("abc", free_addresses(), strict=False))
+    options = coord.Options(heartbeat=0.05, election_timeout=(0.3, 0.6), default_timeout=60.0)
+
+    def open_member(name: str) -> coord.Client:
+        settings: dict[str, Any] = {"bind": peers[name], "peers": peers, "options": options, "registry": None}
+        opened = coord.open(name, data_dir=directory / name, **settings)
+        stack.callback(opened.stop, 0.3)
+        return opened
+
+    def add_old_worker(name: str) -> LifeLock:
+        lock = LifeLock(str(directory / name), "old", NEWEST - 1)
+        stack.callback(lock.release)
+        return lock
+
+    with ExitStack() as stack:
+        open_member("a").stop(0.0)
+        worker = add_old_worker("a")
+        a, _, c = map(open_member, "abc")
+        core = replica_of(a).core
+
+        def is_recorded() -> bool:
+            return [core.membership.members[name].protocol for name in "abc"] == [NEWEST - 1, NEWEST, NEWEST]
+
+        until(is_recorded, "the leader has recorded what each member advertises")
+        assert core.membership.protocol == NEWEST - 1
+        c.stop()
+        worker.release()
+        until(lambda: core.membership.protocol == NEWEST, "the version rises while c is down")
+        a.config["k"] = 1
+        add_old_worker("c")
+        replica = replica_of(open_member("c"))
+        until(lambda: replica.core.membership.protocol == NEWEST, "c has caught up")
+        assert replica.failure is None

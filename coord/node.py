@@ -446,7 +446,7 @@ class Node(Coordinator):
         replica.peer_news.doubt = loop.transport.doubt
         if directory is not None:
             replica.own.wait_until(promised(directory.path).undelayed)
-            loop.chores.append(partial(_mind_directory, replica, directory))
+        loop.chores.append(partial(_check_files, replica, directory, loop.transport))
         if isinstance(storage, DiskStorage):
             storage.timed = replica.counters.fsync.add
         if self._keys is not None:
@@ -556,10 +556,13 @@ def _stop_forgotten(loop: Loop, control: Control, unexpose: Callable[[], None] |
         life.release()
 
 
-def _mind_directory(replica: Replica, directory: DataDirectory) -> None:
-    """Stop the member soon after its directory was deleted or moved: the lock there keeps nobody out any more."""
-    if directory.lost():
+def _check_files(replica: Replica, directory: DataDirectory | None, transport: Transport) -> None:
+    """Stop the member if its directory was deleted or moved, because the lock there no longer excludes other processes.
+    Otherwise create deleted socket files again."""
+    if directory is not None and directory.lost():
         replica.fail(directory_lost(directory.path))
+    else:
+        transport.rebind()
 
 
 def _mint() -> int:

@@ -15,6 +15,9 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
+
+from coord.system.texts import printable, printable_lines
 
 #: Messages that may wait; later ones are dropped, and counted.
 WAITING_MAX = 1000
@@ -30,7 +33,7 @@ class Log:
 
     `fields` become attributes of the record, for handlers that write more than the message. `node` is added when the
     message begins with the node's name. A message that keeps coming, the same apart from floats, is left out for a
-    while, and the next one says how many were.
+    while, and the next one says how many were. Control characters are escaped, so a name cannot forge a log line.
     """
 
     def __init__(self, name: str) -> None:
@@ -135,6 +138,7 @@ class _Writer:
                 if self._waiting:
                     logger, record = self._waiting.popleft()
                     if self._is_news(record):
+                        _escape(record)
                         logger.handle(record)
         finally:
             self._ident = 0
@@ -152,6 +156,18 @@ class _Writer:
             self._said.clear()
         self._said[key] = (since, times + 1)
         return times < REPEATS_MAX
+
+
+def _escape(record: logging.LogRecord) -> None:
+    """Escape control characters. A record without any keeps its template, by which error trackers group records."""
+    # If an argument cannot be formatted, the handler fails in the same way, and `logging` reports that.
+    with suppress(Exception):
+        if not (message := record.getMessage()).isprintable():
+            record.msg, record.args = printable(message), ()
+    if record.exc_info:
+        trace = logging.Formatter().formatException(record.exc_info)
+        if (escaped := printable_lines(trace)) != trace:
+            record.exc_text = escaped
 
 
 def _gist(record: logging.LogRecord) -> tuple[str, str]:

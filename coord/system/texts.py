@@ -1,10 +1,12 @@
-"""Texts from users' files and environment, as editors, shells and containers leave them."""
+"""Reads text as editors, shells and containers leave it, and escapes it for logs and terminals."""
 
 from __future__ import annotations
 
 import codecs
 import os
+import re
 from collections.abc import Mapping
+from contextlib import suppress
 
 _MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
 
@@ -14,10 +16,42 @@ def decode(data: bytes) -> str:
     return data.decode(next((coding for mark, coding in _MARKS.items() if data.startswith(mark)), "utf-8"))
 
 
+def decode_settings(data: bytes) -> str:
+    """Decode a file with `#` comments. Comment lines may be in a legacy code page, as older Windows tools save them.
+    Raises ValueError, naming the line, if any other text is: the code page cannot be guessed."""
+    with suppress(UnicodeDecodeError):
+        return decode(data)
+    data = re.sub(rb"(?m)^[ \t]*#[^\r\n]*", b"", data)
+    try:
+        return data.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        line = error.object[: error.start].count(b"\n") + 1
+        raise ValueError(f"line {line} is not UTF-8 text. Save the file as UTF-8.") from None
+
+
 def variable(name: str, environment: Mapping[str, str] = os.environ) -> str | None:
     """The value of an environment variable; None if it is absent or empty, as a container's template may leave it. The
     quotes around it that `docker run --env-file` does not take away count for nothing."""
-    value = environment.get(name, "").strip()
-    if len(value) > 1 and value[0] == value[-1] and value[0] in "\"'":
-        value = value[1:-1]
-    return value or None
+    return unquote(environment.get(name, "").strip()) or None
+
+
+def unquote(text: str) -> str:
+    """Remove one pair of quotes around `text`, if it has them."""
+    return text[1:-1] if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" else text
+
+
+def split_list(text: str) -> list[str]:
+    """Split a list at commas and line breaks. Drops white space around items, and empty items."""
+    return [item for part in re.split(r"[,\r\n]", text) if (item := part.strip())]
+
+
+def printable(text: str) -> str:
+    """Return `text` with control characters, and all others that are not printable, written as Python escapes."""
+    if text.isprintable():
+        return text
+    return "".join(letter if letter.isprintable() else letter.encode("unicode_escape").decode() for letter in text)
+
+
+def printable_lines(text: str) -> str:
+    """Escape `text` like `printable`, but keep newlines and tabs."""
+    return re.sub(r"[^\n\t]+", lambda run: printable(run[0]), text)

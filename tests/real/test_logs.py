@@ -128,3 +128,19 @@ def test_what_is_below_the_level_costs_nothing(handler: Slow) -> None:
     Log("coord.test").warning("unheard")
     assert not handler.entered.is_set()
     logging.getLogger("coord.test").setLevel(logging.NOTSET)
+
+
+def test_control_characters_are_escaped(handler: Slow) -> None:
+    handler.gate.set()
+    log = Log("coord.test")
+    log.warning("lock %s is lost", "a\nERROR forged\x1b[2J")
+    log.warning("lock %s is lost", "plain")
+    try:
+        raise ValueError("\x1b[2J")
+    except ValueError:
+        log.exception("the job failed")
+    logs.flush(PATIENCE)
+    forged, plain, failure = handler.records
+    assert forged.getMessage() == "lock a\\nERROR forged\\x1b[2J is lost"
+    assert plain.msg == "lock %s is lost"
+    assert handler.format(failure).endswith("\nValueError: \\x1b[2J")

@@ -20,6 +20,7 @@ from typing import Any
 import coord._version as version
 from coord.errors import ConfigurationError
 from coord.system import forks
+from coord.system.platforms import check_platform
 
 #: The modules that wait for their parts.
 WAITING = ("coord.api.coordinator", "coord.client", "coord.node", "coord.opening")
@@ -33,10 +34,11 @@ _loaded = False
 
 def load_parts() -> None:
     """Load everything, unless that was done. ImportError if this process has begun with another release of coord than
-    is installed now."""
+    is installed now. Unsupported on Windows."""
     global _loaded
     if _loaded:
         return
+    check_platform()
     forks.set_hooks()
     with _guard.lock:
         if not _loaded:

@@ -45,7 +45,7 @@ print(*sorted(loaded & {"asyncio", "dataclasses", "logging", "msgpack", "prometh
 LIGHT = """
 coord coord._version coord.api coord.api.coordinator coord.client coord.errors coord.loading coord.metrics
 coord.metrics.default_registry coord.node coord.opening coord.raft coord.raft.roles coord.system coord.system.forks
-coord.system.interpreter
+coord.system.interpreter coord.system.platforms
 """
 
 

@@ -1,0 +1,17 @@
+"""Checks that coord can run on this operating system."""
+
+from __future__ import annotations
+
+import sys
+from importlib.util import find_spec
+
+from coord.errors import Unsupported
+
+
+def check_platform() -> None:
+    """Raise Unsupported on a system that is not POSIX. Call it before importing a module that needs POSIX."""
+    if sys.platform == "win32" or find_spec("fcntl") is None:
+        raise Unsupported(
+            "coord does not run on Windows. It needs POSIX file locks and Unix sockets. Run it in WSL (Windows "
+            "Subsystem for Linux) or in a Linux container."
+        )

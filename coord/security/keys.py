@@ -11,12 +11,15 @@ import re
 import stat
 from collections.abc import Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
+from itertools import takewhile
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from coord.errors import ConfigurationError
 from coord.security.permissions import NONE, USUAL, Rights, read_rights
 from coord.system.logs import Log
-from coord.system.texts import decode
+from coord.system.paths import expand_path
+from coord.system.texts import decode_settings
 from coord.transports.curve import KEY_BYTES, new_secret, public_of
 
 _log = Log("coord.net")
@@ -79,18 +82,20 @@ class Keys:
     def load(cls, path: str | os.PathLike[str], allowed: str | os.PathLike[str] | None = None) -> Keys:
         """Read the key that `coord keygen` wrote to `path`. The file must be readable by its owner alone.
 
-        allowed: a file with a line for each accepted key, `member NAME KEY` or `client NAME KEY`; "#" begins a comment.
-            Words after a client's key restrict the client: `read=PREFIX` and `write=PREFIX` to keys of the config map,
-            `lock=PREFIX` to locks and elections; `admin` lets it change the members. Changes of the file take effect
-            without a restart. None: all processes have the key in `path`.
+        allowed: a file with a line for each accepted key, `member NAME KEY` or `client NAME KEY`. A word that starts
+            with "#" begins a comment. Words after a client's key restrict the client: `read=PREFIX` and `write=PREFIX`
+            to keys of the config map, `lock=PREFIX` to locks and elections; `admin` lets it change the members. Changes
+            of the file take effect without a restart. None: all processes have the key in `path`.
 
-        ConfigurationError says what is wrong with a file.
+        A leading `~` in either path is expanded. Raises ConfigurationError for an invalid file.
         """
-        keys = cls(_read_secret(os.fspath(path)))
+        keys = cls(_read_secret(expand_path(path)))
         if allowed is not None:
-            keys._path = os.fspath(allowed)
-            keys._entries = _read_list(keys._path)
+            # Absolute, so that revocations still arrive after the process changes its working directory.
+            keys._path = str(Path(expand_path(allowed)).absolute())
+            # The stamp comes first, so that `refresh` notices a change made during the read.
             keys._stamp = _stamp(keys._path)
+            keys._entries = _read_list(keys._path)
         return keys
 
     def refresh(self) -> None:
@@ -235,7 +240,7 @@ def _read_secret(path: str) -> str:
             f"it can impersonate this process; run chmod 600 {path} (a Secret of Kubernetes: defaultMode 0440, and "
             "an fsGroup), and replace the key unless you trust them all"
         )
-    lines = [words for _, words in _lines(text)]
+    lines = [words for _, words in _lines(text, path)]
     if len(lines) != 1 or len(lines[0]) != 1 or not _KEY.fullmatch(lines[0][0]):
         raise ConfigurationError(f"{path} holds no secret key: expected one line of {_A_KEY}")
     return lines[0][0]
@@ -246,7 +251,7 @@ def _read_list(path: str) -> list[_Entry]:
     if found.st_mode & 0o022:
         raise ConfigurationError(f"{path} can be changed by others than its owner: chmod go-w {path}")
     entries = []
-    for number, words in _lines(text):
+    for number, words in _lines(text, path):
         where = f"{path}:{number}"
         if len(words) < 3 or words[0] not in _ROLES:
             raise ConfigurationError(f"{where}: expected 'member NAME KEY' or 'client NAME KEY'")
@@ -262,19 +267,24 @@ def _read(path: str) -> tuple[str, os.stat_result]:
         with open(path, "rb") as file:
             data = file.read(_FILE_BYTES_MAX + 1)
             found = os.fstat(file.fileno())
-        if len(data) > _FILE_BYTES_MAX:
-            raise ConfigurationError(f"{path} is too long for a list of keys")
-        return decode(data), found
-    except UnicodeDecodeError as error:
-        raise ConfigurationError(f"{path} is no text: expected what coord keygen writes") from error
     except OSError as error:
         raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
+    if len(data) > _FILE_BYTES_MAX:
+        raise ConfigurationError(f"{path} is too long for a list of keys")
+    try:
+        return decode_settings(data), found
+    except ValueError as error:
+        raise ConfigurationError(f"{path}: {error}") from error
 
 
-def _lines(text: str) -> Iterable[tuple[int, list[str]]]:
-    """Number and words of each line that has any. A comment begins with "#"."""
-    for number, line in enumerate(text.splitlines(), 1):
-        if words := line.partition("#")[0].split():
+def _lines(text: str, path: str) -> Iterable[tuple[int, list[str]]]:
+    """Yield the number and the words of each line that has any, without comments."""
+    # Not `splitlines`: it also splits at characters that editors show within a line, which would end a comment early.
+    for number, line in enumerate(re.split(r"\r\n?|\n", text), 1):
+        words = list(takewhile(lambda word: not word.startswith("#"), line.split()))
+        if any(_KEY.fullmatch(word.partition("#")[0]) for word in words if "#" in word):
+            raise ConfigurationError(f"{path}:{number}: '#' directly follows a key. Put a space before a comment.")
+        if words:
             yield number, words
 
 

@@ -62,7 +62,7 @@ def write(text: str, mode: int = 0o600) -> Callable[[Path], None]:
         (write(f"{A_KEY}\n{A_KEY}\n"), "holds no secret key"),
         (write("-----BEGIN PRIVATE KEY-----"), "holds no secret key"),
         (write("00" * 32), "this key is published"),
-        (lambda path: path.write_bytes(b"\xff" * 64), "is no text"),
+        (lambda path: path.write_bytes(b"\xff" * 64), "line 1 is not UTF-8 text"),
         (lambda path: path.write_bytes(b" " * (2 << 20)), "is too long"),
         (lambda path: path.mkdir(), "cannot be read"),
         (lambda path: None, "cannot be read"),

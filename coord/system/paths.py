@@ -1,0 +1,38 @@
+"""Expands `~` in the paths that users configure."""
+
+from __future__ import annotations
+
+import os
+
+from coord.errors import ConfigurationError
+
+
+def expand_path(path: str | os.PathLike[str]) -> str:
+    """Return `path` with a leading `~` or `~user` replaced by that home directory. Other paths are unchanged.
+
+    Raises ConfigurationError if the home directory is unknown, or if the unexpanded path holds data in the working
+    directory. Ignoring that data could start a second group, or reset a fence.
+    """
+    given = os.fspath(path)
+    if given[:1] != "~":
+        return given
+    expanded = os.path.expanduser(given)
+    if expanded == given:
+        raise ConfigurationError(
+            f"Cannot expand {given!r}: no home directory is known for {given.partition('/')[0]!r}. "
+            "Use an absolute path."
+        )
+    if _holds_data(given) and os.path.realpath(given) != os.path.realpath(expanded):
+        raise ConfigurationError(
+            f"The path {given!r} is ambiguous. It expands to {expanded!r}, but {os.path.abspath(given)!r}, with a "
+            "literal '~' in its name, already holds data. Set the absolute path of the one you mean, or stop every "
+            f"process that uses the data and move it to {expanded!r}."
+        )
+    return expanded
+
+
+def _holds_data(path: str) -> bool:
+    try:
+        return bool(os.listdir(path))
+    except OSError:  # a file, an unreadable directory, or nothing
+        return os.path.exists(path)

@@ -1,0 +1,62 @@
+"""Parsing the list of allowed keys never widens a permission."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from coord.errors import ConfigurationError
+from coord.security.keys import Keys, generate
+from coord.security.permissions import NONE, Rights
+
+CLIENT = "c1" * 32
+MEMBER = f"member a {'a1' * 32}\n"
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    generate("key")
+    Path("allowed").touch(0o600)
+
+
+def load(line: str, encoding: str = "utf-8") -> Keys:
+    Path("allowed").write_text(MEMBER + line, encoding=encoding)
+    return Keys.load("key", "allowed")
+
+
+def rights(keys: Keys) -> Rights | None:
+    return keys.rights(bytes.fromhex(CLIENT), "w~1")
+
+
+@pytest.mark.parametrize(
+    ("words", "prefix"),
+    [("write=#general/", "#general/"), ("write=chat/#1/ # admin", "chat/#1/"), ("write=a\t#admin", "a")],
+)
+def test_a_comment_starts_only_after_white_space(words: str, prefix: str) -> None:
+    assert rights(load(f"client w {CLIENT} {words}")) == Rights((), (prefix,), (), False)
+
+
+def test_a_hash_directly_after_the_key_is_refused() -> None:
+    with pytest.raises(ConfigurationError, match="allowed:2: '#' directly follows a key"):
+        load(f"client w {CLIENT}#read=a")
+
+
+@pytest.mark.parametrize("separator", "\v\f\x1c\x85\u2028")
+def test_only_a_line_end_ends_a_comment(separator: str) -> None:
+    assert rights(load(f"# revoked:{separator}client w {CLIENT}")) == NONE
+
+
+def test_a_revocation_arrives_after_a_change_of_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    keys = load(f"client w {CLIENT}")
+    monkeypatch.chdir("/")
+    (tmp_path / "allowed").write_text(MEMBER)
+    keys.refresh()
+    assert rights(keys) == NONE
+
+
+def test_a_windows_code_page_is_accepted_in_comment_lines_only() -> None:
+    assert rights(load(f"# café\r\nclient w {CLIENT} read=a\r\n", "cp1252")) == Rights(("a",), (), (), False)
+    with pytest.raises(ConfigurationError, match="allowed: line 3 is not UTF-8"):
+        load(f"# café\r\nclient w {CLIENT} read=café\r\n", "cp1252")

@@ -18,6 +18,7 @@ from contextlib import AbstractContextManager, closing, contextmanager
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from coord.errors import ConfigurationError, StaleToken, Unavailable
+from coord.system.paths import expand_path
 
 if TYPE_CHECKING:
     import sqlite3
@@ -442,7 +443,7 @@ class _SqliteFile:
         if not 0 <= timeout <= TIMEOUT_MAX:
             raise ConfigurationError(f"timeout={timeout!r}: must be 0 to {TIMEOUT_MAX:g} seconds, such as {TIMEOUT:g}")
         #: Absolute, so that it stays this file when the process changes its directory.
-        self._path = os.path.abspath(path)
+        self._path = os.path.abspath(expand_path(path))
         self._timeout = timeout
         self._table = _Table(table, "qmark")
 

@@ -9,6 +9,8 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from coord.errors import ConfigurationError
+from coord.system.paths import expand_path
+from coord.system.texts import decode
 
 _PORT = 2379
 _ADDRESS = re.compile(r"(etcds?)://(?:([^/?]*)@)?([^/?@]+)/?(?:\?(.*))?")
@@ -34,7 +36,7 @@ def parse(text: str) -> Address:
         raise _refused("expected one as 'etcd://10.0.0.5:2379,10.0.0.6:2379', without a path")
     scheme, login, servers, query = found.groups("")
     pairs = [pair.partition("=") for pair in query.split("&") if pair]
-    files = {name: unquote(path) for name, _, path in pairs}
+    files = {name: expand_path(unquote(path)) for name, _, path in pairs}
     if files.keys() - _TLS_FILES - {"password_file"} or not all(files.values()):
         raise _refused("after '?' there may be ca=, cert=, key= and password_file=, each with a path")
     if scheme == "etcd" and files.keys() & _TLS_FILES:
@@ -44,7 +46,7 @@ def parse(text: str) -> Address:
     user, _, password = map(unquote, login.partition(":"))
     try:
         if "password_file" in files:
-            password = Path(files["password_file"]).read_text(encoding="utf-8").rstrip("\r\n")
+            password = decode(Path(files["password_file"]).read_bytes()).rstrip("\r\n")
         tls = _tls(files) if scheme == "etcds" else None
     except (OSError, ValueError) as error:
         raise _refused(f"one of the files {sorted(files.values())} cannot be used: {error}") from error

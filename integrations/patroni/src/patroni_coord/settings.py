@@ -12,6 +12,8 @@ from typing import Any, Literal
 import yaml
 
 import coord
+from coord.system.paths import expand_path
+from coord.system.texts import split_list
 
 _PREFIX = "PATRONI_COORD_"
 #: What Patroni copies into the section of every store.
@@ -87,6 +89,10 @@ def _text(value: object) -> str:
     return value.strip()
 
 
+def _path(value: object) -> str:
+    return expand_path(_text(value))
+
+
 def _address(value: object) -> str:
     if not isinstance(value, str) or ":" not in value:
         raise ValueError("expected host and port, as 10.0.0.1:7400")
@@ -95,7 +101,7 @@ def _address(value: object) -> str:
 
 
 def _addresses(value: object) -> list[str]:
-    listed = value.split(",") if isinstance(value, str) else value
+    listed = split_list(value) if isinstance(value, str) else value
     if not isinstance(listed, list) or not listed:
         raise ValueError("expected a list of addresses, as [10.0.0.1:7400, 10.0.0.2:7400, 10.0.0.3:7400]")
     addresses = [_address(each) for each in listed]
@@ -147,11 +153,11 @@ _READERS: dict[str, Callable[[object], Any]] = {
     "seeds": _addresses,
     "bind": _address,
     "advertise": _address,
-    "data_dir": _text,
+    "data_dir": _path,
     "expect": _count,
     "group": _text,
-    "key": _text,
-    "allowed": _text,
+    "key": _path,
+    "allowed": _path,
     "insecure": _flag,
     "mode": _mode,
     "leave_on_stop": _flag,

@@ -14,6 +14,7 @@ from coord.peer_list import MEMBERS_MAX, DnsName
 from coord.raft.membership import is_long, is_name, membership_of
 from coord.raft.membership_changes import fits
 from coord.system.logs import Log
+from coord.system.texts import split_list
 from coord.transports.address import is_lent, is_local, leads_to, parse_bind, parse_peer
 
 _log = Log("coord.host")
@@ -88,7 +89,7 @@ def check_expect(expect: int | None, peers: int | None) -> None:
 
 def split_seeds(seeds: Sequence[str] | str) -> Sequence[str]:
     """The addresses, not yet checked."""
-    return [part.strip() for part in seeds.split(",")] if isinstance(seeds, str) else seeds
+    return split_list(seeds) if isinstance(seeds, str) else seeds
 
 
 def check_seeds(seeds: Sequence[str] | str, own: str, expect: int | None, join: bool) -> Seeds:

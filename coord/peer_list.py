@@ -19,6 +19,7 @@ from itertools import product
 from coord.errors import ConfigurationError, Unavailable
 from coord.raft.membership import is_name
 from coord.system.clock import clock
+from coord.system.texts import split_list, variable
 from coord.transports.address import endpoint_of, parse_peer
 
 ENVIRONMENT = "COORD_PEERS"
@@ -73,7 +74,7 @@ class DnsName:
 def read(text: str, field: str = "peers", environment: Mapping[str, str] | None = None) -> Peers | DnsName:
     """Read `text` without asking a name server. ConfigurationError names `field`, the mistake, and a text that works.
 
-    - `a=tcp://10.0.0.1:7400,b=...`: names and addresses.
+    - `a=tcp://10.0.0.1:7400,b=...`: names and addresses, separated by commas or line breaks.
     - `app-{0..2}.app:7400`: the hosts `app-0.app`, `app-1.app` and `app-2.app`; the first part of a host name is the
       member's name. With names of your own, as in `n{0..2}=tcp://10.0.0.{4..6}:7400`, both sides count up together.
     - `env:NAME`, or `env:` for COORD_PEERS: the text in that environment variable.
@@ -81,12 +82,12 @@ def read(text: str, field: str = "peers", environment: Mapping[str, str] | None 
     """
     text = text.strip()
     if text.startswith("env:"):
-        variable = text[len("env:") :] or ENVIRONMENT
-        value = (os.environ if environment is None else environment).get(variable, "").strip()
+        name = text[len("env:") :] or ENVIRONMENT
+        value = variable(name, os.environ if environment is None else environment)
         if not value or value.startswith("env:"):
             what = "is not set" if not value else f"is {value!r}, which names another one"
-            raise ConfigurationError(f"{field}: the environment variable {variable} {what}; in it, {_EXAMPLES}")
-        return read(value, f"{field}, by the environment variable {variable}")
+            raise ConfigurationError(f"{field}: the environment variable {name} {what}; in it, {_EXAMPLES}")
+        return read(value, f"{field}, by the environment variable {name}")
     if text.startswith("dns+"):
         return _read_dns(text, field)
     return Peers(_read_list(text, field), field)
@@ -104,7 +105,7 @@ def find(peers: str, timeout: float = RESOLVE_SECONDS, field: str = "peers") -> 
 
 def _read_list(text: str, field: str) -> dict[str, str]:
     peers: dict[str, str] = {}
-    for part in filter(None, (part.strip() for part in text.split(","))):
+    for part in split_list(text):
         for name, address in _expand(part, field):
             if name in peers:
                 raise ConfigurationError(f"{field}: {name!r} is named twice; each member needs a name of its own")
@@ -118,7 +119,7 @@ def _read_list(text: str, field: str) -> dict[str, str]:
 
 def _expand(part: str, field: str) -> Iterator[tuple[str, str]]:
     """The members that one part of a list stands for."""
-    name, separator, address = part.partition("=")
+    name, separator, address = map(str.strip, part.partition("="))
     if separator and (not name or not address):
         raise ConfigurationError(f"{field}: {part!r} is not NAME=ADDRESS; {_EXAMPLES}")
     if not separator:

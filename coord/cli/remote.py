@@ -15,8 +15,10 @@ from coord.control.client import ControlClient
 from coord.control.listener import Listener, address_in
 from coord.control.server import ControlServer
 from coord.engine.loop import Loop
+from coord.errors import ConfigurationError
 from coord.remote.engine import Remote
 from coord.security.keys import Keys
+from coord.system.texts import split_list
 
 #: Seconds to find a member; and to answer what is still under way when the command ends.
 _START_SECONDS, _END_SECONDS = 10.0, 1.0
@@ -37,12 +39,13 @@ class Attached(ControlClient):
 
     def __init__(self, endpoints: str, *, group: str | None, key: str | None, allowed: str | None) -> None:
         """endpoints: addresses of members, separated by commas. Raises the errors of `Client.start`."""
+        if allowed and key is None:
+            raise ConfigurationError("--key is missing. A client with a list of allowed keys needs its own key.")
         with ExitStack() as stack:
             directory = tempfile.mkdtemp(prefix="coord-")
             stack.callback(shutil.rmtree, directory, ignore_errors=True)
             keys = None if key is None else Keys.load(key, allowed)
-            addresses = [address.strip() for address in endpoints.split(",") if address.strip()]
-            client = _UnwatchedClient(addresses, group=group or "coord", keys=keys).start(_START_SECONDS)
+            client = _UnwatchedClient(split_list(endpoints), group=group or "coord", keys=keys).start(_START_SECONDS)
             stack.callback(client.stop)
             server = ControlServer(client, Listener(address_in(directory)))
             stack.callback(server.close, _END_SECONDS)

@@ -6,9 +6,10 @@ What must not live here: what the settings mean and most of their checks (`coord
 from __future__ import annotations
 
 import argparse
-import json
+import re
 import sys
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, fields
 from typing import Any
 
@@ -16,7 +17,8 @@ import coord.peer_list as peer_list
 from coord.errors import ConfigurationError
 from coord.options import Options
 from coord.peer_list import DnsName
-from coord.system.texts import decode, variable
+from coord.system.paths import expand_path
+from coord.system.texts import decode_settings, split_list, unquote, variable
 
 #: Settings whose value is a text, each with the help of its flag. In the environment they are COORD_NAME and so on.
 TEXTS = {
@@ -47,6 +49,10 @@ _METAVARS = {
     "seeds": "LIST",
 }
 _NAMES = {*TEXTS, *SWITCHES, "expect", "peers", "options"}
+_BOOLEANS = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
+_OPTION_DEFAULTS = {field.name: field.default for field in fields(Options)}
+#: One item of COORD_OPTIONS. White space and commas separate items, except around "=" and within brackets.
+_OPTION = re.compile(r"[^\s,=]*\s*=\s*(?:[\[(][^\])]*[\])]|[^\s,])*|[^\s,]+")
 
 
 @dataclass(frozen=True)
@@ -91,7 +97,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         dest="options",
         metavar="NAME=VALUE",
         action="append",
-        help="a field of coord.Options, its value as JSON: heartbeat=0.1, election_timeout=[1,2]; may be repeated "
+        help="a field of coord.Options: heartbeat=0.1, election_timeout=[1,2]; may be repeated "
         "(COORD_OPTIONS, separated by spaces)",
     )
     for name, text in SWITCHES.items():
@@ -111,23 +117,26 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def settings_of(args: argparse.Namespace, environment: Mapping[str, str]) -> NodeSettings:
     """The settings; ConfigurationError says what is wrong, and where it was read."""
     path = args.config or variable("COORD_CONFIG", environment)
-    found = _read_file(path) if path else {}
+    found = _read_file(expand_path(path)) if path else {}
     found.update(_from_environment(environment))
     found.update(_from_flags(args))
     if not found.get("data_dir"):
         raise ConfigurationError(
             "data_dir is missing: give --data-dir DIR, or set COORD_DATA_DIR; the log is kept there"
         )
+    found["data_dir"] = expand_path(found["data_dir"])
     if found.get("allowed") and not found.get("key"):
         raise ConfigurationError(
             "key is missing: a member with a list of allowed keys needs a key of its own; see coord keygen"
         )
     options = found.pop("options", {})
-    known = {field.name for field in fields(Options)}
     for name in options:
-        if name not in known:
-            raise ConfigurationError(f"there is no option {name!r}; there are {', '.join(sorted(known))}")
-    return NodeSettings(options=Options(**options), **found)
+        if name not in _OPTION_DEFAULTS:
+            raise ConfigurationError(f"there is no option {name!r}; there are {', '.join(sorted(_OPTION_DEFAULTS))}")
+    try:
+        return NodeSettings(options=Options(**options), **found)
+    except OverflowError as error:
+        raise ConfigurationError(f"an option is out of range: {error}") from error
 
 
 def _from_flags(args: argparse.Namespace) -> dict[str, Any]:
@@ -148,16 +157,16 @@ def _from_environment(environment: Mapping[str, str]) -> dict[str, Any]:
     if peers := variable("COORD_PEERS", environment):
         found["peers"] = parse_peers(peers, "COORD_PEERS")
     if options := variable("COORD_OPTIONS", environment):
-        found["options"] = _parse_options(options.split(), "COORD_OPTIONS")
+        found["options"] = _parse_options(_OPTION.findall(options), "COORD_OPTIONS")
     for name in SWITCHES:
         if value := variable(f"COORD_{name.upper()}", environment):
-            if value not in ("0", "1"):
-                raise ConfigurationError(f"COORD_{name.upper()}={value!r}: expected 0 or 1")
-            found[name] = value == "1"
+            if value.lower() not in _BOOLEANS:
+                raise ConfigurationError(f"COORD_{name.upper()}={value!r}: expected true or false")
+            found[name] = _BOOLEANS[value.lower()]
     if expect := variable("COORD_EXPECT", environment):
-        if not expect.isdecimal():
+        found["expect"] = _parse_number(expect)
+        if not isinstance(found["expect"], int):
             raise ConfigurationError(f"COORD_EXPECT={expect!r}: expected a number of members")
-        found["expect"] = int(expect)
     return found
 
 
@@ -169,17 +178,29 @@ def parse_peers(text: str, where: str) -> Mapping[str, str] | DnsName:
 def _parse_options(parts: Iterable[str], where: str) -> dict[str, Any]:
     options: dict[str, Any] = {}
     for part in parts:
-        name, separator, text = part.partition("=")
+        name, separator, text = map(str.strip, part.partition("="))
         if not separator:
             raise ConfigurationError(f"{where}: {part!r} is not NAME=VALUE; write for example heartbeat=0.1")
         if name in options:
             raise ConfigurationError(f"{where}: {name!r} is given twice")
-        try:
-            options[name] = json.loads(text)
-        except ValueError:
-            # Not JSON but a plain word, as in fsync=inline.
-            options[name] = text
+        options[name] = _parse_option(unquote(text), _OPTION_DEFAULTS.get(name))
     return options
+
+
+def _parse_option(text: str, default: object) -> object:
+    """Convert `text` to the type of the option's default. If that fails, leave it for `Options` to reject."""
+    if isinstance(default, bool):
+        return _BOOLEANS.get(text.lower(), text)
+    if isinstance(default, tuple):
+        return [_parse_number(item) for item in split_list(text.strip("[]()"))]
+    return _parse_number(text)
+
+
+def _parse_number(text: str) -> object:
+    for kind in (int, float):
+        with suppress(ValueError):
+            return kind(text)
+    return text
 
 
 def _read_file(path: str) -> dict[str, Any]:
@@ -189,8 +210,12 @@ def _read_file(path: str) -> dict[str, Any]:
         if name not in _NAMES:
             raise ConfigurationError(f"{path}: there is no setting {name!r}; there are {', '.join(sorted(_NAMES))}")
         wanted = bool if name in SWITCHES else int if name == "expect" else str if name in TEXTS else dict
+        if type(value) is str and "\0" in value:
+            raise ConfigurationError(f"{path}: {name} contains a NUL character")
         if name == "peers" and type(value) is str:
             found[name] = parse_peers(value, f"{path}: peers")
+        elif name == "metrics" and type(value) is int:
+            found[name] = str(value)
         elif type(value) is not wanted and (name, type(value)) != ("seeds", list):
             raise ConfigurationError(f"{path}: {name} is a {type(value).__name__}; expected {_KINDS[wanted]}")
     return found
@@ -205,9 +230,9 @@ def _load_toml(path: str) -> dict[str, Any]:
 
         try:
             with open(path, "rb") as file:
-                return tomllib.loads(decode(file.read()))
+                return tomllib.loads(decode_settings(file.read()))
         except OSError as error:
             raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
-        except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+        except (ValueError, RecursionError) as error:
             raise ConfigurationError(f"{path} is not TOML: {error}") from error
     raise ConfigurationError("--config needs Python 3.11 or later; give flags or environment variables instead")

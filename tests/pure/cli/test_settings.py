@@ -10,6 +10,7 @@ import pytest
 
 from coord.cli.settings import NodeSettings, add_arguments, parse_peers, settings_of
 from coord.errors import ConfigurationError
+from coord.node_arguments import split_seeds
 from coord.options import Options
 
 needs_toml = pytest.mark.skipif(sys.version_info < (3, 11), reason="tomllib came with Python 3.11")
@@ -96,6 +97,7 @@ def test_a_flag_goes_before_the_environment_and_that_before_the_file(tmp_path: P
         ("name = ", "is not TOML"),
         ("port = 1", "there is no setting 'port'; there are advertise, allowed, bind"),
         ("name = 1", "name is a int; expected text"),
+        ('data_dir = "\\u0000"', "data_dir contains a NUL character"),
         ("insecure = 'yes'", "insecure is a str; expected true or false"),
         ("peers = ['a']", "peers is a list; expected a table"),
         ("[peers]\na = 'x'\na = 'y'", "is not TOML"),
@@ -137,9 +139,48 @@ def test_flags_that_are_wrong(flags: tuple[str, ...], problem: str) -> None:
 
 
 def test_an_environment_that_is_wrong() -> None:
-    assert "COORD_INSECURE='yes': expected 0 or 1" in refusal(COORD_DATA_DIR="/d", COORD_INSECURE="yes")
+    assert "COORD_INSECURE='2': expected true or false" in refusal(COORD_DATA_DIR="/d", COORD_INSECURE="2")
     assert "COORD_PEERS: 'b' is named twice" in refusal(COORD_DATA_DIR="/d", COORD_PEERS="b=x,b=y")
 
 
 def test_an_address_may_hold_an_equals_sign() -> None:
     assert parse_peers("a=ipc:///run/x=y", "--peers") == {"a": "ipc:///run/x=y"}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "lease_reads=True election_timeout=[1.0, 2.0] heartbeat=.1 fsync=inline",
+        "lease_reads=on, election_timeout=(1, 2), heartbeat=0.1, fsync='inline',",
+        'lease_reads = 1\r\nelection_timeout = [ 1, 2 ]\r\nheartbeat = 1e-1\r\nfsync = "inline"\r\n',
+    ],
+)
+def test_options_in_ordinary_spellings(text: str) -> None:
+    expected = Options(lease_reads=True, election_timeout=(1.0, 2.0), heartbeat=0.1, fsync="inline")
+    assert read("-d", "/d", COORD_OPTIONS=text).options == expected
+
+
+@pytest.mark.parametrize(("text", "value"), [("true", True), ("Yes", True), ("False", False), ("OFF", False)])
+def test_booleans_in_ordinary_spellings(text: str, value: bool) -> None:
+    found = read("-d", "/d", "--option", f"lease_reads={text}", COORD_LEAVE_ON_STOP=text)
+    assert (found.options.lease_reads, found.leave_on_stop) == (value, value)
+
+
+def test_lists_with_line_breaks_and_a_trailing_comma(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert split_seeds("ipc:///a\r\nipc:///b,") == ["ipc:///a", "ipc:///b"]
+    monkeypatch.setenv("MEMBERS", '"a = ipc:///a\r\nb = ipc:///b,"')
+    assert parse_peers("env:MEMBERS", "--peers") == {"a": "ipc:///a", "b": "ipc:///b"}
+
+
+@needs_toml
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+def test_a_file_as_people_save_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / "node.toml").write_text('# café\r\nmetrics = 9464\r\ndata_dir = "~/a"\r\n', encoding=encoding)
+    found = read(COORD_CONFIG="~/node.toml")
+    assert (found.metrics, found.data_dir) == ("9464", f"{tmp_path}/a")
+
+
+def test_huge_numbers_are_refused() -> None:
+    assert "out of range" in refusal("-d", "/d", "--option", f"heartbeat={'9' * 400}")
+    assert "expected a number of members" in refusal("-d", "/d", COORD_EXPECT="9" * 5000)

@@ -6,13 +6,15 @@ What must not live here: how the node is asked (`coord.control.protocol`), what 
 from __future__ import annotations
 
 import argparse
-import json
 import sys
 from typing import Any
 
 from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
-from coord.cli.output import complain, print_json, printable, show_value
+from coord.cli.json_values import from_json
+from coord.cli.output import complain, print_json, print_value, printable, show_value
 from coord.control.errors import FAILED, OK, TIMEOUT, USAGE, CommandError
+from coord.machine.values import encode_value
+from coord.system.texts import decode
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -78,13 +80,8 @@ def print_entry(args: argparse.Namespace, entry: dict[str, Any] | None) -> int:
         print_json(entry)
     elif args.json:
         print_json(value)
-    elif isinstance(value, bytes):
-        sys.stdout.flush()
-        sys.stdout.buffer.write(value)
-    elif isinstance(value, str):
-        print(value)
     else:
-        print(show_value(value))
+        print_value(value)
     return OK
 
 
@@ -101,31 +98,33 @@ def put(args: argparse.Namespace) -> int:
 
 def value_of(args: argparse.Namespace) -> Any:
     """The value to put, from the command line or from stdin."""
-    text = args.value
-    if text == "-":
-        if sys.stdin.isatty():
-            raise CommandError("VALUE is -, so the value has to be piped into stdin", USAGE)
-        data = sys.stdin.buffer.read()
+    data = _read_stdin() if args.value == "-" else args.value.encode()
+    if args.json:
         try:
-            text = data.decode()
-        except UnicodeDecodeError:
-            if args.json:
-                raise CommandError("what came from stdin is not JSON: it is not UTF-8", USAGE) from None
-            return data
-    if not args.json:
-        if _looks_like_json(text):
-            complain(f"{args.key!r} is the text {text!r} now, not what it looks like; for that, use --json")
-        return text
+            value = from_json(decode(data))
+        except ValueError as error:
+            raise CommandError(f"VALUE is not JSON: {error}; leave --json out to put it as text", USAGE) from error
+        encode_value(value)  # names the part that cannot be stored
+        return value
     try:
-        return json.loads(text)
-    except ValueError as error:
-        raise CommandError(f"VALUE is not JSON: {error}; leave --json out to put it as text", USAGE) from error
+        text = data.decode()
+    except UnicodeDecodeError:
+        return data
+    if _looks_like_json(text):
+        complain(f"{args.key!r} is the text {text!r} now, not what it looks like; for that, use --json")
+    return text
+
+
+def _read_stdin() -> bytes:
+    if sys.stdin is None or sys.stdin.isatty():
+        raise CommandError("VALUE is -, so the value has to be piped into stdin", USAGE)
+    return sys.stdin.buffer.read()
 
 
 def _looks_like_json(text: str) -> bool:
     """Whether a program would rather expect a number, a flag, null, a list or an object: `false` as a text is true."""
     try:
-        return not isinstance(json.loads(text), str)
+        return not isinstance(from_json(text), str)
     except ValueError:
         return False
 

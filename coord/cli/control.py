@@ -6,6 +6,7 @@ import argparse
 
 from coord.control.client import ControlClient, control_address
 from coord.control.errors import USAGE, CommandError
+from coord.system.paths import expand_path
 from coord.system.texts import variable
 from coord.transports.address import Address
 
@@ -55,10 +56,16 @@ def seconds(text: str) -> float:
     return value
 
 
+def data_dir_variable() -> str | None:
+    """Return the path in COORD_DATA_DIR, or None if it is not set."""
+    path = variable("COORD_DATA_DIR")
+    return path and expand_path(path)
+
+
 def addresses_of(data_dirs: list[str], controls: list[str]) -> list[Address]:
     """The nodes named by flags, or else the one named by the environment."""
     if not data_dirs and not controls:
-        return [control_address(variable("COORD_CONTROL"), variable("COORD_DATA_DIR"))]
+        return [control_address(variable("COORD_CONTROL"), data_dir_variable())]
     return [control_address(None, data_dir) for data_dir in data_dirs] + [control_address(c, None) for c in controls]
 
 

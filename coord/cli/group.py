@@ -9,7 +9,7 @@ import argparse
 import time
 
 from coord.cli.control import add_node_arguments, add_timeout, client_of
-from coord.cli.output import print_json, printable, table
+from coord.cli.output import print_json, table
 from coord.cli.status import UNKNOWN, for_json
 from coord.control.errors import NO_QUORUM, OK, CommandError
 
@@ -77,7 +77,7 @@ def history(args: argparse.Namespace) -> int:
         print_json(changes)
         return OK
     rows = [
-        [_moment(change["at"]), str(change["term"]), change["leader"], printable(change["reason"]) or UNKNOWN]
+        [_moment(change["at"]), str(change["term"]), change["leader"], change["reason"] or UNKNOWN]
         for change in changes
     ]
     for line in table(("SINCE", "TERM", "LEADER", "WHY"), rows, frozenset(("TERM",))):

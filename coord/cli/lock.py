@@ -15,7 +15,7 @@ from typing import Any
 from coord.cli.child import Child, Signals, find
 from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
 from coord.cli.init import leave_process_1
-from coord.cli.output import complain, print_json, printable, table
+from coord.cli.output import complain, print_json, table
 from coord.cli.session import HOW_IT_ENDS as HOW_A_SESSION_ENDS
 from coord.cli.session import end_all, sessions
 from coord.cli.supervisor import HOW_IT_ENDS, Lost, Supervisor, add_grace, ask_for_hold, say
@@ -114,10 +114,10 @@ def _rows(lock: dict[str, Any]) -> list[list[str]]:
     delayed = f"{lock['delayed_s']:.1f}s" if lock["delayed_s"] else "-"
     rest = [[str(lock["waiting"]), delayed]]
     holders = [
-        [printable(holder["owner"]), str(holder["token"]), str(holder["slot"]), f"{holder['held_s']:.1f}s"]
+        [holder["owner"], str(holder["token"]), str(holder["slot"]), f"{holder['held_s']:.1f}s"]
         for holder in lock["holders"]
     ] or [["-"] * 4]
-    first = [printable(lock["name"]), lock["mode"], str(lock["permits"])]
+    first = [lock["name"], lock["mode"], str(lock["permits"])]
     return [
         [*(first if number == 0 else [""] * 3), *holder, *(rest[0] if number == 0 else [""] * 2)]
         for number, holder in enumerate(holders)

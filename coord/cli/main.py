@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import argparse
 import importlib
+import io
 import os
 import sys
 from collections.abc import Sequence
 
 from coord._version import __version__
 from coord.cli.output import EXIT_CODES, INTERRUPTED, complain
+from coord.cli.parser import Parser
 from coord.control.errors import FAILED, USAGE, CommandError, exit_code
 from coord.errors import CoordError
+from coord.system.platforms import check_platform
 
 #: The module of each subcommand. Its `add_parser` adds all subcommands of the module, each with a `func` that takes the
 #: parsed arguments and returns the exit code.
@@ -91,6 +94,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     # descriptors.
     sys.stdout = sys.stdout or os.fdopen(os.open(os.devnull, os.O_WRONLY), "w")
     sys.stderr = sys.stderr or os.fdopen(os.open(os.devnull, os.O_WRONLY), "w")
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        # As on stderr: a name that the locale cannot encode must not end the command.
+        sys.stdout.reconfigure(errors="backslashreplace")
     try:
         return _run(arguments)
     except KeyboardInterrupt:
@@ -101,6 +107,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except CoordError as error:
         complain(error)
         return exit_code(error)
+    except UnicodeEncodeError as error:  # Python keeps invalid bytes of arguments and variables as lone surrogates
+        complain(f"{error.object.strip()!r} is not valid UTF-8. Check the encoding of the terminal or script.")
+        return USAGE
     except OSError as error:  # last, as some of the errors above are OSErrors too
         # Python flushes stdout once more at exit, which must not fail again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
@@ -116,7 +125,9 @@ def _run(arguments: Sequence[str]) -> int:
         if not arguments:
             parser.print_help(sys.stderr)
             return USAGE
-        args = parser.parse_args(arguments)
+        if arguments[0].startswith("-") and not arguments[0].startswith(("-h", "--h", "--v")):
+            parser.error(f"{arguments[0]!r} comes before the command. Write 'coord COMMAND [options]'.")
+        args = parser.parse(arguments)
         code: int = args.func(args)
         return code
     finally:
@@ -124,8 +135,9 @@ def _run(arguments: Sequence[str]) -> int:
         sys.stdout.flush()
 
 
-def parser_of(arguments: Sequence[str]) -> argparse.ArgumentParser:
+def parser_of(arguments: Sequence[str]) -> Parser:
     """The parser. If `arguments` begin with a subcommand, only that subcommand's module is imported, else all are."""
+    check_platform()
     parser, subparsers = _parser()
     first = arguments[0] if arguments else ""
     modules = [COMMANDS[first]] if first in COMMANDS else dict.fromkeys(COMMANDS.values())
@@ -134,7 +146,7 @@ def parser_of(arguments: Sequence[str]) -> argparse.ArgumentParser:
     return parser
 
 
-def overview() -> argparse.ArgumentParser:
+def overview() -> Parser:
     """A parser that knows the subcommands by name alone, for arguments that begin with none."""
     parser, subparsers = _parser()
     for name, text in _ABOUT.items():
@@ -142,8 +154,8 @@ def overview() -> argparse.ArgumentParser:
     return parser
 
 
-def _parser() -> tuple[argparse.ArgumentParser, argparse._SubParsersAction[argparse.ArgumentParser]]:
-    parser = argparse.ArgumentParser(
+def _parser() -> tuple[Parser, argparse._SubParsersAction[Parser]]:
+    parser = Parser(
         prog="coord",
         description="Locks, elections and a config map, replicated inside Python processes: try it, run a member, "
         "ask one.",

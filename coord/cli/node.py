@@ -115,11 +115,9 @@ def _wait(member: Node, endings: _Endings) -> CoordError | None:
 def _say_hello(member: Node, settings: NodeSettings, control: Address) -> None:
     status = member.status()
     listens = f"listens on {settings.bind}, " if settings.bind else ""
-    print(
-        f"{member.name} runs: group {printable(member.group)}, {len(status.members)} "
-        f"member{'s' if len(status.members) > 1 else ''}, {listens}takes commands on {control.text}",
-        flush=True,
-    )
+    members = f"{len(status.members)} member{'s' if len(status.members) > 1 else ''}"
+    line = f"{member.name} runs: group {member.group}, {members}, {listens}takes commands on {control.text}"
+    print(printable(line), flush=True)
 
 
 def _log_to_console() -> None:

@@ -35,7 +35,7 @@ from coord.api.job_records import (
 from coord.cli.child import Child, Signals, find
 from coord.cli.control import add_node_arguments, client_of, seconds
 from coord.cli.init import leave_process_1
-from coord.cli.output import complain, print_json, printable, table
+from coord.cli.output import complain, print_json, table
 from coord.cli.supervisor import HOW_IT_ENDS, Lost, Supervisor, add_grace, ask_for_hold, say
 from coord.control import errors
 from coord.control.client import ControlClient, Unreachable
@@ -111,8 +111,7 @@ def ls(args: argparse.Namespace) -> int:
 def _row(run: dict[str, Any]) -> list[str]:
     began = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(run["began"]))
     took = "-" if run["ended"] is None else f"{run['ended'] - run['began']:.1f}s"
-    shown = [printable(run["name"]), printable(run["key"]), run["state"], str(run["tries"]), printable(run["by"])]
-    return [*shown, began, took, printable(run["error"]) or "-"]
+    return [run["name"], run["key"], run["state"], str(run["tries"]), run["by"], began, took, run["error"] or "-"]
 
 
 class _NothingToDo(CommandError):

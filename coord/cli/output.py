@@ -5,8 +5,7 @@ What must not live here: what any one command prints.
 
 from __future__ import annotations
 
-import base64
-import json
+import codecs
 import math
 import os
 import re
@@ -15,6 +14,10 @@ import sys
 import unicodedata
 from collections.abc import Callable, Sequence
 from typing import Any, TextIO
+
+from coord.cli.json_values import to_json
+from coord.system.texts import printable as printable
+from coord.system.texts import printable_lines
 
 #: The exit code that shells use for a process ended by Ctrl-C.
 INTERRUPTED = 130
@@ -29,27 +32,28 @@ def complain(text: object) -> None:
     print(f"coord: {printable(line)}", file=sys.stderr, flush=True)
 
 
-def printable(text: str) -> str:
-    """`text` with every character a terminal would act on, rather than show, written as an escape."""
-    if text.isprintable():
-        return text
-    return "".join(letter if letter.isprintable() else letter.encode("unicode_escape").decode() for letter in text)
-
-
 def print_json(value: object) -> None:
-    """One line of JSON. Bytes become {"$bytes": BASE64}; JSON has none."""
-    print(json.dumps(value, default=_for_json, ensure_ascii=False), flush=True)
+    """Print one line of JSON; see `coord.cli.json_values`."""
+    # JSON is UTF-8. With any other encoding of stdout, only ASCII is read back correctly.
+    print(to_json(value, ascii_only=codecs.lookup(sys.stdout.encoding or "utf-8").name != "utf-8"), flush=True)
 
 
-def _for_json(value: object) -> object:
-    if isinstance(value, bytes):
-        return {"$bytes": base64.b64encode(value).decode()}
-    raise TypeError(f"{type(value).__name__} has no JSON form")
+def print_value(value: object) -> None:
+    """Print a stored value. Strings and bytes are escaped for a terminal, and unchanged for a pipe or a file."""
+    if not isinstance(value, str | bytes):
+        print_json(value)
+        return
+    data = value if isinstance(value, bytes) else f"{value}\n".encode()
+    if sys.stdout.isatty():
+        print(printable_lines(data.decode(errors="backslashreplace")), end="")
+    else:
+        sys.stdout.flush()
+        sys.stdout.buffer.write(data)
 
 
 def show_value(value: Any) -> str:
     """A value for people, on one line: text as it is, the rest as JSON."""
-    return printable(value if isinstance(value, str) else json.dumps(value, default=_for_json, ensure_ascii=False))
+    return printable(value) if isinstance(value, str) else to_json(value)
 
 
 def table(
@@ -59,7 +63,8 @@ def table(
     colour_of: Callable[[Sequence[str]], str] = lambda row: "",
 ) -> list[str]:
     """The lines of a table, for stdout. Columns named in `right` are aligned to the right. `colour_of` gives a row's
-    colour, which is used only if stdout shows colours."""
+    colour, which is used only if stdout shows colours. Control characters in cells are escaped."""
+    header, *rows = [[printable(cell) for cell in line] for line in [header, *rows]]
     widths = [max(_width(line[i]) for line in [header, *rows]) for i in range(len(header))]
     lines = []
     for line in [header, *rows]:

@@ -52,10 +52,10 @@ def ls(args: argparse.Namespace) -> int:
         return OK
     rows = [
         [
-            printable(row["owner"]),
+            row["owner"],
             row["session"],
             f"{row['ttl']:g}s",
-            printable(", ".join(row["locks"])) or "-",
+            ", ".join(row["locks"]) or "-",
             str(row["waiting"]),
             str(row["keys"]),
         ]

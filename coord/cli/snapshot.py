@@ -25,7 +25,7 @@ from typing import Any
 import msgpack
 
 import coord.peer_list as peer_list
-from coord.cli.control import add_timeout, addresses_of
+from coord.cli.control import add_timeout, addresses_of, data_dir_variable
 from coord.cli.output import print_json, printable, table
 from coord.cli.recover import ATTEMPTS_MAX, describe, found, mint, replay, survey
 from coord.control.client import ControlClient, Unreachable
@@ -35,6 +35,7 @@ from coord.machine.state_snapshot import DamagedState, State, read_state
 from coord.node import Node
 from coord.raft.membership import read_membership
 from coord.storage.offline import open_stopped
+from coord.system.texts import variable
 from coord.wire.frame import fingerprint
 
 MAGIC, END_MAGIC = b"coordsav", b"coordend"
@@ -272,7 +273,7 @@ def save(args: argparse.Namespace) -> int:
     directory = os.path.dirname(os.path.abspath(args.file))
     if not os.path.isdir(directory):
         raise CommandError(f"{args.file} cannot be written: there is no directory {directory}", USAGE)
-    path = args.data_dir or (None if args.control or os.environ.get("COORD_CONTROL") else os.environ["COORD_DATA_DIR"])
+    path = args.data_dir or (None if args.control or variable("COORD_CONTROL") else data_dir_variable())
     try:
         client = ControlClient(addresses[0])
     except Unreachable:
@@ -357,9 +358,9 @@ def inspect(args: argparse.Namespace) -> int:
         print_json(row)
         return OK
     members = row.pop("members")
-    rows = [[key.replace("_", " "), printable(str(value))] for key, value in row.items()]
-    rows += [["member", f"{name} {printable(address)}"] for name, address in members.items()]
-    for line in table(("FILE", printable(args.file)), rows[1:]):
+    rows = [[key.replace("_", " "), str(value)] for key, value in row.items()]
+    rows += [["member", f"{name} {address}"] for name, address in members.items()]
+    for line in table(("FILE", args.file), rows[1:]):
         print(line)
     return OK
 

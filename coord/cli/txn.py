@@ -41,7 +41,7 @@ def ls(args: argparse.Namespace) -> int:
     if args.output == "json":
         print_json(found)
         return OK
-    rows = [[one["id"], one["state"], f"{one['age']:.0f}s", printable(one["owner"]), _awaited(one)] for one in found]
+    rows = [[one["id"], one["state"], f"{one['age']:.0f}s", one["owner"], _awaited(one)] for one in found]
     for line in table(("ID", "STATE", "AGE", "OWNER", "WAITS FOR"), rows, frozenset(("AGE",))):
         print(line)
     return OK
@@ -70,7 +70,7 @@ def _print(args: argparse.Namespace, status: dict[str, Any]) -> None:
     if args.output == "json":
         print_json(status)
         return
-    print(f"{status['id']}: {status['state']}")
+    print(printable(f"{status['id']}: {status['state']}"))
     owner = status["owner"] and f"{status['owner']}, {status['age']:.0f} s ago"
     held = {"keys": ", ".join(status["keys"]), "locks": ", ".join(status["locks"])}
     for name, text in {"owner": owner, "waits for": _awaited(status), **held}.items():

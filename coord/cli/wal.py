@@ -24,6 +24,7 @@ from coord.storage.records import (
 )
 from coord.storage.recovery import is_segment_name, read_log
 from coord.storage.snapshots import DamagedSnapshot, is_snapshot_name, read_meta, verify_content
+from coord.system.texts import printable
 
 OK, DAMAGED, USAGE = 0, 1, 2
 #: A running member may drop a segment while it is read; then everything is read again.
@@ -59,7 +60,7 @@ def dump(args: argparse.Namespace) -> int:
     if not _is_data_directory(files, args.directory):
         return USAGE
     for row in _rows(files, args.directory):
-        print(json.dumps(row) if args.output == "json" else _line(row))
+        print(json.dumps(row) if args.output == "json" else printable(_line(row)))
     return OK
 
 
@@ -74,7 +75,7 @@ def verify(args: argparse.Namespace) -> int:
     else:
         for key, value in report.items():
             for item in value if isinstance(value, list) else [value]:
-                print(f"{key}: {item}")
+                print(printable(f"{key}: {item}"))
     return DAMAGED if report["damage"] else OK
 
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import argparse
 import json
 
 import pytest
 
+from coord.cli.config import print_entry
 from coord.cli.output import complain, cut, print_json, printable, show_value, table
 
 
@@ -47,3 +49,12 @@ def test_a_complaint_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
 def test_a_line_is_cut_by_what_is_seen() -> None:
     assert cut("\x1b[1mabcdef\x1b[0m", 3) == "\x1b[1mabc\x1b[0m"
     assert cut("abc", 3) == "abc"
+
+
+@pytest.mark.parametrize("value", ["a\x1b[2J\r\n\tb", b"a\x1b[2J\r\n\tb\n"])
+def test_a_value_is_escaped_for_a_terminal(
+    value: object, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    print_entry(argparse.Namespace(output="table", json=False), {"value": value})
+    assert capsys.readouterr().out == "a\\x1b[2J\\r\n\tb\n"

@@ -69,7 +69,10 @@ def test_only_the_module_of_the_command_is_imported() -> None:
     done = subprocess.run(
         [sys.executable, "-c", look], capture_output=True, text=True, env=environment(), timeout=PATIENCE, check=True
     )
-    assert done.stdout == "2 ['coord.cli.main', 'coord.cli.output', 'coord.cli.wal']\n"
+    assert (
+        done.stdout
+        == "2 ['coord.cli.json_values', 'coord.cli.main', 'coord.cli.output', 'coord.cli.parser', 'coord.cli.wal']\n"
+    )
 
 
 @pytest.mark.parametrize("argument", ["--help", "--version", "bogus"])
@@ -80,7 +83,7 @@ def test_what_it_says_of_all_commands_takes_none_of_their_modules(argument: str)
         f"main([{argument!r}])"
     )
     done = subprocess.run([sys.executable, "-c", look], capture_output=True, text=True, env=environment(), check=False)
-    assert done.stdout.splitlines()[-1] == "coord.cli.main coord.cli.output"
+    assert done.stdout.splitlines()[-1] == "coord.cli.json_values coord.cli.main coord.cli.output coord.cli.parser"
 
 
 def test_it_says_of_them_what_they_say() -> None:

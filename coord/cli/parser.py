@@ -1,0 +1,70 @@
+"""The argument parser of all commands: argparse, with consistent handling of `--` and `~`."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Sequence
+from typing import Any, NoReturn
+
+from coord.system.paths import expand_path
+from coord.system.texts import printable
+
+#: Arguments with these metavars are paths.
+_PATHS = ("FILE", "DIR")
+#: Replaces a `--` that is data while argparse runs, because argparse drops some of them, and which ones depends on the
+#: Python version. A real argument cannot contain NUL.
+_MASK = "\0--"
+
+
+class Parser(argparse.ArgumentParser):
+    """Only the first `--` is a separator, and `~` is expanded in paths. Subparsers inherit this class."""
+
+    def parse(self, arguments: Sequence[str]) -> argparse.Namespace:
+        """Parse a whole command line. Raises SystemExit for wrong usage, and ConfigurationError for a bad path."""
+        split = arguments.index("--") if "--" in arguments else len(arguments)
+        before, separator, after = arguments[:split], arguments[split : split + 1], list(arguments[split + 1 :])
+        masked = [word[:-2] + _MASK if word.endswith("=--") else word for word in before]
+        masked += [*separator, *(_MASK if word == "--" else word for word in after)]
+        args = self.parse_args(masked)
+        for name in vars(args):
+            _convert(args, name, _unmask)
+        if separator and "command" in args:
+            args.command = self._command(args.command, after)
+        return args
+
+    def _command(self, parsed: list[str], after_separator: list[str]) -> list[str]:
+        """Return the command to run. argparse fills positional arguments from both sides of `--`, which would run a
+        different command than the user wrote."""
+        if parsed == after_separator:
+            return parsed
+        if len(parsed) > len(after_separator):
+            self.error(f"unexpected argument {parsed[0]!r} before '--'. Put '--' before the whole command.")
+        if parsed[0] != "--" or len(parsed) == 1:
+            self.error("an argument is missing before '--'. Everything after '--' is the command to run.")
+        # `-- -name -- command` is the only way to pass a name that starts with a dash.
+        return parsed[1:]
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
+        parsed, rest = super().parse_known_args(args, namespace)
+        for action in self._actions:
+            if action.metavar in _PATHS:
+                if action.required and getattr(parsed, action.dest) == "":
+                    self.error(f"{action.metavar} is empty. Give a path.")
+                _convert(parsed, action.dest, expand_path)
+        return parsed, rest
+
+    def error(self, message: str) -> NoReturn:
+        super().error(printable(message).replace(printable(_MASK), "--"))
+
+
+def _unmask(word: str) -> str:
+    return word.replace(_MASK, "--")
+
+
+def _convert(args: argparse.Namespace, name: str, convert: Callable[[str], str]) -> None:
+    """Apply `convert` to an argument that is a string or a list of strings."""
+    value = getattr(args, name)
+    if isinstance(value, str):
+        setattr(args, name, convert(value))
+    elif isinstance(value, list):
+        setattr(args, name, [convert(each) if isinstance(each, str) else each for each in value])

@@ -57,7 +57,7 @@ class Machine:
     """The replicated state.
 
     Invariant: everything here is a function of the commands applied so far, their indexes, terms and times; except
-    `hash_reports`, `eventful`, `_history`, `_pending` and the events, which are about what this member saw happen.
+    `hash_reports`, `eventful`, `history`, `_pending` and the events, which are about what this member saw happen.
     """
 
     def __init__(
@@ -89,7 +89,7 @@ class Machine:
         self._set_move(move.NO_MOVE)
         self._clock = ClusterClock()
         self._sessions = SessionTable()
-        self._history = History(history_revisions, history_bytes)
+        self.history = History(history_revisions, history_bytes)
         self._pending: list[tuple[int, Sequence[Write], bool]] = []
 
     # -- what a driver asks
@@ -143,11 +143,11 @@ class Machine:
     @property
     def compacted(self) -> int:
         """`changes_since` knows everything above this revision."""
-        return self._history.compacted
+        return self.history.compacted
 
     def changes_since(self, revision: int) -> list[Change] | None:
         """Return the changes above `revision`, oldest first; None if some are no longer known (`compacted`)."""
-        found = self._history.since(revision)
+        found = self.history.since(revision)
         if found is None:
             return None
         return [change for number, writes in found for change in changes_of(number, writes, False)]
@@ -207,7 +207,7 @@ class Machine:
         if unseen is not None:
             unseen.commit()
         self.applied_index = index
-        self._history.begin_anew(self.store.revision)
+        self.history.begin_anew(self.store.revision)
         self.drop_changes()
 
     def _apply_any(self, index: int, term: int, payload: bytes) -> Outcome | None:
@@ -316,7 +316,7 @@ class Machine:
                 return None
             before = writes[0][1]
             size = CHANGE_OVERHEAD_BYTES + len(key) + len(value)
-            self._history.add(index, writes, size if before is None else size + len(before[0]))
+            self.history.add(index, writes, size if before is None else size + len(before[0]))
             self._pending.append((index, writes, False))
         elif not unseen.put(index, key, value):
             return None
@@ -520,7 +520,7 @@ class Machine:
                     self._sessions.live[owned_before].keys.discard(key)
                 if owned_after:
                     self._sessions.live[owned_after].keys.add(key)
-        self._history.append(index, writes)
+        self.history.append(index, writes)
         self._pending.append((index, writes, False))
 
     def _conflict(self, session: Session, key: str, current: Row | None) -> Reply:
@@ -574,7 +574,7 @@ class Machine:
         self._pending.extend((number, writes, True) for number, writes in self.store.differences(state.store))
         self.eventful += 1
         state.sessions.follow(self._sessions)
-        self._history.begin_anew(max(self.store.revision, state.store.revision))
+        self.history.begin_anew(max(self.store.revision, state.store.revision))
         self._sessions = state.sessions
         self._clock = ClusterClock(state.time)
         self.limits, self.limits_index = state.limits, state.limits_index

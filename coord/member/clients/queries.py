@@ -508,5 +508,5 @@ def page(
 
 def _writes_since(replica: MemberContext, revision: int) -> list[Write] | None:
     """The writes above `revision`, oldest first; None if the history has forgotten some of them."""
-    found = replica.machine._history.since(revision)
+    found = replica.machine.history.since(revision)
     return None if found is None else [write for _, writes in found for write in writes]

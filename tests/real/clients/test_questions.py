@@ -82,7 +82,7 @@ def test_a_revision_that_is_no_longer_known(three: Group, make_client: Maker) ->
     client = make_client().open(home)
     client.do(home, commands.put, "k", b"\x01")
     machine = three.nodes[home]._caller.running_loop().engine.machine
-    three.nodes[home]._caller.running_loop().call(lambda: machine._history.begin_anew(machine.store.revision), PATIENCE)
+    three.nodes[home]._caller.running_loop().call(lambda: machine.history.begin_anew(machine.store.revision), PATIENCE)
     assert client.ask(home, "range", "", "", 0, True).status == OK
     client.do(home, commands.put, "k", b"\x02")
     assert client.ask(home, "range", "", "", 1, True).status == COMPACTED

@@ -347,7 +347,7 @@ WATCHES = [
     mutant(
         "a watch resumes across what a snapshot skipped",
         "etcd #18089",
-        (Machine, "install", "self._history.begin_anew(max(self.store.revision, state.store.revision))", "pass"),
+        (Machine, "install", "self.history.begin_anew(max(self.store.revision, state.store.revision))", "pass"),
         world=pulled_snapshots,
     ),
     mutant(

@@ -122,6 +122,9 @@ class Options:
 
     #: Log entries from one snapshot to the next; 10 000. Fewer: a quicker start and a shorter log, more writing.
     snapshot_entries: int = 10_000
+    #: Bytes of log entries that trigger a snapshot before `snapshot_entries` does; 16 MiB. If the config map is larger,
+    #: its size applies instead, so that these snapshots never write more than the log does.
+    snapshot_bytes: int = 16 * MIB
     #: Bytes of a snapshot in one message; 256 KiB.
     snapshot_chunk_bytes: int = 256 * KIB
     #: Bytes of a snapshot this member takes from others in a second, at most, when it has fallen far behind; 0: as fast
@@ -192,6 +195,7 @@ _RANGES: dict[str, tuple[float, float]] = {
     "max_clients_bytes": (KIB, 4 * GIB),
     "max_client_questions": (1, 65_536),
     "snapshot_entries": (1, 1 << 30),
+    "snapshot_bytes": (KIB, 1 << 40),
     "snapshot_chunk_bytes": (KIB, 16 * MIB),
     "snapshot_bytes_per_second": (0, 1 << 40),
     "wal_segment_bytes": (64 * KIB, GIB),

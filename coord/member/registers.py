@@ -7,17 +7,19 @@ What must not live here: how the roster follows the members (`coord.member.roste
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Protocol
 
 from coord.errors import CoordError, StorageError
+from coord.machine import commands
 from coord.member.context import MemberContext
 from coord.member.roster_changes import RosterChanges
 from coord.member.snapshots import Background, Snapshots
 from coord.paxos.engine import Paxos
 from coord.paxos.operations import UNSENT, Call
 from coord.paxos.sites import Resources
+from coord.raft.batch import encode_entry
 from coord.raft.membership import ANY
 from coord.raft.messages import PaxosMessages
 from coord.storage.base import Recovered, Storage
@@ -62,13 +64,13 @@ class Registers:
         self._save_at = -math.inf
         if recovered.acceptor:
             try:
-                self.start(recovered.acceptor)
-            except (ValueError, TypeError, LookupError) as error:
+                self.start(map(bytes, recovered.acceptor))
+            except (OSError, ValueError, TypeError, LookupError) as error:
                 raise StorageError(f"the registers on this member's disk cannot be read: {error!r}") from error
         elif member.machine.roster.epoch:
             self.start()
 
-    def start(self, pieces: Sequence[bytes] = ()) -> Paxos:
+    def start(self, pieces: Iterable[bytes] = ()) -> Paxos:
         """Idempotent."""
         if self.paxos is None:
             member, options = self._member, self._member.options
@@ -151,7 +153,9 @@ class Registers:
         if not paxos.post.me and member.core.leader not in (None, member.core.name):
             paxos.tell_roster(member.core.leader or "")
         member.asked |= self.changes.advance(paxos)
-        if member.now >= self._save_at and self._storage.acceptor_backlog > paxos.acceptor.bytes:
+        # Shortening the log takes a snapshot of the config map as well, so its size counts too.
+        snapshot_bytes = paxos.acceptor.bytes + member.machine.store.state_bytes
+        if member.now >= self._save_at and self._storage.acceptor_backlog > snapshot_bytes:
             paxos.flush()
             self._save_at = math.inf
             self._background(partial(self._save, paxos.post.written, paxos.cut()))
@@ -176,6 +180,8 @@ class Registers:
         if well and self._member.failure is None:
             # A segment goes only when the group's snapshots cover its entries too, however few they are.
             self._member.snapshots.cut_now()
+            # The next snapshot needs a higher log index, even if the group writes nothing but registers.
+            self._member.outbox.add(encode_entry(commands.tick()))
 
     # -- `coord.paxos.engine.Driver`
 

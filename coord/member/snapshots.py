@@ -1,7 +1,11 @@
 """The snapshots of a replica: it cuts them, keeps them, sends their bytes to others, and installs those of others.
 
-They are cut at the first batch past each multiple of `snapshot_entries`: the same log indexes on every member. Work
-that takes long with a large state happens on another thread: encoding it, the disk, reading a pulled snapshot,
+A snapshot is taken at the first batch past each multiple of `snapshot_entries`. These log indexes are the same on every
+member of every release, so members compare their state hashes there. In between, a snapshot is taken whenever the log
+has grown by `snapshot_bytes`, or by the size of the config map if that is larger. Members agree on these indexes too,
+unless one started from an unscheduled snapshot; it agrees again from the next multiple on.
+
+Work that takes long with a large state happens on another thread: encoding it, the disk, reading a pulled snapshot,
 comparing it with the state it replaces. Even there it pauses often: that thread and the loop's take turns at one
 interpreter, and a thread that does not pause keeps it for milliseconds. On the loop's thread hardly any work is left
 that grows with the state.
@@ -78,10 +82,12 @@ class Snapshots:
         background: Background,
         report: Callable[[SnapshotMeta], None],
     ) -> None:
-        """`report` gets the index and state hash of each snapshot, before it is written and even if it is put off."""
+        """`report` gets the index and state hash at each multiple of `snapshot_entries`, even if no snapshot is
+        taken there."""
         self._name = name
         self._report = report
         self._every = options.snapshot_entries
+        self._every_bytes = options.snapshot_bytes
         self._last_entries = max(_LAST_ENTRIES, options.history_revisions)
         self._chunk_bytes = options.snapshot_chunk_bytes
         self._storage = storage
@@ -92,6 +98,8 @@ class Snapshots:
         self._last_cut = 0
         #: The log index of the newest snapshot that this process has started to write.
         self.cut_index = 0
+        #: Bytes of the batches after `_last_cut`, up to the log index `_counted`.
+        self._log_bytes = self._counted = 0
         self._cutting = False
         self._pulling: tuple[SnapshotMeta, SnapshotSink] | None = None
         self._ready: _Ready | None = None
@@ -112,15 +120,10 @@ class Snapshots:
         if ready is not None and ready.meta == meta:
             self._install(ready)
             return
-        try:
-            state = read_state(self._chunks(meta))
-            # At the start there is no watch yet to be told the difference.
-            state.store.compared = self._core is None
-            self._machine.install(state)
-        except (OSError, ValueError) as error:
-            raise StorageError(f"snapshot {meta.index} cannot be restored: {error}") from error
-        if (self._machine.applied_index, self._machine.state_hash) != (meta.index, meta.state_hash):
-            raise StorageError(f"snapshot {meta.index} holds another state than its description says")
+        state = load(self._storage, meta, self._chunk_bytes)
+        # At the start there is no watch yet to be told the difference.
+        state.store.compared = self._core is None
+        self._machine.install(state)
         self._restored(meta)
 
     def _install(self, ready: _Ready) -> None:
@@ -144,7 +147,8 @@ class Snapshots:
 
     def _restored(self, meta: SnapshotMeta) -> None:
         self._machine.protocol = meta.membership.protocol
-        self._last_cut = max(self._last_cut, meta.index)
+        self._last_cut = self._counted = meta.index
+        self._log_bytes = 0
         if self._core is not None:
             self._counters.snapshots_installed += 1
             self._storage.compact(meta.index)
@@ -186,21 +190,26 @@ class Snapshots:
 
     @property
     def next_cut(self) -> int:
-        """`applied` does nothing for batches that end before this log index."""
+        """The next multiple of `snapshot_entries`. A replay may skip `applied` for batches that end before it."""
         return (self._last_cut // self._every + 1) * self._every
 
     def applied(self, batch: Batch) -> None:
-        """The state now includes `batch`: cut a snapshot if this passes a multiple of `snapshot_entries`."""
-        if batch.last // self._every == self._last_cut // self._every:
+        """Take a snapshot if one is due, now that the state includes `batch`."""
+        core = self._core
+        assert core is not None
+        if batch.first > self._counted + 1:
+            self._log_bytes += sum(
+                len(skipped.data) for skipped in core.log.between(self._counted + 1, batch.first - 1)
+            )
+        self._log_bytes += len(batch.data)
+        self._counted = batch.last
+        if batch.last // self._every != self._last_cut // self._every:
+            self._report(self._described(core, batch.last, batch.term))
+        elif self._log_bytes < self._every_bytes or self._log_bytes < self._machine.store.state_bytes:
             return
-        self._last_cut = batch.last
-        if self._core is None or self._cutting:
-            return
-        if transfer.wanted(self._core):
-            # No snapshot is cut now, but the others still learn this member's state hash.
-            self._report(self._described(self._core, batch.last, batch.term))
-        else:
-            self._cut(self._core, batch.last, batch.term)
+        self._last_cut, self._log_bytes = batch.last, 0
+        if not self._cutting and not transfer.wanted(core):
+            self._cut(core, batch.last, batch.term)
 
     def renew(self) -> None:
         """Take a snapshot of the present state, at any log index: the newest one kept is of no use."""
@@ -246,7 +255,7 @@ class Snapshots:
             return
         meta = self._described(core, core.applied, term)
         try:
-            finished = self._save(meta, _until(until, self._machine.cut().chunks(breathe)), optional=True)
+            finished = save(self._storage, meta, _until(until, self._machine.cut().chunks(breathe)), optional=True)
         except OSError as error:
             _log.info("%s: no snapshot at the end: %s; the next start applies the log", self._name, error)
         else:
@@ -257,7 +266,6 @@ class Snapshots:
         meta = self._described(core, last, term)
         # Once the last chunk is taken, nothing refers any more to the state that they are made of.
         chunks = self._machine.cut().chunks(breathe)
-        self._report(meta)
         self._background(lambda: self._write(meta, chunks))
 
     def _described(self, core: Core, last: int, term: int) -> SnapshotMeta:
@@ -303,35 +311,18 @@ class Snapshots:
 
     def _write(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> Callable[[], None]:
         try:
-            finished = self._save(meta, chunks)
+            finished = save(self._storage, meta, chunks)
         except OSError as error:
             problem = str(error)
             return lambda: self._cut_failed(problem)
         return lambda: self._cut_done(finished)
-
-    def _save(self, meta: SnapshotMeta, chunks: Iterator[bytes], *, optional: bool = False) -> SnapshotMeta:
-        """Write a snapshot and keep it; returns its whole description. OSError: nothing of it is left."""
-        sink = self._storage.snapshot_writer(meta.index, meta.term)
-        sink.optional = optional
-        try:
-            offset = 0
-            for chunk in chunks:
-                sink.write_at(offset, chunk)
-                offset += len(chunk)
-            size, sha256 = sink.finish()
-            finished = replace(meta, size=size, sha256=sha256)
-            self._storage.save_snapshot(finished)
-        except OSError:
-            sink.abandon()
-            raise
-        return finished
 
     def _finish_pull(self, meta: SnapshotMeta, sink: SnapshotSink, present: Frozen) -> Callable[[], None]:
         """All bytes are here. Check that they are good before anything is given up for them."""
         doubt = "its bytes are not what was offered"
         try:
             if sink.finish() == (meta.size, meta.sha256):
-                state = read_state(self._pieces(meta.size, sink.read_at), breathe)
+                state = read_state(_pieces(meta.size, sink.read_at, self._chunk_bytes), breathe)
                 doubt = ""
                 if (state.index, state.digest()) != (meta.index, meta.state_hash):
                     doubt = "its state is not the one that was offered"
@@ -405,17 +396,44 @@ class Snapshots:
             self._pulling = None
         self._core.snapshot_failed(self._core.now, meta.index, doubted=doubted)
 
-    def _chunks(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        return self._pieces(meta.size, partial(self._storage.read_snapshot, meta.index))
 
-    def _pieces(self, size: int, read: Callable[[int, int], bytes]) -> Iterator[bytes]:
+def save(storage: Storage, meta: SnapshotMeta, chunks: Iterator[bytes], *, optional: bool = False) -> SnapshotMeta:
+    """Write a snapshot and keep it. Returns `meta` with its size and sha256. After an OSError nothing of it is left."""
+    sink = storage.snapshot_writer(meta.index, meta.term)
+    sink.optional = optional
+    try:
         offset = 0
-        while offset < size:
-            data = read(offset, self._chunk_bytes)
-            if not data:
-                return
-            yield data
-            offset += len(data)
+        for chunk in chunks:
+            sink.write_at(offset, chunk)
+            offset += len(chunk)
+        size, sha256 = sink.finish()
+        finished = replace(meta, size=size, sha256=sha256)
+        storage.save_snapshot(finished)
+    except OSError:
+        sink.abandon()
+        raise
+    return finished
+
+
+def load(storage: Storage, meta: SnapshotMeta, chunk_bytes: int) -> State:
+    """Read the state in a kept snapshot. Raises StorageError if it is unreadable or does not match `meta`."""
+    try:
+        state = read_state(_pieces(meta.size, partial(storage.read_snapshot, meta.index), chunk_bytes))
+    except (OSError, ValueError) as error:
+        raise StorageError(f"snapshot {meta.index} cannot be restored: {error}") from error
+    if (state.index, state.digest()) != (meta.index, meta.state_hash):
+        raise StorageError(f"snapshot {meta.index} holds another state than its description says")
+    return state
+
+
+def _pieces(size: int, read: Callable[[int, int], bytes], chunk_bytes: int) -> Iterator[bytes]:
+    offset = 0
+    while offset < size:
+        data = read(offset, chunk_bytes)
+        if not data:
+            return
+        yield data
+        offset += len(data)
 
 
 def _until(deadline: float, chunks: Iterator[bytes]) -> Iterator[bytes]:

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from itertools import chain
 
+from coord.storage.extents import Extent
 from coord.storage.files import Files
 from coord.storage.records import unknown_format
 
@@ -47,7 +48,9 @@ def save(files: Files, directory: str, number: int, pieces: Iterable[bytes]) -> 
     files.sync_directory(directory)
 
 
-def load(files: Files, directory: str, writes: Sequence[tuple[int, bytes]]) -> tuple[int, int, list[bytes]]:
+def load(
+    files: Files, directory: str, writes: Sequence[tuple[int, bytes | Extent]]
+) -> tuple[int, int, list[bytes | Extent]]:
     """The numbers of the last write in the snapshot and of the last of all, and the pieces of the snapshot and of those
     `writes` of the log that follow it. ValueError: something is damaged or missing."""
     covered, pieces = _read(files, f"{directory}/{NAME}") if NAME in files.names(directory) else (0, [])
@@ -61,7 +64,7 @@ def load(files: Files, directory: str, writes: Sequence[tuple[int, bytes]]) -> t
     return covered, last, pieces
 
 
-def _read(files: Files, path: str) -> tuple[int, list[bytes]]:
+def _read(files: Files, path: str) -> tuple[int, list[bytes | Extent]]:
     data = files.read(path, 0, files.size(path))
     end = len(data) - _NUMBER.size
     if end < _HEADER.size or not data.startswith(MAGIC) or data[end:] != _NUMBER.pack(zlib.crc32(data[:end])):
@@ -69,7 +72,8 @@ def _read(files: Files, path: str) -> tuple[int, list[bytes]]:
     _, version, number = _HEADER.unpack_from(data)
     if version != FORMAT_VERSION:
         raise unknown_format(path, version, [FORMAT_VERSION])
-    pieces, offset = [], _HEADER.size
+    pieces: list[bytes | Extent] = []
+    offset = _HEADER.size
     while offset < end:
         start = offset + _NUMBER.size
         offset = start + _NUMBER.unpack_from(data, offset)[0]

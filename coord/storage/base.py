@@ -12,6 +12,7 @@ from typing import Protocol
 
 from coord.raft.batch import Batch
 from coord.raft.messages import HardState, Persist, SnapshotMeta
+from coord.storage.extents import Extent
 
 
 @dataclass(slots=True)
@@ -21,7 +22,8 @@ class Recovered:
     hard_state: HardState = field(default_factory=HardState)
     #: The newest whole snapshot, or None.
     snapshot: SnapshotMeta | None = None
-    #: Consecutive; the first may begin at or before the snapshot's log index, but ends after it.
+    #: Consecutive; the first may begin at or before the snapshot's log index, but ends after it. The oldest batches
+    #: of a long log are `StoredBatch`es, which are readable until the log is compacted.
     batches: list[Batch] = field(default_factory=list)
     #: A commit index recorded before the stop; never beyond the last entry (trap 43).
     commit: int = 0
@@ -32,7 +34,7 @@ class Recovered:
     #: Repairs that an operator should hear of: a torn tail was cut, a broken snapshot set aside.
     notes: list[str] = field(default_factory=list)
     #: The pieces of the acceptor's snapshot, then its later writes.
-    acceptor: list[bytes] = field(default_factory=list)
+    acceptor: list[bytes | Extent] = field(default_factory=list)
 
 
 class Storage(Protocol):

@@ -20,6 +20,7 @@ from coord.raft.batch import BATCH_BYTES_MAX, COMMANDS, ENTRY_OVERHEAD_BYTES, HE
 from coord.raft.membership import membership_in
 from coord.raft.messages import HardState
 from coord.storage import acceptor
+from coord.storage.extents import Extent, StoredBatch
 from coord.storage.files import Files
 from coord.storage.records import (
     CHECKPOINT,
@@ -40,6 +41,9 @@ from coord.storage.records import (
 )
 
 SEGMENT_PREFIX = "wal-"
+#: The newest segments are loaded until their sizes add up to this. Older ones are verified, but their contents stay on
+#: disk, so that a log of any length can be read.
+LOADED_BYTES = 48 << 20
 
 #: How a record with one entry and nothing else begins: its own header (`coord.storage.records`), that of the batch
 #: (`coord.raft.batch`), and the length of the entry. In each header, 8 bytes say what it is.
@@ -192,14 +196,15 @@ class LogReading:
     #: The format version of the last segment.
     version: int = PLAIN_FORMAT
     #: The acceptor's writes in the log, and what `acceptor.load` makes of them and its snapshot.
-    writes: list[tuple[int, bytes]] = field(default_factory=list)
-    acceptor: tuple[int, int, list[bytes]] = field(default_factory=lambda: (0, 0, []))
+    writes: list[tuple[int, bytes | Extent]] = field(default_factory=list)
+    acceptor: tuple[int, int, list[bytes | Extent]] = field(default_factory=lambda: (0, 0, []))
 
 
 def read_log(files: Files, directory: str) -> LogReading:
     """Read every segment in `directory`. Raises OSError, or IdentityError for an unknown format; never for damage."""
     reading = LogReading()
     headers, header_damage = _read_headers(files, directory)
+    first_loaded = _first_loaded(files, directory, headers)
     for at, (name, header) in enumerate(headers):
         limit = headers[at + 1][1].first_sequence if at + 1 < len(headers) else None
         if limit == header.first_sequence:
@@ -211,13 +216,22 @@ def read_log(files: Files, directory: str) -> LogReading:
                 f"{reading.segments[-1].name}; records are missing"
             )
             break
-        _read_segment(files, directory, name, header, limit, reading)
+        _read_segment(files, directory, name, header, limit, reading, load=at >= first_loaded)
         if reading.damage:
             break
     reading.damage = reading.damage or header_damage or _read_acceptor(files, directory, reading)
     if reading.damage:
         reading.cut, reading.tail = None, []
     return reading
+
+
+def _first_loaded(files: Files, directory: str, headers: list[tuple[str, SegmentHeader]]) -> int:
+    """Return the position of the oldest segment to load. The last segment is always loaded: a start replaces it."""
+    at, size = len(headers), 0
+    while at and size < LOADED_BYTES:
+        at -= 1
+        size += files.size(f"{directory}/{headers[at][0]}")
+    return at
 
 
 def _read_acceptor(files: Files, directory: str, reading: LogReading) -> str:
@@ -245,9 +259,10 @@ def _read_headers(files: Files, directory: str) -> tuple[list[tuple[str, Segment
 
 
 def _read_segment(
-    files: Files, directory: str, name: str, header: SegmentHeader, limit: int | None, reading: LogReading
+    files: Files, directory: str, name: str, header: SegmentHeader, limit: int | None, reading: LogReading, load: bool
 ) -> None:
-    """Read the records of one segment up to `limit`, the first of the next segment; without one, to the end."""
+    """Read the records of one segment up to `limit`, the first of the next segment; without one, to the end. Unless
+    `load` is set, keep only the positions of batches and register writes."""
     path = f"{directory}/{name}"
     data = files.read(path, 0, files.size(path))
     segment = SegmentFile(name, header.number, header.first_sequence, len(data))
@@ -257,7 +272,7 @@ def _read_segment(
     reading.durable = max(reading.durable, header.through)
     offset, previous, sequence = SEGMENT_HEADER_BYTES, header.seed, header.first_sequence
     while limit is None or sequence < limit:
-        if sequence > header.first_sequence:
+        if load and sequence > header.first_sequence:
             found = _read_single_entries(reading, data, offset, header.seed, previous, sequence, limit)
             if found:
                 offset, previous, sequence = tail[-1].end, tail[-1].crc, sequence + found
@@ -273,18 +288,31 @@ def _read_segment(
             contents = read_contents(record)
             if (record.kind == CHECKPOINT) != (sequence == header.first_sequence):
                 raise Violation("a checkpoint out of place")
+            if not load:
+                contents.batches = _stored(files, path, record, contents.batches)
             reading.replay.apply(record, contents)
         except ValueError as error:
             reading.damage = f"{name}, byte {offset}: {error}"
             break
         _note_indexes(reading.segments, record, contents)
         if contents.acceptor is not None:
-            reading.writes.append(contents.acceptor)
-            segment.last_write = contents.acceptor[0]
+            number, rows = contents.acceptor
+            reading.writes.append((number, rows if load else Extent(files, path, record.end - len(rows), len(rows))))
+            segment.last_write = number
         tail.append(record)
         reading.durable = max(reading.durable, record.durable)
         offset, previous, sequence = record.end, record.crc, sequence + 1
     reading.next_sequence = sequence
+
+
+def _stored(files: Files, path: str, record: Record, batches: list[Batch]) -> list[Batch]:
+    """Return references to the `batches` of `record`, which end where the record ends."""
+    offset = record.end - sum(len(batch.data) for batch in batches)
+    stored: list[Batch] = []
+    for batch in batches:
+        stored.append(StoredBatch(batch, Extent(files, path, offset, len(batch.data))))
+        offset += len(batch.data)
+    return stored
 
 
 def _read_single_entries(

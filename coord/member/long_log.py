@@ -1,0 +1,89 @@
+"""Starting from a log that is too long to hold in memory: its older part is turned into a snapshot first.
+
+Such a log is left by a member whose snapshots failed, or that took them by entry count only.
+
+What must not live here: which batches recovery leaves on disk (`coord.storage.recovery`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from coord.errors import StorageError
+from coord.machine.state_machine import Machine
+from coord.member import snapshots
+from coord.options import Options
+from coord.raft.batch import COMMANDS, MEMBERSHIP, Batch, read_batch
+from coord.raft.membership import membership_in
+from coord.raft.messages import SnapshotMeta
+from coord.raft.start import Start
+from coord.storage.base import Storage
+from coord.storage.extents import StoredBatch
+from coord.system.logs import Log
+from coord.wire import version as protocol
+
+_log = Log("coord.wal")
+
+
+def load_log(name: str, start: Start, storage: Storage, options: Options) -> Start:
+    """Return `start` with all batches in memory. If the committed batches that are still on disk are large enough to
+    trigger a snapshot, a new snapshot replaces them.
+
+    Raises StorageError if the disk cannot be read, and IdentityError if the log needs a newer release.
+    """
+    old = [batch for batch in start.batches if isinstance(batch, StoredBatch) and batch.last <= start.commit]
+    size = sum(batch.extent.size for batch in old)
+    if size > max(options.snapshot_bytes, start.snapshot.size if start.snapshot else 0):
+        _log.info("%s: replacing %d bytes of the log with a snapshot before starting", name, size)
+        machine, meta = _replay(start, old, storage, options)
+        try:
+            meta = snapshots.save(storage, meta, machine.cut().chunks())
+        except OSError as error:
+            _log.warning("%s: cannot write a snapshot: %s. Loading the whole log into memory instead.", name, error)
+        else:
+            start = replace(
+                start,
+                snapshot=meta,
+                membership=meta.membership,
+                membership_index=meta.membership_index,
+                batches=start.batches[len(old) :],
+            )
+    return replace(start, batches=[_load(one) if isinstance(one, StoredBatch) else one for one in start.batches])
+
+
+def _replay(
+    start: Start, batches: Sequence[StoredBatch], storage: Storage, options: Options
+) -> tuple[Machine, SnapshotMeta]:
+    """Apply `batches` one at a time. Returns the resulting state and its description."""
+    machine = Machine(history_revisions=0)
+    if start.snapshot is not None:
+        state = snapshots.load(storage, start.snapshot, options.snapshot_chunk_bytes)
+        state.store.compared = True  # no watch needs the differences
+        machine.install(state)
+        machine.protocol = start.membership.protocol
+    membership, membership_index = start.membership, start.membership_index
+    for batch in map(_load, batches):
+        protocol.check(membership.protocol)
+        if batch.kind == COMMANDS:
+            machine.replay([(batch.term, batch.time, batch.payloads())])
+            machine.take_session_events()
+            machine.take_lock_events()
+            continue
+        if batch.kind == MEMBERSHIP:
+            membership, membership_index = membership_in(batch), batch.first
+        machine.skip(batch.last, batch.time)
+        machine.protocol = membership.protocol
+    last = batches[-1]
+    meta = SnapshotMeta(last.last, last.term, machine.time, membership, membership_index, 0, b"", machine.state_hash)
+    return machine, meta
+
+
+def _load(batch: StoredBatch) -> Batch:
+    try:
+        return read_batch(batch.data)
+    except (OSError, ValueError) as error:
+        raise StorageError(
+            f"cannot read log entry {batch.first} from {batch.extent.path!r}: {error}. The member has not started. "
+            "Check the disk, then start it again."
+        ) from error

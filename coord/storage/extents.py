@@ -1,0 +1,39 @@
+"""References to parts of the log that recovery has verified but left on disk.
+
+What must not live here: which parts these are (`recovery`).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from coord.raft.batch import Batch
+from coord.storage.files import Files
+
+
+@dataclass(slots=True, frozen=True)
+class Extent:
+    """A range of a file. `bytes(extent)` reads it, and may raise OSError."""
+
+    files: Files
+    path: str
+    offset: int
+    size: int
+
+    def __bytes__(self) -> bytes:
+        return self.files.read(self.path, self.offset, self.size)
+
+
+class StoredBatch(Batch):
+    """A batch whose `data` is read from its segment at each use. It must not reach the Raft core, which does no I/O."""
+
+    __slots__ = ("extent",)
+
+    def __init__(self, batch: Batch, extent: Extent) -> None:
+        self.kind, self.term, self.time = batch.kind, batch.term, batch.time
+        self.first, self.last = batch.first, batch.last
+        self.extent = extent
+
+    @property
+    def data(self) -> bytes:  # type: ignore[override]
+        return bytes(self.extent)

@@ -61,6 +61,7 @@ def _replay(
         state = snapshots.load(storage, start.snapshot, options.snapshot_chunk_bytes)
         state.store.compared = True  # no watch needs the differences
         machine.install(state)
+        del state  # a reference to an old version of the store keeps every value that is overwritten later
         machine.protocol = start.membership.protocol
     membership, membership_index = start.membership, start.membership_index
     for batch in map(_load, batches):

@@ -171,6 +171,7 @@ def replay(stopped: Stopped, through: int) -> Replayed:
         if batch.kind == MEMBERSHIP:
             done.membership, done.membership_index = membership_in(batch), batch.first
         done.index, done.term = batch.last, batch.term
+        machine.drop_changes()  # they would keep every value of a long log in memory
     if done.membership is not None:
         protocol.check(done.membership.protocol)
     # Nobody watches this state, so the events of the replay are dropped.

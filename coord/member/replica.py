@@ -33,6 +33,7 @@ from coord.member.freshness import Freshness
 from coord.member.joining import Joining
 from coord.member.leader_history import LeaderHistory
 from coord.member.leader_tasks import LeaderTasks
+from coord.member.long_log import load_log
 from coord.member.membership_requests import MembershipRequests
 from coord.member.peer_news import PeerNews
 from coord.member.refusals import Refusals
@@ -134,25 +135,19 @@ class Replica(ShortTurn):
         recovered = storage.recover()
         for note in recovered.notes:
             _wal_log.warning("%s: %s", identity.name, note)
-        snapshot = recovered.snapshot
+        start = joining.start_of(recovered, identity, addresses, expect, join or seeds is not None)
+        start = load_log(identity.name, start, storage, options)
         self.machine = Machine(history_revisions=options.history_revisions, history_bytes=options.history_bytes)
         self._comparison = Comparison(self)
         self.snapshots = Snapshots(
             identity.name, options, storage, self.machine, self.counters, background, self._comparison.report
         )
-        if snapshot is not None:
-            self.snapshots.restore(snapshot)
+        if start.snapshot is not None:
+            self.snapshots.restore(start.snapshot)
             # The restored state is no change: a watch that begins now reads it anyway, and would hear of it twice.
             self.machine.take_changes()
             self.machine.take_session_events()
-        self.core = Core(
-            identity.name,
-            identity.incarnation,
-            Settings.of(options),
-            rng,
-            joining.start_of(recovered, identity, addresses, expect, join or seeds is not None),
-            now,
-        )
+        self.core = Core(identity.name, identity.incarnation, Settings.of(options), rng, start, now)
         protocol.check(self.core.membership.protocol, identity.speaks)
         self.core.speaks[identity.name] = identity.speaks
         self.core.found(now)

@@ -57,7 +57,7 @@ class Health(ABC):
 
     def ready(self) -> str:
         """Can this process use its group?"""
-        return self._look(self._why_not_ready)
+        return self._look(lambda loop: self._why_not_ready(loop) or str(loop.engine.own.refusal or ""))
 
     def leads(self) -> str:
         """Does its member lead the group?"""

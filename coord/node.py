@@ -232,7 +232,7 @@ class Node(Coordinator):
             if member_of(loop).core.lone and not loop.when(
                 lambda: member_of(loop).session_open or None, loop.clock() + timeout
             ):
-                raise Unavailable(f"member {self.name!r} runs, but could not write within {timeout:g} s: a slow disk?")
+                raise Unavailable(f"member {self.name!r} was not ready within {timeout:g} s: it has not written yet")
             member_of(loop).counters.insecure = self._exposed
             self._unexpose = expose(Source(self, loop), self._registry, self._site, self.health())
             if self._healthcheck is not None:

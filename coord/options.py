@@ -113,9 +113,9 @@ class Options:
     #: Bytes of one client's writes on their way through this member, and of watched changes sent to it that it has not
     #: taken yet; 4 MiB. A single write, or change, may be larger.
     max_client_bytes: int = 4 * MIB
-    #: Bytes of all clients' writes on their way through this member; 64 MiB. Beyond it writes are a QueueFull.
+    #: Bytes of all clients' writes on their way through this member; 64 MiB. Beyond it clients retry their writes.
     max_clients_bytes: int = 64 * MIB
-    #: Questions of one client that this member has not answered yet; 256. One more is a QueueFull.
+    #: Questions of one client that this member has not answered yet; 256. The client retries further ones.
     max_client_questions: int = 256
 
     # Disk.

@@ -246,6 +246,7 @@ class ConfigMap(MutableMapping[str, Any]):
         quicker each time until the timeout.
         """
         commands.check_key(key)
+        self._caller.require_time(timeout)
         loop = self._caller.running_loop()
         deadline = self._caller.deadline(loop, timeout)
         queue = Lock(self._caller, _QUEUE + key[-_QUEUE_LETTERS:], fenced=True)

@@ -205,6 +205,7 @@ def _call(
 ) -> Any:
     """Do one operation, and return what `read` makes of its answer."""
     check_frames(caller, "registers")
+    caller.require_time(timeout)
     loop = caller.running_loop()
     deadline = caller.deadline(loop, timeout)
     while True:

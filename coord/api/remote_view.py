@@ -41,7 +41,7 @@ from coord.remote.queries import Query
 from coord.remote.subscriptions import BEGINNING, Mirror, WatchSink
 from coord.security.permissions import not_allowed
 from coord.system.threads import fresh
-from coord.wire.client_messages import COMPACTED, DENIED, LATE, NOT_LEADER, OK, REFUSED, Answer, KeyRow
+from coord.wire.client_messages import COMPACTED, DENIED, LATE, LIMITS, NOT_LEADER, OK, REFUSED, Answer, KeyRow
 from coord.wire.owner_names import shown
 
 if TYPE_CHECKING:
@@ -104,7 +104,8 @@ class RemoteView:
             deadline = caller.deadline(loop, timeout)
         if remote.queries.full:
             raise QueueFull(
-                f"{len(remote.queries)} questions of this process wait for an answer already; ask less at once"
+                f"The request was refused and had no effect. {len(remote.queries)} queries of this process are "
+                f"pending, and the limit is max_pending={caller.options.max_pending}. Retry later."
             )
         waiter = loop.waiter()
         asked = Query(
@@ -357,7 +358,7 @@ class RemoteView:
         else:
             why = f"member {remote.home_name!r} has not answered"
             if remote.shed_reason:
-                why += f", and last refused something for want of room ({remote.shed_reason})"
+                why += f", and last refused a request ({LIMITS.get(remote.shed_reason, remote.shed_reason)})"
         return late(unsent, seconds, why, leader)
 
     def transfer(self, to: str | None, timeout: float | None) -> None:

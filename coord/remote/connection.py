@@ -189,7 +189,7 @@ class HomeConnection(Turn):
             selector.failed(address, "a member of another group", self.now)
             return
         if message.state == FULL:
-            selector.failed(address, f"{sender.name!r} has as many clients as it takes", self.now)
+            selector.failed(address, f"{sender.name!r} has as many clients as it takes (max_clients)", self.now)
             return
         if selector.settled or address == selector.home:
             return

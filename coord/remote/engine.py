@@ -316,7 +316,7 @@ class Remote(HomeConnection):
 
     def _on_taken(self, message: Taken) -> None:
         if not message.accepting:
-            self.shed_reason = "the group takes no more for now"
+            self.shed_reason = "max_client_bytes or max_clients_bytes"
             self._hold_until = self.now + self._pause
         if not self.outbox.taken(message.stream, message.expected, self.now):
             self.restart_outbox()

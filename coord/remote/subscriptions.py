@@ -21,7 +21,19 @@ from coord.errors import Compacted, CoordError, QueueFull
 from coord.machine.config_store import ConfigStore
 from coord.machine.records import Change, Record, Row
 from coord.security.permissions import not_allowed
-from coord.wire.client_messages import FORBIDDEN, WATCHES, Busy, Changes, KeyRow, Observe, Place, Seen, Sighted, Unwatch
+from coord.wire.client_messages import (
+    FORBIDDEN,
+    WATCHES,
+    WATCHES_MAX,
+    Busy,
+    Changes,
+    KeyRow,
+    Observe,
+    Place,
+    Seen,
+    Sighted,
+    Unwatch,
+)
 from coord.wire.client_messages import Watch as WatchFrom
 from coord.wire.owner_names import shown
 
@@ -386,7 +398,7 @@ class Subscriptions:
             what = f"watch {each.prefix!r}" if isinstance(each, Subscription) else f"observe {each.name!r}"
             error = not_allowed(what)
         elif message.reason == WATCHES and not each.ready:
-            error = QueueFull("this client watches and observes as much as its home allows; close some, or use fewer")
+            error = QueueFull(f"This client has reached the limit of {WATCHES_MAX} watches. Close some first.")
         if error is not None:
             self._streams.pop(message.number, None)
             self._observed.pop(message.number, None)

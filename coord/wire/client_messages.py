@@ -82,6 +82,8 @@ HELLO, CLIENTS, WINDOW_FULL, BYTES, QUESTIONS, WATCHES, FORBIDDEN = (
     *("questions", "watches", "forbidden"),
 )
 REASONS = (HELLO, CLIENTS, WINDOW_FULL, BYTES, QUESTIONS, WATCHES, FORBIDDEN)
+#: The option behind each reason that stands for a configurable limit.
+LIMITS = {BYTES: "max_clients_bytes", QUESTIONS: "max_client_questions"}
 
 #: (request, HELD | WAITING | GONE, token, slot, shared): how a request of the session stands. `request` is the sequence
 #: of the command that asked. Token and slot are 0 unless it is HELD; a downgrade changes the token.

@@ -115,6 +115,7 @@ class DoubleBarrier(Keeper):
         loop = self._caller.running_loop()
         loop.check()
         deadline = deadline_of(self._caller, loop, timeout)
+        self._caller.await_session(deadline)
         try:
             self._come(loop)
             self._wait(loop, lambda: self._mode == _INSIDE or self._refusal is not None, deadline)

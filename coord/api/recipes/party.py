@@ -121,6 +121,8 @@ class Party:
         loop = self._caller.running_loop()
         loop.check()
         deadline = self._caller.deadline(loop, timeout)
+        self._caller.require_time(timeout)
+        self._caller.await_session(deadline)
         if not self._membership().join(loop, self, self._value, deadline):
             raise self._late("joined in time; it is withdrawn, but may be seen until the group has heard of that")
 

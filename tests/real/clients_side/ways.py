@@ -1,0 +1,24 @@
+"""Each kind of coordinator on a group of one, for tests that must hold for all of them."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import coord
+
+
+def start(way: str, directory: str, options: coord.Options, stack: ExitStack) -> coord.Coordinator:
+    """Return a ready coordinator of a member that stores its data in `directory` and listens at `address_in` it."""
+    member = {"data_dir": directory, "bind": address_in(directory), "options": options, "registry": None}
+    if way == "open":
+        here = stack.enter_context(coord.open("a", **member))
+    else:
+        here = stack.enter_context(coord.Node("a", mode="process" if way == "process" else "thread", **member))
+    if way == "connect":
+        here = stack.enter_context(coord.connect(address_in(directory), options=options))
+    assert here.wait_ready()
+    return here
+
+
+def address_in(directory: str) -> str:
+    return f"ipc://{directory}/a"

@@ -178,8 +178,8 @@ class ClosedError(CoordError, RuntimeError):
 
 
 class Unsupported(CoordError):
-    """The group is kept in etcd, which has no counterpart for this call. Nothing was done; the message says what to use
-    instead."""
+    """The group is kept in etcd, which has no counterpart for this call, or the system is Windows. Nothing was done;
+    the message says what to use instead."""
 
 
 class Moved(CoordError):

@@ -24,6 +24,7 @@ from coord.api.transactions.registry import Transactions
 from coord.api.transactions.three_phase import ThreePhaseTransaction
 from coord.api.transactions.transaction import DistributedTransaction
 from coord.client import Client, connect
+from coord.cluster import Cluster
 from coord.engine.watches import Event, Watch
 from coord.errors import (
     AlreadyHeld,
@@ -69,6 +70,7 @@ __all__ = [
     "Barrier",
     "Client",
     "ClosedError",
+    "Cluster",
     "Compacted",
     "ConfigMap",
     "ConfigurationError",

@@ -41,3 +41,7 @@ def test_a_module_is_given_all_that_it_declares(module: str) -> None:
 
 def test_nothing_is_loaded_for_nobody() -> None:
     assert not imported(statements("coord.parts")) - set().union(*map(declared, WAITING)), "strike them there"
+
+
+def test_the_cluster_class_has_both_public_names() -> None:
+    assert import_module("coord").Cluster is import_module("coord.cluster").Cluster

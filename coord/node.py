@@ -62,6 +62,7 @@ if TYPE_CHECKING:  # and at run time from `load_parts` on
     from coord.system import forgotten, forks, shutdown
     from coord.system.clock import clock
     from coord.system.green_threads import instead_of_threads
+    from coord.system.paths import expand_path
     from coord.system.processes import Deaths
     from coord.transports.address import Address
     from coord.transports.base import Transport
@@ -173,7 +174,7 @@ class Node(Coordinator):
         healthcheck: Callable[[], object] | None,
     ) -> None:
         """Check and keep the settings of a member that runs in this process."""
-        self._data_dir = os.fspath(data_dir) if data_dir is not None else None
+        self._data_dir = expand_path(data_dir) if data_dir is not None else None
         self._bind, self._advertise, self._registry, self._healthcheck = bind, advertise, registry, healthcheck
         self._expect, self._join, self._site = expect, join, parse_site(metrics)
         self._unresolved, named = sort_peers(peer_list.read(peers) if isinstance(peers, str) else peers)

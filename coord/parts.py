@@ -67,6 +67,7 @@ from coord.storage.volatile import VolatileStorage
 from coord.system import forgotten, forks, shutdown
 from coord.system.clock import clock
 from coord.system.green_threads import instead_of_threads
+from coord.system.paths import expand_path
 from coord.system.processes import Deaths, this_process
 from coord.transports.address import Address, parse_peer
 from coord.transports.base import Transport

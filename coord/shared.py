@@ -33,6 +33,7 @@ from coord.system import forks, shutdown
 from coord.system.clock import clock
 from coord.system.green_threads import instead_of_threads
 from coord.system.logs import Log
+from coord.system.paths import expand_path
 from coord.wire.client_messages import CLIENT_NAME_BYTES_MAX, owner_of
 from coord.wire.version import NEWEST
 
@@ -127,7 +128,7 @@ class Opened(Client):
                 f"data_dir={data_dir!r}: expected the directory that the processes of a host share"
             )
         # Other processes may have another working directory.
-        self._data_dir = os.path.realpath(path)
+        self._data_dir = os.path.realpath(expand_path(path))
         self._attach = attach_address(self._data_dir)
         options = member.pop("options", None) or Options()
         arguments = {"name": name, "data_dir": self._data_dir, "keys": keys, "options": for_member(options), **member}

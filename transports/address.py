@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from coord.errors import ConfigurationError
+from coord.system.paths import expand_path
 
 #: Of a Unix socket's path. sockaddr_un holds 108 bytes on Linux, the last a zero, and 104 on macOS and BSD.
 IPC_PATH_BYTES_MAX = 107 if sys.platform == "linux" else 103
@@ -214,13 +215,14 @@ def _parse_ipc(text: str, field: str) -> Address:
     path = text[len("ipc://") :]
     if path in ("", "@", "*") or "\0" in path:
         raise ConfigurationError(f"{field}: {text!r} names no path; {_EXAMPLE}")
+    path = expand_path(path)
     length = len(os.fsencode(path))
     if length > IPC_PATH_BYTES_MAX:
         raise ConfigurationError(
             f"{field}: the path in {text!r} has {length} bytes and the system takes {IPC_PATH_BYTES_MAX}; "
             "use a shorter one, for example ipc:///run/app/coord.sock"
         )
-    return Address(text, path=path)
+    return Address(f"ipc://{path}", path=path)
 
 
 def _is_numeric(host: str) -> bool:

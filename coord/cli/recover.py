@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from hashlib import blake2b, sha256
 
+from coord.cli.control import data_dir_variable
 from coord.cli.output import print_json, printable
 from coord.control.errors import OK, USAGE, CommandError
 from coord.errors import ConfigurationError, StorageError
@@ -31,7 +32,6 @@ from coord.raft.membership import FIRST_PROTOCOL, Membership, membership_in, mem
 from coord.raft.messages import HardState, SnapshotMeta
 from coord.storage.directory import StoredIdentity
 from coord.storage.offline import Stopped, make_directory, open_stopped
-from coord.system.texts import variable
 from coord.wire import version as protocol
 
 #: The log of a new group begins this many entries above the last known entry of the old one. That must be more than the
@@ -77,7 +77,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 
 
 def recover(args: argparse.Namespace) -> int:
-    path = args.data_dir or variable("COORD_DATA_DIR")
+    path = args.data_dir or data_dir_variable()
     if not path:
         raise CommandError("which member? give --data-dir DIR, or set COORD_DATA_DIR", USAGE)
     if not (args.force_new_cluster or args.dry_run):

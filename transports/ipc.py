@@ -137,7 +137,7 @@ class PathClaim:
         except OSError as error:
             if self.held:
                 why = _explain(self._address, self._field, error)
-                _log.warning("Cannot listen on %s again: %s. Retrying every second.", self._address.text, why)
+                _log.warning("Cannot create a socket again: %s. Retrying every second.", why)
             self.held = False
             return None
         self.held = True

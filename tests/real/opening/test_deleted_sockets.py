@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import stat
 from pathlib import Path
@@ -57,14 +58,15 @@ def test_a_node_listens_again_at_its_ipc_address(directory: Path) -> None:
             assert client.config["k"] == 1
 
 
-def test_a_deleted_data_directory_stays_empty(opened: Opener, directory: Path) -> None:
+def test_a_replaced_data_directory_stays_untouched(opened: Opener, directory: Path) -> None:
     first, data = opened(), directory / "data"
     hold = first.lock("job").acquire()
     assert hold is not None
     shutil.rmtree(data.rename(directory / "deleted"))
     data.mkdir()
+    os.utime(data, ns=(0, 0))
     until(lambda: not hold.held(), "the member has stopped")
-    assert list(data.iterdir()) == []
+    assert data.stat().st_mtime_ns == 0, "a file was created there"
 
 
 def test_the_member_restarts_if_its_directory_lock_is_deleted(opened: Opener, directory: Path) -> None:

@@ -57,8 +57,8 @@ def main() -> None:
                 return
         if sys.argv[1] == "bind":
             taken = []
-            # The last step before the bind, as if another thread took the descriptors at that moment.
-            Door.lock = lambda *_: taken.extend(use_up())
+            # As if another thread took them just before the bind. The socket for direct connections gets the last one.
+            Door.lock = lambda *_: taken.extend(use_up(but=1))
             try:
                 coord.Node("a", bind=next(free_addresses()), registry=None).start()
             except coord.ConfigurationError:

@@ -149,6 +149,7 @@ class ThreePhaseTransaction:
     def _decide(self) -> str:
         """Returns the reason for an abort."""
         loop = self._loop
+        self._caller.require_time(self._timeout)
         deadline = self._caller.deadline(loop, self._timeout)
         if (work := loop.when(self._seated, deadline)) is None:
             raise TimeoutError("the participants have no seats yet, which takes a leader and protocol version 2")

@@ -6,6 +6,8 @@ import random
 from collections import Counter
 from contextlib import suppress
 
+import pytest
+
 import coord
 from commits.databases import Database
 from coord.testing import Group
@@ -63,3 +65,11 @@ def commits(seed):
 
 def test_all_databases_end_alike_and_nothing_stays_locked():
     assert sum(map(commits, range(25)), Counter()).keys() == {"committed", "aborted", "in doubt"}
+
+
+def test_a_commit_with_a_zero_timeout_is_aborted_before_it_starts():
+    with Group(virtual=True) as group:
+        group["a"].register("seats").get(timeout=60)
+        transaction = group["a"].transaction(protocol="3pc", participants=["b", "c"], timeout=0)
+        with pytest.raises(coord.TransactionAborted, match="No time is left"):
+            transaction.commit()

@@ -10,11 +10,13 @@ What must not live here: sending questions (`coord.remote.queries`, `coord.remot
 from __future__ import annotations
 
 import itertools
+import math
 import os
 import weakref
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from coord.api.caller import Caller
 from coord.api.side_caller import side_call, side_write
@@ -36,6 +38,7 @@ from coord.machine.transaction_rows import Row
 from coord.member.membership_requests import FORCE, LEARNER
 from coord.paxos.operations import UNSENT, WRITES
 from coord.remote.caches import Caches
+from coord.remote.connection import NEVER
 from coord.remote.engine import Remote
 from coord.remote.queries import Query
 from coord.remote.subscriptions import BEGINNING, Mirror, WatchSink
@@ -46,6 +49,8 @@ from coord.wire.owner_names import shown
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
+
+T = TypeVar("T")
 
 _NANOSECONDS = 1_000_000_000
 #: How often to begin anew with a range, if reading it takes so long that the home forgets its revision.
@@ -156,23 +161,38 @@ class RemoteView:
     def config_as_of(
         self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
     ) -> Reader:
-        if max_age is not None and self.age() > max_age:
-            # The age that is known here may itself be old, so ask the home.
-            sent_at = self._loop.clock()
-            age = self.ask("revision", timeout=timeout).value[1]
-            age = float("inf") if age < 0 else age / _NANOSECONDS + self._loop.clock() - sent_at
-            if age > max_age:
-                raise too_stale(age, max_age)
-        return RemoteReader(self, timeout, linearizable=linearizable, min_index=min_revision or 0)
+        min_index = min_revision or 0
+        if max_age is not None and not linearizable and self.age() > max_age:
+            deadline = self._caller.deadline(self._loop, timeout)
+            min_index = max(min_index, self._fresh_revision(max_age, timeout, deadline))
+            timeout = max(0.0, deadline - self._loop.clock())
+        return RemoteReader(self, timeout, linearizable=linearizable, min_index=min_index)
+
+    def _fresh_revision(self, max_age: float, timeout: float | None, deadline: float) -> int:
+        """Return a revision that includes every write older than `max_age` seconds. If the home's copy may be older,
+        wait up to `max_age` seconds for the leader to confirm it, then raise TooStale."""
+        loop = self._loop
+        began = loop.clock()
+        revision, nanoseconds = self.ask("revision", timeout=timeout, deadline=deadline).value
+        age = nanoseconds / _NANOSECONDS if nanoseconds < NEVER else math.inf
+        if age > max_age and self.leader() is not None:
+            with suppress(Unavailable):
+                deadline = min(deadline, loop.clock() + max_age)
+                revision, age = self.ask("revision", deadline=deadline, linearizable=True).value[0], 0.0
+        if age > max_age:
+            raise too_stale(age, max_age)
+        loop.post(partial(self.remote.confirm, revision, began - age))
+        return int(revision)
 
     def age(self) -> float:
-        return self.remote.age(self._loop.clock())
+        now = self._loop.clock()
+        return max(self.remote.age(now), now - self.caches.fresh_at())
 
     def group_time(self) -> int:
         return self.remote.core.clock_base
 
     def saw(self, key: str, revision: int) -> None:
-        self.caches.saw(key, revision)
+        self.caches.saw(revision)
 
     # -- watching
 
@@ -195,7 +215,7 @@ class RemoteView:
                 waiter.done(error)
                 return
             # No event need report an earlier change, so plain reads have to include it. `seen` does once the turn ends.
-            self.remote.defer(self.caches.learned_of, watch.prefix)
+            self.remote.defer(self.caches.doubt)
             self.remote.defer(waiter.done, None)
 
         sink = WatchSink(watch, initial, watch.conflates, begun, lost)
@@ -391,12 +411,12 @@ class RemoteReader:
     @property
     def revision(self) -> int:
         revision = int(self._ask("revision").value[0])
-        self._view.caches.learned_of("")
+        self._view.caches.saw(revision)
         return revision
 
     def __len__(self) -> int:
         count = int(self._ask("count", "").value)
-        self._view.caches.learned_of("")
+        self._view.caches.doubt()
         return count
 
     def value(self, key: str) -> bytes | None:
@@ -406,23 +426,29 @@ class RemoteReader:
     def get(self, key: str) -> Record | None:
         if not key or not is_possible(key):
             return None
-        copy = self._cached(key)
-        if copy is not None:
-            return copy.get(key)
+        if (mirror := self._cached(key)) is not None:
+            return self._shown(mirror.copy.get(key), mirror)
         row = self._ask("get", key).value
         if row is None:
-            self._view.caches.learned_of(key)
+            self._view.caches.doubt()
             return None
-        self._view.saw(key, row[2])
+        self._view.caches.saw(row[2])
         return _record(row)
 
     def range(self, prefix: str = "") -> tuple[int, list[tuple[str, Record]]]:
-        copy = self._cached(prefix)
-        return self._range(prefix, values=True) if copy is None else copy.range(prefix)
+        if (mirror := self._cached(prefix)) is not None:
+            return self._shown(mirror.copy.range(prefix), mirror)
+        return self._range(prefix, values=True)
 
     def keys(self, prefix: str = "") -> list[str]:
-        copy = self._cached(prefix)
-        return [key for key, _ in self._range(prefix, values=False)[1]] if copy is None else copy.keys(prefix)
+        if (mirror := self._cached(prefix)) is not None:
+            return self._shown(mirror.copy.keys(prefix), mirror)
+        return [key for key, _ in self._range(prefix, values=False)[1]]
+
+    def _shown(self, found: T, mirror: Mirror) -> T:
+        """Return `found`, which was just read from `mirror`, and keep later reads of other copies from going back."""
+        self._view.caches.saw(mirror.changed_at)
+        return found
 
     def _range(self, prefix: str, *, values: bool) -> tuple[int, list[tuple[str, Record]]]:
         """Ask the home. Without `values`, the records have empty ones."""
@@ -431,7 +457,7 @@ class RemoteReader:
         for _ in range(_RANGE_TRIES):
             found = self._pages(prefix, values)
             if found is not None:
-                self._view.caches.learned_of(prefix)
+                self._view.caches.saw(found[0])
                 return found
         raise Unavailable(
             f"{prefix!r} changes faster than all of its keys can be read at one revision; read less at once"
@@ -453,7 +479,7 @@ class RemoteReader:
                 return None
         return revision, found
 
-    def _cached(self, text: str) -> Reader | None:
+    def _cached(self, text: str) -> Mirror | None:
         if self._linearizable:
             return None
         self._view._loop.check()

@@ -192,7 +192,7 @@ class View(Protocol):
         ...
 
     def saw(self, key: str, revision: int) -> None:
-        """This coordinator was told that `key` changed at `revision`: its plain reads must include that."""
+        """This coordinator was told that `key` changed at `revision`: all its plain reads must include that."""
         ...
 
     def leader(self) -> str | None:

@@ -1,149 +1,174 @@
-"""A client's caches: copies of the keys with some prefixes, and when they may be read.
+"""A client's caches: copies of the keys with some prefixes, when they may be read, and how stale they may be.
 
-A copy hears of changes apart from the answers to calls, and may hear later. A plain read must not go back behind any
-answer, so a copy is not read until it includes all that this client was told about its keys. If an answer names the
-revision of a change, the copy has to reach that. Others, such as "absent", hold as of a log index. The copy may never
-reach that index, since few entries change its keys, so the home is asked for the map's revision at that time.
+Each copy receives its changes separately from the other copies and from the answers to calls, so it may lag behind
+them. A plain read must not return an older state than an earlier read did, whichever keys the two read. So no copy is
+read until it includes the *floor*: the newest revision that a read has shown. Some answers, such as "absent", name no
+revision and hold as of a log index. A copy may never reach that index, because not every entry changes the map, so the
+home is asked for the map's revision at that index. Until then the copies are *in doubt*.
 
 What must not live here: keeping a copy up to date (`coord.remote.subscriptions`), reading it (`coord.api.remote_view`).
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from coord.engine.age import Age
+from coord.engine.prefixes import PrefixIndex
 from coord.engine.proposals import Proposal
 from coord.errors import CoordError
 from coord.machine import commands, replies
-from coord.machine.config_store import ConfigStore
 from coord.remote.engine import Remote
-from coord.remote.queries import Queries, Query
+from coord.remote.queries import Query
 from coord.remote.subscriptions import BEGINNING, Mirror, Subscription
 from coord.system.threads import Highest
 from coord.wire.client_messages import OK, Answer
 
 
 class Cache:
-    """The copy of one prefix. Any thread may raise a `Highest`; all else changes on the loop's thread."""
+    """The copy of one prefix. It changes on the loop's thread only."""
 
     def __init__(self, prefix: str) -> None:
         self.prefix = prefix
-        self.mirror = Mirror(_nothing, _ignored)
+        self.age = Age()
+        self.mirror: Mirror = Mirror(self._changed, self._ended)
         self.subscription: Subscription | None = None
-        #: The revision that the copy has to include.
-        self.must_see = Highest()
-        #: The log index of the newest answer about its keys that named no revision.
-        self.answered_at = Highest()
-        #: Answers up to this log index are included in `must_see`.
-        self.dated_to = 0
-        self._is_asking = False
-
-    def covers(self, text: str) -> bool:
-        return text.startswith(self.prefix)
-
-    def overlaps(self, prefix: str) -> bool:
-        return prefix.startswith(self.prefix) or self.prefix.startswith(prefix)
+        #: The revision at which the copy was first complete; below 0 until then.
+        self._loaded_at = -1
 
     @property
-    def is_in_doubt(self) -> bool:
-        """Whether there was an answer that the copy may lack, at a revision that is not known."""
-        return self.answered_at.value > max(self.dated_to, self.mirror.told)
+    def is_blank(self) -> bool:
+        """Whether the copy may be that of a member without data, which must decide itself whether to answer."""
+        return self._loaded_at <= 0 and self.age.fresh_at == -math.inf
 
-    def includes(self, revision: int) -> bool:
-        """Whether the copy includes `revision`, and all that the client was told."""
-        # In this order, since `must_see` rises before a doubt ends.
-        return not self.is_in_doubt and self.mirror.includes(max(revision, self.must_see.value))
+    def _changed(self) -> None:
+        if self._loaded_at < 0:
+            self._loaded_at = self.mirror.told
+        self.age.advance(self.mirror.told)
 
-    def ask_revision(self, queries: Queries) -> None:
-        """End a doubt, with one question at a time."""
-        if self.is_in_doubt and not self._is_asking:
-            self._is_asking = True
-            queries.add(Query("revision", (), partial(self._on_revision, queries), min_index=self.answered_at.value))
-
-    def _on_revision(self, queries: Queries, answer: Answer | CoordError) -> None:
-        self._is_asking = False
-        if isinstance(answer, CoordError) or answer.status != OK:
-            return  # the doubt lasts until a change takes the copy past the index
-        revision = answer.value[0]
-        self.must_see.raise_to(revision)
-        self.dated_to = answer.index
-        if self.prefix and self.subscription is not None and not self.mirror.includes(revision):
-            # If only other keys have changed, the home would not say so for up to `session_ttl` seconds.
-            self.subscription.ask_again()
-        self.ask_revision(queries)
+    def _ended(self, error: CoordError) -> None:
+        """The copy is never read again, so it no longer counts for the age. Reads ask the home, or raise."""
+        self.age.confirm(math.inf)
 
 
 class Caches:
-    """All caches of one client. Any thread may call its methods, except `begin`."""
+    """All caches of one client. Any thread may call its public methods, except `begin`."""
+
+    _remote: Remote
 
     def __init__(self, prefixes: Sequence[str], post: Callable[[Callable[[], None]], None]) -> None:
         """post: runs a function on the loop's thread."""
-        self._caches = [Cache(prefix) for prefix in prefixes]
+        self._caches = [Cache(prefix) for prefix in dict.fromkeys(prefixes)]
+        self._index: PrefixIndex[Cache] = PrefixIndex()
+        for cache in self._caches:
+            self._index.add(cache.prefix, cache)
         self._post = post
-        self._remote: Remote | None = None
+        self._has_begun = False
+        self._floor = Highest()
+        #: The log index of the newest answer that named no revision.
+        self._answered_at = Highest()
+        #: Answers up to this log index are included in `_floor`.
+        self._dated_to = 0
+        self._is_asking = False
 
     def begin(self, remote: Remote) -> None:
-        """Begin to keep the copies. Called once, on the loop's thread."""
-        self._remote = remote
-        if self._caches:
-            remote.replied = self._replied
-            # Whoever gets a lock goes on from what its last holder wrote.
-            remote.granted = partial(self.learned_of, "")
+        """Start to keep the copies. Called once, on the loop's thread."""
+        if not self._caches:
+            return
+        self._remote, self._has_begun = remote, True
+        remote.replied, remote.confirmed = self._replied, self._confirmed
+        # The new holder of a lock must see what the last holder wrote.
+        remote.granted = self.doubt
         for cache in self._caches:
             cache.subscription = remote.subscriptions.watch(cache.prefix, BEGINNING, cache.mirror)
 
-    def copy_of(self, text: str, revision: int) -> ConfigStore | None:
-        """The copy that has all keys that start with `text`, if it may be read and includes `revision`."""
-        for cache in self._caches:
-            if cache.covers(text) and cache.includes(revision):
-                return cache.mirror.copy
+    def copy_of(self, text: str, revision: int) -> Mirror | None:
+        """Return a copy that has all keys that start with `text`, if it may be read and includes `revision`. After
+        reading it, the caller must pass its `changed_at` to `saw`."""
+        for cache in self._index.matching(text):
+            mirror = cache.mirror
+            # In this order, because the floor rises before a doubt ends.
+            if self._answered_at.value > max(self._dated_to, mirror.told) or cache.is_blank:
+                continue
+            if mirror.includes(max(revision, self._floor.value)):
+                return mirror
+            if self._may_lag_silently(cache, self._floor.value):
+                self._post(partial(self._catch_up, cache, self._floor.value))
         return None
 
-    def saw(self, key: str, revision: int) -> None:
-        """This client was told that `key` changed at `revision`."""
-        for cache in self._caches:
-            if cache.covers(key):
-                cache.must_see.raise_to(revision)
+    def fresh_at(self) -> float:
+        """Return a time before which every committed write is included in every copy."""
+        return min([cache.age.fresh_at for cache in self._caches], default=math.inf)
 
-    def learned_of(self, prefix: str) -> None:
-        """This client was just told something else about keys that start with `prefix`."""
+    def saw(self, revision: int) -> None:
+        """Record that a caller was shown the state at `revision`."""
+        self._floor.raise_to(revision)
+
+    def doubt(self) -> None:
+        """Record that a caller was just shown the state at a revision that is not known."""
+        if not self._has_begun:
+            return  # a copy that starts later includes the answer
+        self._answered_at.raise_to(self._remote.seen.value)
+        if self._is_in_doubt():
+            self._post(self._ask_revision)
+
+    def _is_in_doubt(self) -> bool:
+        index = self._answered_at.value
+        return index > self._dated_to and any(cache.mirror.told < index for cache in self._caches)
+
+    def _ask_revision(self) -> None:
+        """End a doubt, with one query at a time."""
+        if self._is_in_doubt() and not self._is_asking:
+            self._is_asking = True
+            self._remote.queries.add(Query("revision", (), self._on_revision, min_index=self._answered_at.value))
+
+    def _on_revision(self, answer: Answer | CoordError) -> None:
+        self._is_asking = False
+        if isinstance(answer, CoordError) or answer.status != OK:
+            return  # the doubt lasts until a change takes the copy past the index
+        self._floor.raise_to(answer.value[0])
+        self._dated_to = answer.index
         for cache in self._caches:
-            if cache.overlaps(prefix):
-                self._doubt(cache)
+            self._catch_up(cache, answer.value[0])
+        self._ask_revision()
+
+    def _confirmed(self, revision: int, time: float) -> None:
+        """Record that `revision` includes every write that was committed before `time`."""
+        for cache in self._caches:
+            cache.age.expect(revision, time, cache.mirror.told)
+            self._catch_up(cache, revision)
+
+    def _may_lag_silently(self, cache: Cache, revision: int) -> bool:
+        """Whether the copy lacks `revision` and may not be sent it: the home does not report changes of other keys."""
+        subscription = cache.subscription
+        is_idle = subscription is not None and subscription.is_answered
+        return is_idle and bool(cache.prefix) and 0 <= cache.mirror.told < revision
+
+    def _catch_up(self, cache: Cache, revision: int) -> None:
+        if cache.subscription is not None and self._may_lag_silently(cache, revision):
+            self._remote.subscriptions.ask_again(cache.subscription)
 
     def _replied(self, proposal: Proposal, reply: replies.Reply) -> None:
         status = reply[0]
         if status == replies.CONFLICT and reply[2] is not None:
-            self.saw(reply[1], reply[2][1])
+            self.saw(reply[2][1])
         elif status in (replies.CONFLICT, replies.OWNED_BY_OTHER):
-            self.learned_of(reply[1])
+            self.doubt()
         elif status == replies.OK:
-            for cache in self._caches:
-                self._succeeded(cache, proposal, reply)
+            self._succeeded(proposal, reply)
 
-    def _succeeded(self, cache: Cache, proposal: Proposal, reply: replies.Reply) -> None:
-        kind, arguments, writes = proposal.kind, proposal.arguments, proposal.writes_under(cache.prefix)
-        if kind == commands.RENEW_KEY and cache.covers(arguments[0]):
-            cache.must_see.raise_to(reply[3])
-            cache.mirror.renewed(arguments[0], *reply[3:])
-        elif writes and reply[2]:
-            cache.must_see.raise_to(reply[1])
-        elif writes or (kind == commands.TRANSACTION and any(cache.covers(compare[1]) for compare in arguments[0])):
-            self._doubt(cache)
-
-    def _doubt(self, cache: Cache) -> None:
-        """The copy may be older than the answer that has just come."""
-        if self._remote is None:
-            return  # a copy that begins later includes the answer
-        cache.answered_at.raise_to(self._remote.seen.value)
-        if cache.is_in_doubt:
-            self._post(partial(cache.ask_revision, self._remote.queries))
-
-
-def _nothing() -> None:
-    """Readers look at the copy themselves, so nobody is told."""
-
-
-def _ignored(error: CoordError) -> None:
-    """Ignore the error: the loop raises it to readers."""
+    def _succeeded(self, proposal: Proposal, reply: replies.Reply) -> None:
+        """A write that concerns no cached key leaves the copies readable."""
+        kind, arguments, index = proposal.kind, proposal.arguments, self._index
+        compares = arguments[0] if kind == commands.TRANSACTION else ()
+        if kind == commands.RENEW_KEY:
+            for cache in index.matching(arguments[0]):
+                self.saw(reply[3])
+                cache.mirror.renewed(arguments[0], *reply[3:])
+        elif index.is_written_by(proposal) or any(index.matching(compare[1]) for compare in compares):
+            if reply[2]:
+                self.saw(reply[1])
+            else:
+                self.doubt()

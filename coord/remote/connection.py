@@ -15,9 +15,23 @@ from coord.options import Options
 from coord.remote.member_selector import HELLO_AGAIN, MemberSelector
 from coord.system.logs import Log
 from coord.system.processes import Process
+from coord.system.threads import Highest
 from coord.transports.base import DENIED, DOWN, GONE, PeerEvent
 from coord.wire.client_codec import encode
-from coord.wire.client_messages import ATTACHED, CLIENT, FULL, OK, Alive, Answer, Ask, Bye, Hello, Welcome, group_hash
+from coord.wire.client_messages import (
+    ATTACHED,
+    CLIENT,
+    FULL,
+    OK,
+    PINGS,
+    Alive,
+    Answer,
+    Ask,
+    Bye,
+    Hello,
+    Welcome,
+    group_hash,
+)
 from coord.wire.frame import Identity
 from coord.wire.version import OLDEST
 
@@ -29,17 +43,18 @@ _log = Log("coord.net")
 _UNANSWERED_MAX = 3
 #: A home is of little use if its copy of the state is older than this many of the longest election timeouts.
 _TIMEOUTS_BEHIND = 2
-#: Pings are questions numbered from here on; and how many of them are remembered.
-_PINGS = 1 << 62
+#: How many unanswered pings are remembered.
 _PINGS_MAX = 8
 #: What became of a connection.
 _WHY = {GONE: "nobody listens there", DOWN: "the connection ended"}
 #: The age of a copy that never was up to date; nanoseconds.
-_NEVER = 1 << 62
+NEVER = 1 << 62
 
 
 class HomeConnection(Turn):
     """The part of a `Remote` that has to do with its home."""
+
+    seen: Highest
 
     def __init__(
         self,
@@ -73,14 +88,16 @@ class HomeConnection(Turn):
         self.strangers: set[str] = set()
         #: Addresses where one end of the connection does not accept the other's key.
         self.denied: set[str] = set()
-        #: When the copy of a home was last known to be up to date.
-        self.fresh_at = float("-inf")
+        #: `seen` includes every write that was committed before this time.
+        self._fresh_at = float("-inf")
+        #: Called with a revision that includes every write that was committed before the given time.
+        self.confirmed: Callable[[int, float], None] | None = None
         self._group_hash = group_hash(group)
         self._send_frame = send
         self._set_peers = set_peers
         #: When each ping that has no answer yet was sent. `_unheard`: how many were sent since the home was last heard.
         self._pings: dict[int, float] = {}
-        self._ping_number = _PINGS
+        self._ping_number = PINGS
         self._ping_at = float("inf")
         self._unheard = 0
         self._renewals_sent = 0
@@ -88,6 +105,8 @@ class HomeConnection(Turn):
         self._spares_ping = False
         #: How old the home's copy was when the home last told that; nanoseconds.
         self._home_age = 0
+        #: The config map's newest revision in an answer to a ping: from the present home, and from any home.
+        self._home_revision = self._pinged_revision = 0
 
     def _welcomed(self) -> None:
         """Called when the client has a new home."""
@@ -106,8 +125,15 @@ class HomeConnection(Turn):
         return self.failure is None and (self.selector.home is not None or not self.selector.round_failed)
 
     def age(self, now: float) -> float:
-        """Seconds since a home's copy was last known to be the newest. From any thread."""
-        return max(0.0, now - self.fresh_at)
+        """Return an upper bound on the staleness of the answers to new queries, in seconds. From any thread."""
+        return max(0.0, now - self._fresh_at)
+
+    def confirm(self, revision: int, time: float) -> None:
+        """Record that `revision` includes every write that was committed before `time`."""
+        self.seen.raise_to(revision)  # first: the next home may be behind this one
+        self._fresh_at = max(self._fresh_at, time)
+        if self.confirmed is not None:
+            self.confirmed(revision, time)
 
     def _look_for_home(self) -> None:
         selector, now = self.selector, self.now
@@ -147,7 +173,7 @@ class HomeConnection(Turn):
         self._pings[self._ping_number] = now
         if len(self._pings) > _PINGS_MAX:
             del self._pings[next(iter(self._pings))]
-        self._say(Ask(self._ping_number, "revision"))
+        self._say(Ask(self._ping_number, "revision", min_index=self._home_revision))
 
     def _dial(self) -> None:
         home = [] if self.selector.home is None else [self.selector.home]
@@ -216,6 +242,7 @@ class HomeConnection(Turn):
         self._learn(message.leader, message.term, message.members)
         _log.info("%s: its home is %s, %s", self.identity.name, self.home_name, address)
         self._ping_at, self._renewals_sent, self._home_age, self._spares_ping = self.now, 0, 0, False
+        self._home_revision = 0
         if self.process is not None:
             self._say(Alive(*self.process))
         self._welcomed()
@@ -228,14 +255,18 @@ class HomeConnection(Turn):
         """Whether this is the answer to a ping."""
         sent_at = self._pings.pop(message.number, None)
         if sent_at is not None and message.status == OK:
-            self._note_age(sent_at, message.value[1])
-        return message.number > _PINGS
+            revision, age = message.value
+            self._home_revision = max(self._home_revision, revision)
+            self._pinged_revision = max(self._pinged_revision, revision)
+            self._note_age(sent_at, age)
+        return message.number > PINGS
 
     def _note_age(self, asked_at: float, age: int) -> None:
-        """The home's copy was `age` nanoseconds old, at some time after `asked_at`."""
+        """The home's copy was `age` nanoseconds old at some time after `asked_at`, and not past the revision in the
+        answer to a ping: see `RenewedWithAge`."""
         self._home_age = age
-        if age < _NEVER:
-            self.fresh_at = max(self.fresh_at, asked_at - age / _NANOSECONDS)
+        if age < NEVER:
+            self.confirm(self._pinged_revision, asked_at - age / _NANOSECONDS)
 
     def _say(self, message: Any) -> bool:
         home = self.selector.home

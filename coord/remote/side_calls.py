@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from coord.engine.prefixes import PrefixIndex
 from coord.engine.proposals import Proposal
 from coord.machine import commands, replies
 from coord.remote.engine import Remote
@@ -44,11 +45,13 @@ def home_for(remote: Remote, call: Proposal | Query) -> str | None:
     return remote.core.leader if fits and not _is_watched(call, remote.subscriptions.watched) else None
 
 
-def _is_watched(call: Proposal | Query, prefixes: tuple[str, ...]) -> bool:
+def _is_watched(call: Proposal | Query, watched: PrefixIndex[int]) -> bool:
     if isinstance(call, Proposal):
-        return any(map(call.writes_under, prefixes))
-    key = call.arguments[1][0] if call.arguments[1] else ""
-    return any(key.startswith(prefix) or prefix.startswith(key) for prefix in prefixes)
+        return watched.is_written_by(call)
+    question, arguments = call.arguments
+    if question == "get":
+        return bool(watched.matching(arguments[0]))
+    return watched.overlaps(arguments[0] if arguments else "")
 
 
 def frame_of(remote: Remote, call: Proposal | Query, now: float) -> bytes:

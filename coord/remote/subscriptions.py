@@ -15,6 +15,7 @@ from collections.abc import Callable
 from itertools import count
 from typing import Any, Protocol
 
+from coord.engine.prefixes import PrefixIndex
 from coord.engine.view import Sighting
 from coord.engine.watches import DELETE, PUT, Watch
 from coord.errors import Compacted, CoordError, QueueFull
@@ -85,9 +86,10 @@ class Subscription:
         #: The rows that have come so far, while the home tells all present keys.
         self._found: dict[str, KeyRow] = {}
 
-    def ask_again(self) -> None:
-        """Tell the home of the subscription anew: it answers at once how far there are no further changes."""
-        self.asked_at = None
+    @property
+    def is_answered(self) -> bool:
+        """Whether the home has answered the last request for this subscription."""
+        return self.asked_at == float("inf")
 
     def take(self, message: Changes) -> bool:
         """Take a message from the home. False: the subscription is over."""
@@ -197,6 +199,8 @@ class Mirror:
         self.copy = ConfigStore()
         #: `copy` includes everything up to this revision; below 0: it is not complete, or no longer kept up to date.
         self.told = -1
+        #: A read of `copy` shows nothing newer than this revision. It rises before `copy` changes.
+        self.changed_at = 0
         self.wanted = True
         self._changed = changed
         self._ended = ended
@@ -245,6 +249,8 @@ class Mirror:
     def _commit(self, told: int) -> None:
         """Put all changes of whole revisions into the copy, at one moment for all readers."""
         pending, self._pending = self._pending, {}
+        if pending or self.told < 0:
+            self.changed_at = told
         writes: list[tuple[str, Row | None, Row | None]] = []
         revision = self.copy.revision
         for key, change in pending.items():
@@ -286,8 +292,10 @@ class Subscriptions:
         self._numbers = count(1)
         self._streams: dict[int, Subscription] = {}
         self._observed: dict[int, Observed] = {}
-        #: The prefixes of users' watches, for any thread to read.
-        self.watched: tuple[str, ...] = ()
+        #: The subscriptions that the home has not answered. Once it has, the home itself repeats what is lost.
+        self._unanswered: dict[int, Subscription | Observed] = {}
+        #: The numbers of users' watches, for any thread to search.
+        self.watched: PrefixIndex[int] = PrefixIndex()
         self._error: CoordError | None = None
 
     def __len__(self) -> int:
@@ -301,8 +309,9 @@ class Subscriptions:
             sink.end(self._error)
             return None
         stream = Subscription(next(self._numbers), prefix, place, sink)
-        self._streams[stream.number] = stream
-        self._note_watched()
+        self._streams[stream.number] = self._unanswered[stream.number] = stream
+        if isinstance(sink, WatchSink):
+            self.watched.add(prefix, stream.number)
         return stream
 
     def observe(
@@ -312,61 +321,60 @@ class Subscriptions:
             ended(self._error)
             return lambda: None
         observed = Observed(next(self._numbers), name, news, ended)
-        self._observed[observed.number] = observed
+        self._observed[observed.number] = self._unanswered[observed.number] = observed
         return lambda: self.drop(observed.number)
 
     def drop(self, number: int) -> None:
         """End a subscription. Harmless to repeat."""
-        found = self._streams.pop(number, None) or self._observed.pop(number, None)
-        if found is not None and self._error is None:
-            self._note_watched()
+        if self._remove(number):
             self._say(Unwatch(number))
 
-    def _note_watched(self) -> None:
-        self.watched = tuple({each.prefix for each in self._streams.values() if isinstance(each.sink, WatchSink)})
+    def _remove(self, number: int) -> bool:
+        self._unanswered.pop(number, None)
+        if (stream := self._streams.pop(number, None)) is not None:
+            self.watched.discard(stream.prefix, number)
+            return True
+        return self._observed.pop(number, None) is not None
 
-    def drop_unwanted(self) -> None:
-        for stream in [stream for stream in self._streams.values() if not stream.sink.wanted]:
-            self.drop(stream.number)
+    def ask_again(self, each: Subscription | Observed) -> None:
+        """Send the subscription again. The home answers immediately, even if only other keys have changed."""
+        each.asked_at, self._unanswered[each.number] = None, each
 
     # -- what the home says
 
     def home_lost(self) -> None:
         """The next home must be told of every subscription."""
-        for each in self._all():
-            each.asked_at = None
+        for stream in self._streams.values():
+            self.ask_again(stream)
+        for observed in self._observed.values():
+            self.ask_again(observed)
 
     def to_send(self, now: float) -> None:
         """Tell the home of the subscriptions that it does not know, or has not answered."""
-        for stream in self._streams.values():
-            if self._due(stream, now):
-                stream.asked_at = now
-                self._say(WatchFrom(stream.number, stream.prefix, stream.place))
-        for observed in self._observed.values():
-            if self._due(observed, now):
-                observed.asked_at = now
-                self._say(Observe(observed.number, observed.name))
+        for each in self._unanswered.values():
+            if each.asked_at is None or now >= each.asked_at + self._retry_after:
+                each.asked_at = now
+                if isinstance(each, Subscription):
+                    self._say(WatchFrom(each.number, each.prefix, each.place))
+                else:
+                    self._say(Observe(each.number, each.name))
 
-    def _all(self) -> list[Subscription | Observed]:
-        return [*self._streams.values(), *self._observed.values()]
-
-    def _due(self, each: Subscription | Observed, now: float) -> bool:
-        # Once the home has answered, it knows the subscription, and itself repeats what is lost.
-        return each.asked_at is None or now >= each.asked_at + self._retry_after
+    def _answered(self, each: Subscription | Observed) -> None:
+        each.asked_at = float("inf")
+        self._unanswered.pop(each.number, None)
 
     def on_changes(self, message: Changes) -> None:
         stream = self._streams.get(message.number)
         if stream is None:
             self._say(Unwatch(message.number))
             return
-        stream.asked_at = float("inf")
-        before = stream.place[0]
+        self._answered(stream)
+        # Not if the subscription merely began there: the group may not have reached that revision yet.
+        if message.rows or message.upto[0] > stream.place[0]:
+            self._note(message.upto[0])  # before another thread can read the changes, and then query an older state
         if not stream.sink.wanted or not stream.take(message):
             self.drop(stream.number)
             return
-        if message.rows or stream.place[0] > before:
-            # Not if the subscription merely began there: the group may not have reached that revision yet.
-            self._note(stream.place[0])
         self._say(Seen(stream.number, stream.place))
 
     def on_sighted(self, message: Sighted, defer: Callable[..., None]) -> None:
@@ -374,7 +382,7 @@ class Subscriptions:
         if observed is None:
             self._say(Unwatch(message.number))
             return
-        observed.asked_at = float("inf")
+        self._answered(observed)
         self._say(Seen(message.number, (max(message.index, observed.index), "", False)))
         if observed.ready and message.index <= observed.index:
             return
@@ -392,7 +400,7 @@ class Subscriptions:
         each = self._streams.get(message.number) or self._observed.get(message.number)
         if each is None:
             return
-        each.asked_at = now
+        each.asked_at, self._unanswered[each.number] = now, each
         error: CoordError | None = None
         if message.reason == FORBIDDEN:
             what = f"watch {each.prefix!r}" if isinstance(each, Subscription) else f"observe {each.name!r}"
@@ -400,9 +408,7 @@ class Subscriptions:
         elif message.reason == WATCHES and not each.ready:
             error = QueueFull(f"This client has reached the limit of {WATCHES_MAX} watches. Close some first.")
         if error is not None:
-            self._streams.pop(message.number, None)
-            self._observed.pop(message.number, None)
-            self._note_watched()
+            self._remove(message.number)
             if isinstance(each, Subscription):
                 each.sink.end(error)
             else:
@@ -410,13 +416,13 @@ class Subscriptions:
 
     def deadline(self) -> float:
         """When the home must be told of a subscription again."""
-        times = [each.asked_at for each in self._all()]
+        times = [each.asked_at for each in self._unanswered.values()]
         return min((0.0 if at is None else at + self._retry_after for at in times), default=float("inf"))
 
     def end(self, error: CoordError) -> None:
         self._error = error
         streams, observed = list(self._streams.values()), list(self._observed.values())
-        self._streams, self._observed = {}, {}
+        self._streams, self._observed, self._unanswered = {}, {}, {}
         for stream in streams:
             stream.sink.end(error)
         for each in observed:

@@ -50,6 +50,8 @@ SIDE_ENTRY_BYTES_MAX = 16 << 10
 WATCHES_MAX = 1024
 #: The longest `Ask.patience`, milliseconds.
 PATIENCE_MAX = 600_000
+#: An Ask for "revision" with a number above this is a ping. Its `min_index` is the revision in the last answer to one.
+PINGS = 1 << 62
 
 #: `Hello.wants`; so far there is nothing else to want.
 CLIENT = "client"
@@ -376,7 +378,10 @@ class Renewed:
 
 @dataclass(slots=True)
 class RenewedWithAge(Renewed):
-    """A Renewed that spares the client its next ping, and both sides a wake-up. Since version 2."""
+    """A Renewed that spares the client its next ping, and both sides a wake-up. Since version 2.
+
+    An age is only useful together with a revision. So the home sends this only while the config map is still at a
+    revision that the client has repeated in a ping."""
 
     #: Of the home's copy, nanoseconds.
     age: int

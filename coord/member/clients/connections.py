@@ -31,6 +31,7 @@ class Client:
         "name",
         "news",
         "outcomes",
+        "pinged_revision",
         "process",
         "queries",
         "rights",
@@ -77,6 +78,8 @@ class Client:
         self.outcomes: list[tuple[int, replies.Reply]] = []
         #: Its side call that has no answer yet.
         self.side: SideCall | None = None
+        #: The newest revision of the config map that it has repeated in a ping.
+        self.pinged_revision = 0
         #: How many of its questions are not answered.
         self.queries = 0
         #: Numbers of its watches and observations.

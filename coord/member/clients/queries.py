@@ -39,6 +39,7 @@ from coord.wire.client_messages import (
     NOT_LEADER,
     OK,
     PAGE_BYTES,
+    PINGS,
     QUESTIONS,
     REFUSED,
     ROWS_MAX,
@@ -126,6 +127,8 @@ class QueryService:
         if place in self._pending:
             return  # it was asked again, and will be answered once
         replica = self._replica
+        if message.number > PINGS:
+            client.pinged_revision = max(client.pinged_revision, message.min_index)
         if client.queries >= replica.options.max_client_questions:
             self._serving.refuse(client, ASK, message.number, QUESTIONS)
             return

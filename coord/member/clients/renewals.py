@@ -71,4 +71,5 @@ class Renewals:
             if (client := self._serving.sessions.get(session)) is not None:
                 told = session, number, alive, time, client.news
                 with_age = active("renewals with age", min(client.version, version))
+                with_age = with_age and client.pinged_revision >= self._replica.machine.store.revision
                 self._serving.send(client, RenewedWithAge(*told, age) if with_age else Renewed(*told))

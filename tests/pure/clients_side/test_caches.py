@@ -15,9 +15,9 @@ from interruptions import at_line
 def test_it_never_falls_though_another_thread_raises_it_in_between():
     for line in itertools.count():
         caches = Caches(["k"], None)
-        if not at_line(line, partial(caches.saw, "k", 7), partial(caches.saw, "k", 5), Caches.saw):
+        if not at_line(line, partial(caches.saw, 7), partial(caches.saw, 5), Caches.saw):
             break
-        assert caches._caches[0].must_see.value == 7
+        assert caches._floor.value == 7
     assert line > 3
 
 
@@ -38,7 +38,7 @@ def lab():
 def absent_at(lab, index):
     """Returns the questions that follow from such an answer."""
     lab.remote.seen.raise_to(index)
-    lab.caches.learned_of("k")
+    lab.caches.doubt()
     lab.turn()
     return questions(lab)
 

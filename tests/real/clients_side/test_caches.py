@@ -135,8 +135,8 @@ def test_it_does_not_read_a_key_that_it_knows_is_deleted(node, client, hears, ca
     DELETED[call](client.config)
     assert "db/k" not in client.config
     # Nor once the home has said at which revision that was.
-    (cache,) = client._view.caches._caches
-    until(lambda: cache.dated_to >= cache.answered_at.value, "the revision")
+    caches = client._view.caches
+    until(lambda: caches._dated_to >= caches._answered_at.value, "the revision")
     assert not is_cached(client)
     hears.set()
     until(lambda: is_cached(client), "the copy has caught up")

@@ -1,5 +1,5 @@
 """Simulated members and simulated clients of theirs, in virtual time, while frames are lost, doubled and late, members
-die and come back, links are cut, and clients stand still.
+die and come back, links are cut or reset, and clients stand still.
 
 The clients are the product's own `Remote`; what each wants is a few small machines here, driven by answers. What must
 hold is checked as it goes: it is in the assertions.
@@ -26,7 +26,7 @@ from coord.remote.member_selector import MemberSelector
 from coord.remote.queries import Query
 from coord.remote.subscriptions import BEGINNING, Mirror
 from coord.testing.hardware import Hardware, address_of
-from coord.testing.network import Conditions
+from coord.testing.network import Conditions, between
 from coord.testing.process import Process, Watcher
 from coord.testing.simulation import Simulation
 from coord.transports.base import DOWN, UP, PeerEvent
@@ -101,7 +101,7 @@ class World(Simulation):
         now, rng = self.timeline.now, self.rng
         if now >= until:
             return
-        what = rng.choice(("kill", "kill", "cut", "cut", "heal", "pause", "stand still", "break", "leave"))
+        what = rng.choice(("kill", "kill", "cut", "cut", "heal", "pause", "stand still", "break", "leave", "reset"))
         name, client = rng.choice(NAMES), rng.choice(list(self.clients.values()))
         if what == "kill" and len(self.alive()) == len(NAMES):
             self.kill(name)
@@ -120,10 +120,20 @@ class World(Simulation):
         elif what == "break":
             client.events.append(PeerEvent(DOWN, address_of(name)))
             client.want_turn()
+        elif what == "reset":
+            self.reset(client, name)
         elif what == "leave" and client.remote.selector.home is not None:
             client.remote._lose_home("for the sake of it")
             client.want_turn()
         self.timeline.after(rng.uniform(0.02, 0.6), self.disturb, until)
+
+    def reset(self, client: SimClient, name: str) -> None:
+        """Reset the connections of the member `name` and of the client's home, which drops the frames in flight."""
+        self.network.reset(between([name], NAMES))
+        if (home := client.remote.selector.home) is not None:
+            self.network.reset(between([client.name], NAMES))
+            # The client learns of the new connection only a little later.
+            client.later(lambda: client.events.append(PeerEvent(UP, home)), 0.3)
 
     def _start(self, name: str) -> None:
         if self.living(name) is None:
@@ -141,8 +151,11 @@ class SimClient:
         self.inbox: list[tuple[bytes, bytes]] = []
         self.events: list[PeerEvent] = []
         self.proposals: list[Proposal] = []
+        #: As `Loop.post`.
+        self.calls: list[Callable[[], None]] = []
         self.still_until = 0.0
         self._planned: float | None = None
+        self._is_overdue = False
         self._peers: frozenset[str] = frozenset()
         self.remote = Remote(
             Identity(f"{name}~00000001", self.rng.getrandbits(64) | 1, 0),
@@ -205,11 +218,15 @@ class SimClient:
         if now < self.still_until:
             self.want_turn(self.still_until)
             return
+        while self.calls:
+            self.calls.pop(0)()
         frames, self.inbox = self.inbox, []
         events, self.events = self.events, []
         proposals, self.proposals = self.proposals, []
         due = self.remote.turn(now, frames, events, proposals)
-        assert due > now - 1e-9, f"{self.name} wants turns without end"
+        # An answer may lead to a request, which the next turn sends.
+        was_overdue, self._is_overdue = self._is_overdue, due <= now - 1e-9
+        assert frames or not (was_overdue and self._is_overdue), f"{self.name} wants turns without end"
         holders = self.world.holders()
         assert len(holders) <= 1, f"{holders} all rely on one lock"
         self.want_turn(max(due, now + 1e-4))
@@ -217,6 +234,8 @@ class SimClient:
     # What it wants.
 
     def _begin(self) -> None:
+        if not self.wants:
+            return
         self._watch(BEGINNING)
         self.remote.subscriptions.watch("p/", BEGINNING, self.mirror)
         self._add()

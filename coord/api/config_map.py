@@ -67,8 +67,9 @@ class ConfigMap(MutableMapping[str, Any]):
     """A replicated dict: str keys; values None, bool, int, float, str, bytes, and lists and dicts of them.
 
     Plain reads never go back in time, always see what this coordinator wrote, and may lag the group by `age()` seconds.
-    On a member they read its own copy, and never block; a client asks a member, except for keys that it caches. With
-    `linearizable=True` a read first asks a quorum. Writes block until a quorum has them on disk.
+    On a member they read its own copy, and block only after a start, until it has data. A client asks a member, except
+    for keys that it caches. With `linearizable=True` a read first asks a quorum. Writes block until a quorum has them
+    on disk.
 
     Writes raise `Unavailable` (no answer in time, certainly no effect), `OutcomeUnknown` (no answer in time, may have
     happened), `QuotaExceeded`, `QueueFull`; all calls may raise `ClosedError`, `ForkedError`, `StorageError`.

@@ -22,11 +22,11 @@ from coord.machine.transaction_commands import decision_of
 from coord.machine.transaction_table import INTENT
 from coord.member.membership_requests import Wish
 from coord.member.replica import member_of
+from coord.member.status import FIRST_COPY_SECONDS
 from coord.paxos.operations import UNSENT, Call
-from coord.raft.quorum import majority
 from coord.system.interpreter import breathe
 from coord.system.logs import Log
-from coord.system.threads import fresh
+from coord.system.threads import fresh, is_awaited
 from coord.wire.owner_names import shown
 
 if TYPE_CHECKING:
@@ -38,25 +38,16 @@ _log = Log("coord.config")
 T = TypeVar("T")
 
 _NANOSECONDS = 1_000_000_000
-#: For so long the first plain read waits until a member's copy is up to date.
-_FIRST_COPY_SECONDS = 1.0
 #: A watch that begins with more keys than this has them prepared in its caller's thread; so often, if snapshots replace
 #: the state meanwhile.
 _MANY, _PRESENT_TRIES = 2000, 3
 
 
 class _OnceCurrent:
-    """`LocalView.config` until the copy has been up to date once since the start: a member that has just come back
-    would answer with what it knew before, or with nothing. Then the copy takes the place of this."""
+    """`LocalView.config` until the first read has waited for the group. Then the copy takes the place of this."""
 
     def __get__(self, view: LocalView, kind: type[LocalView]) -> Reader:
-        replica, loop = view._replica, view._loop
-        if not (view.is_ready() or loop.must_not_wait()):
-            view._await_first_copy()
-        elif not view.is_ready():
-            return replica.machine.store
-        view.__dict__["config"] = replica.machine.store
-        return replica.machine.store
+        return view._first_copy(view._caller.deadline(view._loop, None))
 
 
 class LocalView:
@@ -66,6 +57,7 @@ class LocalView:
         """Must not be used before the loop runs."""
         self._caller = caller
         self._loop = loop
+        self._warned = False
 
     #: The copy itself, so that a plain read costs nothing more.
     config = _OnceCurrent()
@@ -90,8 +82,9 @@ class LocalView:
                     f"revision {min_revision} had not arrived in time; the local copy is at {machine.applied_index}"
                 )
         if max_age is not None and not linearizable and self.age() > max_age:
+            self._await_data(deadline)
             self._refresh(max_age, deadline)
-        return self.config
+        return self.config if "config" in self.__dict__ else self._first_copy(deadline)
 
     def _confirm(self, timeout: float | None) -> None:
         """Wait until the copy includes every write that was committed before this call."""
@@ -112,21 +105,43 @@ class LocalView:
         return replica.core.leader is not None and replica.age(self._loop.clock()) < float("inf")
 
     def lacks_majority(self) -> bool:
-        replica = self._replica
-        if replica.quorum_ok():
-            return False
-        heard = len(replica.core.membership.members) - len(replica.silent_members())
-        return heard < majority(len(replica.core.membership.voters))
+        return self._replica.lacks_majority()
 
-    def _await_first_copy(self) -> None:
-        loop = self._loop
-        with suppress(CoordError):
-            if not loop.when(lambda: self.is_ready() or None, loop.clock() + _FIRST_COPY_SECONDS):
-                _log.warning(
-                    "%s: reads what it knew before its start, which may be old: no majority has answered for %g s",
-                    loop.name,
-                    _FIRST_COPY_SECONDS,
-                )
+    def _first_copy(self, deadline: float) -> Reader:
+        """Return the copy. After a start it is old or empty, so first wait for the group if possible."""
+        replica, loop = self._replica, self._loop
+        store = replica.machine.store
+        self._await_data(deadline)
+        if replica.freshness.is_blank:
+            return store  # without replacing `config`: reads must wait again once the group can be reached
+        if replica.freshness.recovered_data and not self.is_ready():
+            if loop.must_not_wait():
+                return store
+            with suppress(CoordError):
+                if not loop.when(lambda: self.is_ready() or None, min(deadline, loop.clock() + FIRST_COPY_SECONDS)):
+                    _log.warning("%s: no majority has answered since the start, so reads may be stale", loop.name)
+        self.__dict__["config"] = store
+        return store
+
+    def _await_data(self, deadline: float | None = None) -> None:
+        """Wait while this member loads its first data from the group. Unavailable at `deadline`, which is
+        `default_timeout` from now by default."""
+        replica, loop = self._replica, self._loop
+        if not replica.freshness.is_blank or is_awaited():
+            return
+        deadline = self._caller.deadline(loop, None) if deadline is None else deadline
+        if replica.is_loading(loop.clock()) and not loop.when(
+            lambda: not replica.is_loading(loop.clock()) or None, deadline
+        ):
+            why = "it is still catching up with its leader" if replica.core.leader else _absent(replica)
+            raise Unavailable(
+                f"Member {loop.name!r} has no data yet: {replica.refusals.reason or why}. Nothing was read. Retry, or "
+                "call wait_ready() first.",
+                leader=replica.core.leader,
+            )
+        if replica.freshness.is_blank and not self._warned:
+            self._warned = True
+            _log.warning("%s: no majority has answered since the start, so reads see an empty copy", loop.name)
 
     def age(self) -> float:
         return self._replica.age(self._loop.clock())
@@ -135,6 +150,7 @@ class LocalView:
         return self._replica.group_time()
 
     def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:
+        self._await_data()
         store = self._replica.machine.store
         if initial and from_revision is None and len(store) > _MANY and len(store.keys(watch.prefix)) > _MANY:
             for _ in range(_PRESENT_TRIES):
@@ -151,28 +167,41 @@ class LocalView:
         return _LocalFollowing(self._loop, prefix, changed, ended)
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:
-        seconds = self._caller.default_timeout if timeout is None else timeout
-        facts: LockFacts = self._loop.call(lambda: lock_facts(self._replica, name), seconds)
+        loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
+        self._await_data(deadline)
+        facts: LockFacts = loop.call(lambda: lock_facts(self._replica, name), deadline - loop.clock())
         return facts
 
     def sighting(self, name: str) -> Sighting | None:
+        self._await_data()
         found: Sighting | None = self._loop.call(lambda: sight(self._replica, name), self._caller.default_timeout)
         return found
 
     def observe(
         self, name: str, news: Callable[[Sighting | None], None], ended: Callable[[CoordError], None]
     ) -> Callable[[], None]:
-        replica = self._replica
+        replica, loop, is_open = self._replica, self._loop, True
 
         def look() -> None:
             if replica.failure is not None:
                 ended(replica.failure)
-            else:
+            elif not replica.is_loading(loop.clock()):
                 news(sight(replica, name))
 
+        def look_first() -> None:
+            if is_open and replica.failure is None and replica.is_loading(loop.clock()):
+                loop.later(replica.options.heartbeat, look_first)
+            elif is_open:
+                look()
+
+        def close() -> None:
+            nonlocal is_open
+            is_open = False
+            replica.requests.unobserve(name, look)
+
         replica.requests.observe(name, look)
-        look()
-        return lambda: replica.requests.unobserve(name, look)
+        look_first()
+        return close
 
     def stands(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
         replica = self._replica
@@ -180,6 +209,8 @@ class LocalView:
             return False
         if linearizable:
             self._caller.confirm_reads(timeout)
+        else:
+            self._await_data(self._caller.deadline(self._loop, timeout))
         if hold.cluster[16:] != f"{replica.identity.group_number:016x}":
             return False
         found = replica.machine.locks.hold(hold.session, hold.request)
@@ -284,6 +315,7 @@ class LocalView:
     # -- what only members have
 
     def lock_names(self, prefix: str) -> list[str]:
+        self._await_data()
         machine = self._replica.machine
         names: list[str] = self._loop.call(lambda: machine.locks.names(prefix), self._caller.default_timeout)
         return names

@@ -62,6 +62,8 @@ class Applying(ReplicaStatus):
                 untold = 0
                 self.core.applied_to(batch.last)
                 self._publish()
+        if self.counters.turns == 1 and self.machine.store.revision:
+            self.freshness.recovered_data = True
 
     def _replay(self, batches: Sequence[Batch]) -> int:
         """At the start, while nobody looks on: apply those batches whose changes the history would not keep anyway, the

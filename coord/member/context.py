@@ -58,6 +58,10 @@ class MemberContext(Protocol):
         """Return an upper bound on the staleness of the local state, in seconds."""
         ...
 
+    def is_loading(self, now: float) -> bool:
+        """Return whether reads must wait: this member has no data yet, and its group can be reached."""
+        ...
+
     def silence(self, name: str) -> float:
         """Seconds since member `name` was last heard from; infinite when never."""
         ...

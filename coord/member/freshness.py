@@ -38,10 +38,18 @@ class Freshness(Age):
     def __init__(self, replica: Reading) -> None:
         super().__init__()
         self._replica = replica
+        self.started_at = replica.now
+        #: Whether the disk had any part of the config map at the start.
+        self.recovered_data = replica.machine.store.revision > 0
         #: When each unanswered renewal was sent, by session and number.
         self._sent: dict[tuple[int, int], float] = {}
         self._refreshed_at = -math.inf
         self._is_reading = False
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether the copy started empty and was never confirmed: it may lack data of any age. From any thread."""
+        return self.fresh_at == -math.inf and not self.recovered_data
 
     # -- on a leader
 

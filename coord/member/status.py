@@ -8,10 +8,14 @@ from __future__ import annotations
 from coord.engine.turn import Turn
 from coord.machine.state_machine import Machine
 from coord.member.freshness import Freshness
+from coord.member.refusals import Refusals
 from coord.member.registers import Registers
 from coord.raft.core import Core
 from coord.raft.quorum import majority
 from coord.raft.roles import LEADER
+
+#: Seconds for which the first plain read of a restarted member waits until its copy is up to date.
+FIRST_COPY_SECONDS = 1.0
 
 
 class ReplicaStatus(Turn):
@@ -19,6 +23,7 @@ class ReplicaStatus(Turn):
 
     core: Core
     freshness: Freshness
+    refusals: Refusals
     registers: Registers
     machine: Machine
     #: The end of a leader's read lease: until then the local state is the group's newest, for a reader that looks at
@@ -37,6 +42,21 @@ class ReplicaStatus(Turn):
     def age(self, now: float) -> float:
         """Return an upper bound on the staleness of the local state, in seconds. From any thread."""
         return max(0.0, now - self.freshness.fresh_at)
+
+    def is_loading(self, now: float) -> bool:
+        """Return whether reads must wait: this member has no data yet, and its group can be reached. For one election
+        timeout after the start the group counts as reachable, because connections take time. From any thread."""
+        if not self.freshness.is_blank:
+            return False
+        is_new = now < self.freshness.started_at + max(FIRST_COPY_SECONDS, self.options.election_timeout[1])
+        return is_new or bool(self.refusals.reason) or not self.lacks_majority()
+
+    def lacks_majority(self) -> bool:
+        """Return whether no leader is known and no majority was heard within an election timeout."""
+        if self.quorum_ok():
+            return False
+        membership = self.core.membership
+        return len(membership.members) - len(self.silent_members()) < majority(len(membership.voters))
 
     def group_time(self) -> int:
         """Cluster time as this member knows it now, nanoseconds; a follower may be a keepalive behind."""

@@ -28,6 +28,7 @@ from coord.member.context import MemberContext
 from coord.member.leader_tasks import LeaderTasks
 from coord.member.membership_requests import MembershipRequests, Wish
 from coord.member.report import Reported, member_rows, report_of
+from coord.member.snapshots import Snapshots
 from coord.paxos.operations import Call
 from coord.raft.membership import CHANGES
 from coord.raft.roles import LEADER
@@ -59,6 +60,8 @@ ROW_BYTES = 64
 _IN_TIME = 0.8
 #: Flags of a change of members.
 LEARNER, FORCE = 1, 2
+#: Queries that read the copy, and wait while the member is loading its first data.
+_READS = frozenset(("revision", "get", "count", "range", "lock", "locks", "leader", "hold", "pins"))
 
 #: (status, value)
 Reply = tuple[str, Any]
@@ -91,6 +94,9 @@ class Asked(Reported, Protocol):
     def membership_requests(self) -> MembershipRequests: ...
 
     @property
+    def snapshots(self) -> Snapshots: ...
+
+    @property
     def reads(self) -> Reads: ...
 
     @property
@@ -115,6 +121,8 @@ class QueryService:
         self._pending: dict[tuple[bytes, int], _Pending] = {}
         #: (log index that must be applied, ticket to order equal indexes, question); a heap.
         self._waiting: list[tuple[int, int, _Pending]] = []
+        #: Reads that wait while the member is loading its first data.
+        self._held: dict[_Pending, None] = {}
         self._tickets = count()
         self._calls = RegisterCalls()
 
@@ -164,6 +172,13 @@ class QueryService:
             pending = heapq.heappop(self._waiting)[2]
             if not pending.over:
                 self._try(pending)
+        if self._held:
+            self._release()
+
+    def _release(self) -> None:
+        if not self._replica.is_loading(self._replica.now):
+            for pending in list(self._held):
+                self._try(pending)
 
     def is_busy(self) -> bool:
         return bool(self._pending)
@@ -171,6 +186,7 @@ class QueryService:
     def housekeep(self) -> None:
         """Once a heartbeat."""
         now = self._replica.now
+        self._release()
         for pending in list(self._pending.values()):
             found = pending.waits() if pending.waits is not None else None
             if found is not None:
@@ -192,6 +208,10 @@ class QueryService:
         denied = rights.denies_question(ask.question, ask.arguments) if rights is not None else ""
         if denied:
             self._answer(pending, DENIED, denied)
+            return
+        is_plain_read = ask.question in _READS and ask.number <= PINGS and not ask.linearizable
+        if is_plain_read and self._replica.is_loading(self._replica.now):
+            self._held[pending] = None
             return
         answer = _ANSWERS.get(ask.question)
         if answer is None:
@@ -216,6 +236,7 @@ class QueryService:
 
     def _end(self, place: tuple[bytes, int], pending: _Pending) -> None:
         pending.over = True
+        self._held.pop(pending, None)
         if pending.read is not None:
             pending.read.abandoned = True
         if self._pending.get(place) is pending:

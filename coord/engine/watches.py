@@ -18,6 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
+from coord.engine.prefixes import PrefixIndex
 from coord.errors import ClosedError, Compacted, CoordError
 from coord.system.threads import Bell, WaitFor, wait_for
 
@@ -263,32 +264,46 @@ class Watches:
     def __init__(self) -> None:
         #: By id. No lock guards it, see `coord.system.threads`: each access from another thread is one step.
         self._watches: dict[int, Callable[[], Watch | None]] = {}
+        self._index: PrefixIndex[int] = PrefixIndex()
+        #: (prefix, id) of watches that were discarded, for the loop's thread to remove from `_index`.
+        self._discarded: deque[tuple[str, int]] = deque()
         self._error: CoordError | None = None
 
     def add(self, watch: Watch) -> None:
         if self._error is not None:
             watch.end(self._error)
             return
-        number = id(watch)
+        self._sweep()
+        prefix, number = watch.prefix, id(watch)
+        self._index.add(prefix, number)
         self._watches[number] = (
-            (lambda: watch) if watch.has_callback else weakref.ref(watch, lambda gone: self._watches.pop(number, None))
+            (lambda: watch) if watch.has_callback else weakref.ref(watch, lambda gone: self._remove(prefix, number))
         )
         if watch.closed:
             self.discard(watch)
 
     def discard(self, watch: Watch) -> None:
-        self._watches.pop(id(watch), None)
+        self._remove(watch.prefix, id(watch))
+
+    def _remove(self, prefix: str, number: int) -> None:
+        if self._watches.pop(number, None) is not None:
+            self._discarded.append((prefix, number))
+
+    def _sweep(self) -> None:
+        while self._discarded:
+            self._index.discard(*self._discarded.popleft())
 
     def publish(self, changes: list[Any]) -> None:
         """Give each watch the changes of keys with its prefix."""
-        for look_up in tuple(self._watches.values()):
-            watch = look_up()
-            if watch is None:
-                continue
-            prefix = watch.prefix
-            wanted = [change for change in changes if change.key.startswith(prefix)] if prefix else changes
-            if wanted:
-                watch.put(wanted)
+        self._sweep()
+        wanted: dict[int, list[Any]] = {}
+        for change in changes:
+            for number in self._index.matching(change.key):
+                wanted.setdefault(number, []).append(change)
+        for number, some in wanted.items():
+            look_up = self._watches.get(number)
+            if look_up is not None and (watch := look_up()) is not None:
+                watch.put(some)
 
     def jumped(self, before: int, after: int) -> None:
         """A snapshot took the state from revision `before` to `after`, and watches get the difference between the two.

@@ -27,14 +27,14 @@ class History:
     up to and including `compacted`, deletes too, still resumes without a gap.
     """
 
-    __slots__ = ("_bytes", "_bytes_max", "_entries", "_revisions_max", "compacted")
+    __slots__ = ("_bytes", "_bytes_max", "_dropped_bytes", "_entries", "_revisions_max", "compacted")
 
     def __init__(self, revisions_max: int = REVISIONS_MAX, bytes_max: int = BYTES_MAX, compacted: int = 0) -> None:
         self.compacted = compacted
         self._revisions_max = revisions_max
         self._bytes_max = bytes_max
         self._entries: deque[tuple[int, Sequence[Write], int]] = deque()
-        self._bytes = 0
+        self._bytes = self._dropped_bytes = 0
 
     def append(self, revision: int, writes: Sequence[Write]) -> None:
         """Remember what `revision` changed, and forget what there is no longer room for."""
@@ -55,11 +55,20 @@ class History:
         while len(entries) > self._revisions_max or self._bytes > self._bytes_max:
             self.compacted, _, dropped = entries.popleft()
             self._bytes -= dropped
+            self._dropped_bytes += dropped
+
+    def turnover(self, revision: int) -> float:
+        """Return a number that rises by at least 1 between adding a change and forgetting it. `revision` is the newest.
+        Always 0 for a history that keeps nothing."""
+        if not self._revisions_max or not self._bytes_max:
+            return 0.0
+        return revision / self._revisions_max + (self._dropped_bytes + self._bytes) / self._bytes_max
 
     def begin_anew(self, compacted: int) -> None:
         """Forget all changes, none of which is above `compacted`."""
         self.compacted = compacted
         self._entries.clear()
+        self._dropped_bytes += self._bytes
         self._bytes = 0
 
     def since(self, revision: int) -> list[tuple[int, Sequence[Write]]] | None:

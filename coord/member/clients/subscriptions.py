@@ -5,6 +5,11 @@ has room for them, so a slow client costs nothing: it falls behind, and when the
 place, it gets all present keys instead. A client acknowledges how far it has seen; what it does not acknowledge within
 a while is sent again from there.
 
+A write costs nothing for watches of other keys. But a client's next home can continue a watch only from a place that is
+still in its history. So now and then a home *advances* all watches: it tells each client the present revision. It does
+that when it takes a snapshot, because the history of a restarted member starts there, and before the history forgets
+the last advance.
+
 What must not live here: how places are compared (`coord.wire.client_messages` says), the client's part
 (`coord.remote.subscriptions`).
 """
@@ -12,14 +17,15 @@ What must not live here: how places are compared (`coord.wire.client_messages` s
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+from coord.engine.prefixes import PrefixIndex
 from coord.machine.lock_table import LockEvent
 from coord.machine.records import Change
 from coord.member.clients.context import ClientService
-from coord.member.clients.queries import ROW_BYTES, QueryService, key_row, page
-from coord.member.context import MemberContext
+from coord.member.clients.queries import ROW_BYTES, Asked, QueryService, key_row, page
 from coord.wire.client_messages import (
     FORBIDDEN,
     PAGE_BYTES,
@@ -48,6 +54,8 @@ _PATIENCE, _PATIENCE_MAX = 4, 64
 
 #: Messages that are kept for other watches of the same prefix while nothing changes.
 _FOUND_MAX = 256
+#: Watches are advanced when this share of the history was replaced.
+_TURNOVER = 0.5
 
 
 class Answering(ClientService, Protocol):
@@ -88,17 +96,16 @@ class _Keys(_Watching):
     """A watch of the keys with a prefix.
 
     Invariant: `told` is the last place in `on_the_way`, or `seen` if there is none; from there up to `scanned` nothing
-    has changed under the prefix.
+    has changed under the prefix. If it `is_current`, nothing has up to the last revision that was published either.
     """
 
-    __slots__ = ("advance_at", "prefix", "scanned", "told")
+    __slots__ = ("is_current", "prefix", "scanned", "told")
 
     def __init__(self, client: Client, message: Watch, now: float) -> None:
         super().__init__(client, message.number, now)
         self.prefix = message.prefix
         self.seen = self.told = self.scanned = message.place
-        #: When to tell the client a newer place though nothing has changed, so that its next home can go on from there.
-        self.advance_at = float("inf")
+        self.is_current = False
 
 
 class _Lock(_Watching):
@@ -116,11 +123,18 @@ class _Lock(_Watching):
 class SubscriptionService:
     """All clients' watches at one member."""
 
-    def __init__(self, replica: MemberContext, serving: Answering) -> None:
+    def __init__(self, replica: Asked, serving: Answering) -> None:
         self._replica = replica
         self._serving = serving
         self._watches: dict[tuple[bytes, int], _Keys] = {}
+        self._by_prefix: PrefixIndex[_Keys] = PrefixIndex()
+        #: The revision of the last `publish`.
+        self._published = 0
+        #: All watches are advanced at this time, at this `History.turnover`, and at a snapshot after this log index.
+        self._advance_at, self._advance_by, self._advanced_index = 0.0, 0.0, 0
         self._locks: dict[tuple[bytes, int], _Lock] = {}
+        #: Requests that wait while the member is loading its first data.
+        self._held: dict[tuple[bytes, int], Callable[[], None]] = {}
         #: Observations by the lock's name.
         self._by_name: dict[str, dict[_Lock, None]] = {}
         #: The next message by prefix and place, as long as nothing changes: watches of one prefix share it.
@@ -139,10 +153,12 @@ class SubscriptionService:
         self._end(client, message.number)
         if client.rights is not None and client.rights.denies_watch(message.prefix):
             self._serving.refuse(client, WATCH, message.number, FORBIDDEN)
-        elif self._admit(client, message.number):
-            watch = _Keys(client, message, self._replica.now)
-            watch.advance_at = self._replica.now + self._replica.options.session_ttl
-            self._watches[client.route, message.number] = watch
+        elif self._admit(client, message.number, partial(self.watch, client, message)):
+            if not self._watches:
+                self._published = self._replica.machine.store.revision
+                self._plan_advance()
+            watch = self._watches[client.route, message.number] = _Keys(client, message, self._replica.now)
+            self._by_prefix.add(watch.prefix, watch)
             if not self._feed(watch) and not watch.on_the_way:
                 self._tell(watch, _Told([], watch.scanned, 0))
 
@@ -151,7 +167,7 @@ class SubscriptionService:
         self._end(client, message.number)
         if client.rights is not None and client.rights.denies_observing(message.name):
             self._serving.refuse(client, WATCH, message.number, FORBIDDEN)
-        elif self._admit(client, message.number):
+        elif self._admit(client, message.number, partial(self.observe, client, message)):
             lock = _Lock(client, message, self._replica.now)
             self._locks[client.route, message.number] = lock
             self._by_name.setdefault(lock.name, {})[lock] = None
@@ -193,17 +209,28 @@ class SubscriptionService:
         for number in list(client.watches):
             self._end(client, number)
 
-    def _admit(self, client: Client, number: int) -> bool:
+    def _admit(self, client: Client, number: int, retry: Callable[[], None]) -> bool:
+        """Return whether the watch may start now. If it has to wait for this member's data, `retry` is called later."""
         if len(client.watches) >= WATCHES_MAX:
             self._serving.refuse(client, WATCH, number, WATCHES)
             return False
         client.watches.add(number)
+        if self._replica.is_loading(self._replica.now):
+            self._held[client.route, number] = retry
+            return False
         return True
+
+    def _release(self) -> None:
+        if not self._replica.is_loading(self._replica.now):
+            for retry in list(self._held.values()):
+                retry()
 
     def _end(self, client: Client, number: int) -> None:
         client.watches.discard(number)
+        self._held.pop((client.route, number), None)
         watch = self._watches.pop((client.route, number), None)
         if watch is not None:
+            self._by_prefix.discard(watch.prefix, watch)
             self._clear(watch)
         lock = self._locks.pop((client.route, number), None)
         if lock is not None:
@@ -217,29 +244,72 @@ class SubscriptionService:
 
     def publish(self, changed: bool, events: Iterable[LockEvent]) -> None:
         """The state has advanced: tell clients what is new."""
-        if changed:
-            for watch in self._watches.values():
-                self._feed(watch)
+        if self._watches:
+            if changed or self._replica.machine.store.revision != self._published:
+                self._publish_keys()
+            if self._is_advance_due():
+                self._advance()
         if self._by_name:
             for name in {event.name for event in events if event.name in self._by_name}:
                 for lock in self._by_name[name]:
                     self._sight(lock)
+        if self._held:
+            self._release()
+
+    def _publish_keys(self) -> None:
+        machine = self._replica.machine
+        changes = machine.changes_since(self._published)
+        concerned = dict.fromkeys(
+            self._watches.values()
+            if changes is None
+            else (watch for change in changes for watch in self._by_prefix.matching(change.key))
+        )
+        for watch in concerned:
+            self._resume(watch)
+        self._published = machine.store.revision
+        for watch in concerned:
+            self._feed(watch)
+
+    def _is_advance_due(self) -> bool:
+        replica = self._replica
+        return (
+            replica.now >= self._advance_at
+            or replica.snapshots.cut_index > self._advanced_index
+            or self._turnover() >= self._advance_by
+        )
+
+    def _advance(self) -> None:
+        self._plan_advance()
+        for watch in self._watches.values():
+            self._feed(watch)
+            if watch.is_current and watch.scanned != watch.told:
+                self._tell(watch, _Told([], watch.scanned, 0))
+
+    def _plan_advance(self) -> None:
+        self._advance_at = self._replica.now + self._replica.options.session_ttl
+        self._advance_by = self._turnover() + _TURNOVER
+        self._advanced_index = self._replica.snapshots.cut_index
+
+    def _turnover(self) -> float:
+        machine = self._replica.machine
+        return machine.history.turnover(machine.store.revision)
 
     def is_busy(self) -> bool:
-        return bool(self._watches or self._locks)
+        return bool(self._watches or self._locks or self._held)
 
     def housekeep(self) -> None:
         """Once a heartbeat."""
         now = self._replica.now
+        self._release()
         for watch in self._watches.values():
             if now >= watch.retry_at:
                 self._lengthen(watch)
                 self._go_back(watch, watch.seen)
                 self._feed(watch)
-            elif now >= watch.advance_at and not watch.on_the_way:
-                watch.advance_at = now + self._replica.options.session_ttl
-                if watch.scanned != watch.told:
-                    self._tell(watch, _Told([], watch.scanned, 0))
+            elif not watch.is_current:
+                self._feed(watch)
+        if self._watches and self._is_advance_due():
+            self._advance()
         for lock in self._locks.values():
             if now >= lock.retry_at:
                 self._lengthen(lock)
@@ -275,13 +345,21 @@ class SubscriptionService:
     def _feed(self, watch: _Keys) -> bool:
         """Send as many changes as the client has room for. Returns whether there were any."""
         fed = False
+        self._resume(watch)
         while self._has_room(watch):
             found = self._next(watch)
             if found is None:
+                watch.is_current = True
                 break
             fed = True
             self._tell(watch, found)
         return fed
+
+    def _resume(self, watch: _Keys) -> None:
+        """Move `scanned` past the changes of other keys, which were published without a look at this watch."""
+        if watch.is_current:
+            watch.is_current = False
+            watch.scanned = (max(watch.scanned[0], self._published), "", False)
 
     def _has_room(self, watch: _Keys) -> bool:
         client = watch.client
@@ -314,6 +392,7 @@ class SubscriptionService:
         watch.went_back_at = now
         self._clear(watch)
         watch.seen = watch.told = watch.scanned = place
+        watch.is_current = False
 
     def _next(self, watch: _Keys) -> _Told | None:
         """The next message. None: nothing has changed under the prefix, and `scanned` advances."""

@@ -56,6 +56,9 @@ class Deployment:
         #: The process last seen in each slot, and the processes that were killed on purpose.
         self._workers: dict[str, int] = {}
         self._killed: set[int] = set()
+        #: The process that runs each host's member; forgotten when a process of that host is killed.
+        self._members: dict[str, int] = {}
+        (directory / service.EXITS).touch()
 
     def __enter__(self) -> Deployment:
         return self
@@ -99,8 +102,10 @@ class Deployment:
         self._killed.update(pid for slot, pid in self._workers.items() if slot[0] == host)
         self._kill_group(host)
         del self._masters[host]
+        self._members.pop(host, None)
 
-    def kill(self, pid: int) -> None:
+    def kill(self, host: str, pid: int) -> None:
+        self._members.pop(host, None)
         self._killed.add(pid)
         os.kill(pid, signal.SIGKILL)
 
@@ -123,7 +128,9 @@ class Deployment:
             return 0
 
         self._wait(lambda _: [] if holder() else [f"no process runs the member of {host}"])
-        return holder()
+        pid = holder()
+        never(self._members.setdefault(host, pid) != pid, f"the member of {host} moved without a kill. See {host}.log.")
+        return pid
 
     def leader(self) -> str:
         """Return the leader's name, once all workers agree on it."""
@@ -148,6 +155,8 @@ class Deployment:
 
         written = max(status["written"] for status in self._wait(missing).values())
         self._wait(lambda statuses: progress.watches_behind(statuses, written))
+        for host in MEMBERS:
+            self.member(host)  # fails if the member has crashed
 
     def finish(self) -> list[dict[str, list[Any]]]:
         """Stop the load. Returns the config map as each worker reads it after the last write."""
@@ -172,13 +181,12 @@ class Deployment:
         """Read the status of each slot, which is empty until a live worker has written one."""
         for host, master in self._masters.items():
             never(master.poll() is not None, f"the master of {host} exited by itself. See {host}.log.")
+        crashed = set(map(int, (self.directory / service.EXITS).read_text().split())) - self._killed
+        never(crashed, f"the workers {sorted(crashed)} exited by themselves. See the logs.")
         statuses: Statuses = {slot: {} for slot in SLOTS}
         for slot in SLOTS:
             with contextlib.suppress(FileNotFoundError):
                 status = json.loads((self.directory / f"{slot}.status").read_text())
-                before = self._workers.get(slot, status["pid"])
-                crashed = before != status["pid"] and before not in self._killed
-                never(crashed, f"worker {before} in slot {slot} exited by itself. See {slot[0]}.log.")
                 self._workers[slot] = status["pid"]
                 if status["pid"] not in self._killed:
                     statuses[slot] = status

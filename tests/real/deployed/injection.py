@@ -114,9 +114,9 @@ def _reaches(pid: int, state: str) -> bool:
     return _state(pid) == state
 
 
-def _kill(deployment: Deployment, pid: int) -> int:
+def _kill(deployment: Deployment, host: str, pid: int) -> int:
     alive = _state(pid) != "Z"
-    deployment.kill(pid)
+    deployment.kill(host, pid)
     return int(alive and _reaches(pid, "Z"))
 
 
@@ -131,20 +131,22 @@ def _pause(pid: int, seconds: float) -> int:
 
 
 def kill_member_worker(deployment: Deployment, rng: random.Random) -> int:
-    return _kill(deployment, deployment.member(THREAD))
+    return _kill(deployment, THREAD, deployment.member(THREAD))
 
 
 def kill_helper(deployment: Deployment, rng: random.Random) -> int:
-    return _kill(deployment, deployment.member(HELPER))
+    return _kill(deployment, HELPER, deployment.member(HELPER))
 
 
 def kill_any_worker(deployment: Deployment, rng: random.Random) -> int:
     """Kill a client or a worker, which may be the one that runs a member or has started the helper."""
-    return _kill(deployment, deployment.worker(rng.choice(list(SLOTS))))
+    slot = rng.choice(list(SLOTS))
+    return _kill(deployment, slot[0], deployment.worker(slot))
 
 
 def kill_service(deployment: Deployment, rng: random.Random) -> int:
     """Kill all processes of a host, and start its service again as systemd does."""
+    # No other fault kills the preloaded member, so its host is twice as likely.
     host = rng.choice(PRELOADED + MEMBERS)
     member = deployment.member(host)
     deployment.kill_service(host)

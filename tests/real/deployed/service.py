@@ -23,6 +23,8 @@ from faults.clients import PREFIX
 from processes.harness import PATIENCE
 
 REST, FINAL = "rest", "final"
+#: The masters append the id of each worker that has exited to this file.
+EXITS = "exits"
 #: A short session, so that some faults outlast it; and frequent snapshots, so that a lagging member needs one.
 OPTIONS = coord.Options(session_ttl=6.0, snapshot_entries=1000, wal_segment_bytes=1 << 20)
 _STATUS_SECONDS = 0.1
@@ -49,6 +51,13 @@ def _crash(error: BaseException | None) -> NoReturn:
     """Exit after an unexpected exception. The campaign fails when a worker dies that it has not killed."""
     _log.critical("unexpected exception", exc_info=error)
     os._exit(1)
+
+
+class _ExitOnError(logging.Handler):
+    """coord logs an error when a member or client stops itself. Another process would take over and hide that."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        os._exit(1)
 
 
 def _attach(settings: dict[str, Any], cache: list[str]) -> coord.Client:
@@ -89,7 +98,8 @@ def _fork(settings: dict[str, Any], slot: str, cache: list[str], preloaded: coor
 def main() -> None:
     settings = json.loads(sys.argv[1])
     _die_with(settings["parent"])
-    logging.basicConfig(level=logging.INFO, format="%(created).3f %(process)d %(name)s %(message)s")
+    logging.basicConfig(level=logging.INFO, format="%(created).3f %(process)d %(levelname)s %(name)s %(message)s")
+    logging.getLogger().addHandler(_ExitOnError(logging.ERROR))
     threading.excepthook = lambda failure: _crash(failure.exc_value)
     preloaded = _attach(settings, []) if settings.get("open", {}).get("on_fork") == "attach" else None
     slots = {_fork(settings, slot, cache, preloaded): slot for slot, cache in settings["workers"].items()}
@@ -97,6 +107,8 @@ def main() -> None:
         pid, status = os.wait()
         slot = slots.pop(pid)
         _log.info("worker %d in slot %s exited with code %d", pid, slot, os.waitstatus_to_exitcode(status))
+        with open(Path(settings["directory"]) / EXITS, "a") as exits:
+            exits.write(f"{pid}\n")
         slots[_fork(settings, slot, settings["workers"][slot], preloaded)] = slot
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import quote
+from weakref import WeakSet
 
 from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import NAME_BYTES_MAX, check_name
@@ -21,7 +22,11 @@ if TYPE_CHECKING:
 
 #: The most participants of a double barrier: one transaction compares the revisions of all of them, and of the gate.
 COUNT_MAX = commands.COMPARES_MAX - 1
-_GATE = "gate"
+_GATE, _RECEIPT = "gate", "left:"
+#: The gate and the receipts of a round that does not end cleanly expire after a day, in nanoseconds.
+_GATE_TTL = 24 * 3600 * 1_000_000_000
+#: Seconds between renewals of the gate while a participant is inside.
+_RENEWAL_SECONDS = 3600.0
 
 
 class Barrier:
@@ -80,11 +85,17 @@ class DoubleBarrier(Keeper):
     dies or loses its session before that moment does not count, and another may take its place; if its handle still
     waits, it comes again by itself. A participant that dies or loses its session later is in the round, and the others
     take it for one that has left.
+
+    The barrier's keys are deleted when all participants of the round have left. If one died or lost its session
+    instead, they expire after a day.
     """
 
     # Each handle has a seat, which is an ephemeral key. Another key, the gate, lists the seats that it let through
     # last, with their revisions: a seat that was lost and taken again is another one. The gate is written on condition
     # that all these seats are taken at that moment.
+    #
+    # A participant that was partitioned learns from the gate that it was in a round, even after it lost its seat. So
+    # the gate is deleted only once every participant has exchanged its seat for a receipt.
 
     def __init__(self, coordinator: HandleMaker | Caller, name: str, count: int) -> None:
         """ConfigurationError for a name that is not 1 to 200 bytes in UTF-8, or a count that is not 1 to 127. Sends
@@ -101,6 +112,7 @@ class DoubleBarrier(Keeper):
         self._mode = _OUT
         #: The seats that were let through together with this one; after it has left, those that are still taken.
         self._round: set[tuple[str, int]] = set()
+        self._renewal_due = False
 
     def enter(self, timeout: float | None = None) -> bool:
         """Wait until `count` participants have come; True: the round has begun. -1: for ever.
@@ -148,7 +160,10 @@ class DoubleBarrier(Keeper):
         deadline = deadline_of(self._caller, loop, timeout)
         self._go(loop)
         try:
-            return self._wait(loop, lambda: self._mode == _OUT and not self._round, deadline)
+            # The last to leave also waits until the gate is deleted, because its process may exit next.
+            self._wait(loop, lambda: self._idle, deadline)
+            with self._condition:
+                return self._mode == _OUT and not self._round
         finally:
             with self._condition:
                 self._round = set()
@@ -178,11 +193,16 @@ class DoubleBarrier(Keeper):
                 self._mode = mode
         self._wake(loop)
 
+    def _renew(self, loop: Loop) -> None:
+        """Renew the gate if this participant is still inside. On the loop's thread."""
+        self._renewal_due = True
+        self._advance(loop)
+
     # On the loop's thread, holding the condition.
 
     def _plan(self, store: Reader, session: int) -> Command | None:
         self._idle = False
-        seats, gate, passed = self._look(store)
+        seats, gate, passed, receipts = self._look(store)
         key = self._prefix + self._seat
         record = store.get(key)
         # A seat of an older session is about to be deleted.
@@ -190,20 +210,46 @@ class DoubleBarrier(Keeper):
         let_through = any((self._seat, revision) in passed for revision in self._written)
         if let_through and self._mode in (_ENTERING, _WITHDRAWING):
             self._mode, self._round = _INSIDE, passed
+        if self._mode == _INSIDE:
+            return self._plan_renewal(gate, passed) if seated else None
         if self._mode == _ENTERING:
             if not seated or seats[self._seat][0] not in self._written:
                 return commands.put, (key, encode_value(self.count), True)
-            return self._plan_gate(seats, gate, passed)
-        if self._mode in (_WITHDRAWING, _LEAVING):
-            if seated:
-                # A participant can withdraw only until the gate opens: after that it is in the round.
-                unless = (commands.compare_revision(self._prefix + _GATE, gate),) if self._mode == _WITHDRAWING else ()
-                return commands.transaction, (unless, (commands.delete_operation(key),))
-            self._mode = _OUT
-        if self._mode == _OUT:
-            self._round &= {(seat, revision) for seat, (revision, _) in seats.items()}
-        self._idle = self._mode == _OUT and not self._round
-        return None
+            return self._plan_cleanup(gate, passed, receipts) or self._plan_gate(seats, gate, passed)
+        if self._mode != _OUT and seated:
+            return self._plan_exit(seats[self._seat][0], gate, passed)
+        self._mode = _OUT
+        self._round &= {(seat, revision) for seat, (revision, _) in seats.items()}
+        was_last = max(receipts.values(), default=0) in self._written
+        cleanup = self._plan_cleanup(gate, passed, receipts) if was_last else None
+        self._idle = not self._round and cleanup is None
+        return cleanup
+
+    def _plan_exit(self, revision: int, gate: int, passed: set[tuple[str, int]]) -> Command:
+        """Give up the seat that was taken at `revision`."""
+        operations = [commands.delete_operation(self._prefix + self._seat)]
+        # A full map refuses the receipt, which must not keep this participant from leaving.
+        if (self._seat, revision) in passed and self._refusal is None:
+            operations.append(commands.put_operation(self._receipt(revision), encode_value(None), ttl=_GATE_TTL))
+        # A participant can withdraw only until the gate opens: after that it is in the round.
+        unless = (self._gate_is(gate),) if self._mode == _WITHDRAWING else ()
+        return commands.transaction, (unless, tuple(operations))
+
+    def _plan_cleanup(self, gate: int, passed: set[tuple[str, int]], receipts: dict[str, int]) -> Command | None:
+        """Delete the gate and its receipts, if every participant of the round has written one."""
+        keys = sorted(self._receipt(revision) for _, revision in passed)
+        if not keys or not all(key in receipts for key in keys):
+            return None
+        operations = tuple(map(commands.delete_operation, [self._prefix + _GATE, *keys]))
+        return commands.transaction, ((self._gate_is(gate),), operations)
+
+    def _plan_renewal(self, gate: int, passed: set[tuple[str, int]]) -> Command | None:
+        """Keep the gate from expiring during a long round."""
+        _schedule_renewal(self._caller, self)
+        due, self._renewal_due = self._renewal_due, False
+        if not due or not passed:
+            return None
+        return commands.transaction, ((self._gate_is(gate),), (self._put_gate(sorted(passed)),))
 
     def _plan_gate(self, seats: _Seats, gate: int, passed: set[tuple[str, int]]) -> Command | None:
         """Open the gate, if nobody is inside and enough participants wait, with this one among the first."""
@@ -219,13 +265,23 @@ class DoubleBarrier(Keeper):
         if taken & passed or len(first) < self.count or (self._seat, mine) not in first:
             return None
         compares = [commands.compare_revision(self._prefix + seat, revision) for seat, revision in first]
-        compares.append(commands.compare_revision(self._prefix + _GATE, gate))
-        value = encode_value([list(seat) for seat in first])
-        return commands.transaction, (tuple(compares), (commands.put_operation(self._prefix + _GATE, value),))
+        return commands.transaction, ((*compares, self._gate_is(gate)), (self._put_gate(first),))
 
-    def _look(self, store: Reader) -> tuple[_Seats, int, set[tuple[str, int]]]:
-        """The seats; the revision of the gate, and the seats that it let through last."""
+    def _gate_is(self, revision: int) -> commands.Command:
+        return commands.compare_revision(self._prefix + _GATE, revision)
+
+    def _put_gate(self, passed: list[tuple[str, int]]) -> commands.Command:
+        value = encode_value([list(seat) for seat in passed])
+        return commands.put_operation(self._prefix + _GATE, value, ttl=_GATE_TTL)
+
+    def _receipt(self, seat_revision: int) -> str:
+        return f"{self._prefix}{_RECEIPT}{seat_revision}"
+
+    def _look(self, store: Reader) -> tuple[_Seats, int, set[tuple[str, int]], dict[str, int]]:
+        """Return the seats, the revision of the gate, the seats that it let through last, and the revision of each
+        receipt by key."""
         seats: _Seats = {}
+        receipts: dict[str, int] = {}
         gate, passed = commands.ABSENT, set()
         for key, record in store.range(self._prefix)[1]:
             part, value = key[len(self._prefix) :], cast("Any", decode_value(record.value))
@@ -235,4 +291,24 @@ class DoubleBarrier(Keeper):
                 gate, passed = record.revision, {pair for pair in pairs if [type(x) for x in pair] == [str, int]}
             elif record.session and "/" not in part:
                 seats[part] = record.revision, value
-        return seats, gate, passed
+            elif part.startswith(_RECEIPT) and "/" not in part:
+                receipts[key] = record.revision
+        return seats, gate, passed, receipts
+
+
+def _schedule_renewal(caller: Caller, barrier: DoubleBarrier) -> None:
+    """Have `barrier` renew its gate within `_RENEWAL_SECONDS`. On the loop's thread.
+
+    Timers cannot be cancelled, so all barriers of a coordinator share one, which does not keep them alive.
+    """
+    if caller.double_barriers is None:
+        loop = caller.running_loop()
+        waiting = caller.double_barriers = WeakSet()
+
+        def renew_all() -> None:
+            caller.double_barriers = None
+            for one in sorted(waiting, key=lambda one: one._seat):
+                one._renew(loop)
+
+        loop.later(_RENEWAL_SECONDS, renew_all)
+    caller.double_barriers.add(barrier)

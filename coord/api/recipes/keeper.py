@@ -52,7 +52,7 @@ class Keeper:
         self._must_see = 0
         #: The revisions at which its last commands took effect.
         self._written: deque[int] = deque(maxlen=16)
-        #: Nothing is wanted, so it need not follow the keys.
+        #: Nothing is wanted, so it need not follow the keys. Other threads may read it while they hold the condition.
         self._idle = True
 
     def _plan(self, store: Reader, session: int) -> Command | None:

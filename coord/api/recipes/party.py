@@ -10,7 +10,7 @@ from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import NAME_BYTES_MAX, check_name
 from coord.api.config_map import ConfigMap
 from coord.api.recipes.keeper import Command, Keeper
-from coord.engine.watches import Watch
+from coord.engine.watches import Event, Watch
 from coord.errors import CoordError, OutcomeUnknown
 from coord.machine import commands
 from coord.machine.values import Value, decode_value, encode_value
@@ -19,10 +19,12 @@ from coord.system.threads import fresh
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
     from coord.engine.view import Reader
+    from coord.machine.records import Record
 
 
 class _Membership(Keeper):
-    """This coordinator's membership in one party, shared by all its handles."""
+    """This coordinator's membership in one party, shared by all its handles. It is in `Caller.memberships` until the
+    last handle has left and the key is gone."""
 
     def __init__(self, caller: Caller, key: str) -> None:
         super().__init__(caller, key)
@@ -32,8 +34,9 @@ class _Membership(Keeper):
         #: The key in the group is as the claims want it.
         self._settled = False
 
-    def join(self, loop: Loop, party: Party, value: bytes, deadline: float) -> bool:
-        """Join with the handle `party`. False if that takes too long; the attempt is then withdrawn."""
+    def join(self, loop: Loop, party: Party, value: bytes, deadline: float) -> bool | None:
+        """Join with the handle `party`. False if that takes too long; the attempt is then withdrawn. None if this
+        membership has just ended, so that the caller needs a new one."""
         is_new, joined = party not in self.claims, False
         refusal: CoordError | None = None
 
@@ -45,6 +48,8 @@ class _Membership(Keeper):
 
         try:
             with self._condition:
+                if not self._is_registered():
+                    return None
                 self.claims.setdefault(party, value)
                 self._settled, self._refusal = False, None
             self._wake(loop)
@@ -68,13 +73,20 @@ class _Membership(Keeper):
             self._settled = False
         self._wake(loop)
 
+    def _is_registered(self) -> bool:
+        return self._caller.memberships.get(self._key) is self
+
     def _plan(self, store: Reader, session: int) -> Command | None:
+        if not self._is_registered():
+            return None  # a late wake-up must not delete the key of the membership that has replaced this one
         record = store.get(self._key)
         # A record of an older session does not count: it is about to be deleted.
         present = record.value if record is not None and record.session == session else None
         wanted = list(self.claims.values())[-1] if self.claims else None
         self._idle, self._settled = wanted is None, present == wanted
         if self._settled:
+            if self._idle:
+                del self._caller.memberships[self._key]
             return None
         if wanted is None:
             return commands.delete, (self._key,)
@@ -123,7 +135,11 @@ class Party:
         deadline = self._caller.deadline(loop, timeout)
         self._caller.require_time(timeout)
         self._caller.await_session(deadline)
-        if not self._membership().join(loop, self, self._value, deadline):
+        key, joined = self._key(), None
+        while joined is None:
+            membership = self._caller.memberships.setdefault(key, _Membership(self._caller, key))
+            joined = membership.join(loop, self, self._value, deadline)
+        if not joined:
             raise self._late("joined in time; it is withdrawn, but may be seen until the group has heard of that")
 
     def leave(self, timeout: float | None = None) -> None:
@@ -132,8 +148,9 @@ class Party:
         leaves as soon as the group can be reached."""
         loop = self._caller.running_loop()
         deadline = self._caller.deadline(loop, timeout)
+        membership = self._membership()
         try:
-            left = not self.joined or self._membership().leave(loop, self, deadline)
+            left = membership is None or membership.leave(loop, self, deadline)
         except CoordError:
             # The coordinator has stopped, so it leaves the party with its session.
             return
@@ -143,14 +160,14 @@ class Party:
     @property
     def joined(self) -> bool:
         """Whether this handle has joined and not left. True while the session is lost, since it joins again."""
-        return self in self._membership().claims
+        return self._membership() is not None
 
     def members(self, *, linearizable: bool = False, timeout: float | None = None) -> dict[str, Any]:
         """The values in the party by the names of those who joined, in their order, all at one revision.
         `linearizable`: as new as anything that finished before this call began; may block, Unavailable without a
         quorum."""
-        store = self._caller.config_as_of(linearizable, timeout)
-        return {member: decode_value(value) for member, value in self._present(store)}
+        _, rows = self._caller.config_as_of(linearizable, timeout).range(self._prefix)
+        return {member: decode_value(value) for member, value in self._present(rows)}
 
     def __contains__(self, member: object) -> bool:
         return member in self.members()
@@ -166,15 +183,23 @@ class Party:
         """Call `callback(members)` now, and whenever the members have changed, on the thread for callbacks. Changes
         that come while it runs are told as one. Its exceptions are logged, and the watch goes on. `close` ends it."""
         loop = self._caller.running_loop()
-        told: list[list[tuple[str, bytes]]] = []
+        told: list[tuple[str, bytes]] | None = None
+        read_at = 0
 
         def tell() -> None:
-            present = self._present(self._caller.view.config)
-            if told[-1:] != [present]:
-                told[:] = [present]
+            nonlocal told, read_at
+            read_at, rows = self._caller.view.config.range(self._prefix)
+            present = self._present(rows)
+            if told != present:
+                told = present
                 callback({member: decode_value(value) for member, value in present})
 
-        watch = self._config.watch(self._prefix, initial=False, callback=lambda event: tell())
+        def on_change(event: Event) -> None:
+            # One read of the party covers all earlier events. A read for each would be quadratic when many leave.
+            if event.revision > read_at:
+                tell()
+
+        watch = self._config.watch(self._prefix, initial=False, callback=on_change)
         loop.dispatcher.run(lambda: None if watch.closed else tell())
         return watch
 
@@ -193,14 +218,17 @@ class Party:
         text = f"{self._member or self._caller.name!r} and party {self.name!r}: it has not {what}"
         return OutcomeUnknown(text, leader=self._caller.view.leader())
 
-    def _membership(self) -> _Membership:
+    def _key(self) -> str:
         # Names of parties may contain slashes, so the last part of the key must not.
-        key = self._prefix + quote(self._member or self._caller.name, safe="")
-        memberships: dict[str, _Membership] = self._caller.memberships
-        return memberships.setdefault(key, _Membership(self._caller, key))
+        return self._prefix + quote(self._member or self._caller.name, safe="")
 
-    def _present(self, store: Reader) -> list[tuple[str, bytes]]:
-        parts = [(key[len(self._prefix) :], record) for key, record in store.range(self._prefix)[1]]
+    def _membership(self) -> _Membership | None:
+        """Return the membership that this handle has joined, or None."""
+        membership: _Membership | None = self._caller.memberships.get(self._key())
+        return membership if membership is not None and self in membership.claims else None
+
+    def _present(self, rows: list[tuple[str, Record]]) -> list[tuple[str, bytes]]:
+        parts = [(key[len(self._prefix) :], record) for key, record in rows]
         # A key with a slash belongs to a party whose name begins like this one's. A key without a session was written
         # by hand.
         return sorted((unquote(part), record.value) for part, record in parts if "/" not in part and record.session)

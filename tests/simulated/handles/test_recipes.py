@@ -7,8 +7,10 @@ What must not live here: the config map's own promises (`tests/real/node/test_co
 
 from __future__ import annotations
 
+import gc
 import threading
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -18,6 +20,7 @@ import coord
 from coord.api.checks import NAME_BYTES_MAX
 from coord.api.recipes.barrier import COUNT_MAX, Barrier, DoubleBarrier
 from coord.api.recipes.counter import Counter
+from coord.api.recipes.keeper import Keeper
 from coord.api.recipes.party import Party
 from coord.system import logs
 from coord.testing import Group
@@ -256,7 +259,8 @@ def test_what_a_predecessor_left_is_not_taken_for_ones_own(group: Group) -> None
     group.kill(node)
     again = group.restart(node.name)
     party = Party(again, "p", "v")
-    group.wait_until(lambda: node.name in party, 10, "what the predecessor left")
+    store = again._caller.loop.engine.machine.store
+    group.wait_until(lambda: store.get(f"coord/party/p/{node.name}"), 10, "what the predecessor left")
     party.join()
     entry = again.config.entry(f"coord/party/p/{node.name}")
     assert entry is not None
@@ -594,7 +598,7 @@ def test_all_begin_together_and_end_together_again_and_again(group: Group) -> No
         assert a.barrier.leave(timeout=10)
         group.wait_until(lambda: b.ended and c.ended, 1, "all to end")
     group.run(0.1)
-    assert keys(group["a"]) == ["coord/double-barrier/d/gate"], "nobody's seat is left behind"
+    assert keys(group["a"]) == []
 
 
 def test_enter_and_leave_wait(group: Group) -> None:
@@ -771,7 +775,9 @@ def test_who_is_cut_off_may_have_been_let_through_and_is_told_that_nobody_knows(
     assert well.barrier.leave(timeout=60), "to others it has left, at the latest with its session"
     group.heal()
     group.wait_until(lambda: lone.ended, 30, "its seat to be given up")
-    group.wait_until(lambda: len(keys(other)) == 1, 30, "the others to see that")
+    group.wait_until(
+        lambda: not any(other.config.entry(key).session for key in keys(other)), 30, "the others to see that"
+    )
     assert not well.barrier.enter(timeout=5), "nobody else is there"
     all_come(group, lone, well)
 
@@ -951,7 +957,7 @@ def test_a_caller_without_an_answer_is_told_what_that_means(group: Group) -> Non
 def test_a_handle_has_joined_though_another_leaves_just_then(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     one, other = Party(group["a"], "p", 1), Party(group["a"], "p", 2)
     other.join()
-    membership = one._membership()
+    membership = other._membership()
     wait = membership._wait
 
     def wait_and_be_overtaken(loop, *arguments):
@@ -962,3 +968,112 @@ def test_a_handle_has_joined_though_another_leaves_just_then(group: Group, monke
     monkeypatch.setattr(membership, "_wait", wait_and_be_overtaken)
     one.join()
     assert one.members(linearizable=True) == {"a": 1}
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Cleanup and cost.
+
+
+def live_objects(kind: type) -> int:
+    gc.collect()
+    return sum(isinstance(one, kind) for one in gc.get_objects())
+
+
+def test_nothing_remains_of_parties_that_were_left(group: Group) -> None:
+    node, before = group["a"], live_objects(Keeper)
+    for number in range(5):
+        assert not node.party(f"only asked/{number}").joined
+        with node.party(f"p/{number}"):
+            pass
+    group.run(0.1)
+    assert (live_objects(Keeper), keys(node)) == (before, [])
+
+
+def test_a_handle_joins_although_the_membership_ends_at_that_moment(
+    group: Group, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = group["a"].party("p"), group["a"].party("p")
+    first.join()
+    membership = first._membership()
+
+    def leave_first(*arguments: Any) -> Any:
+        monkeypatch.undo()
+        first.leave()
+        return membership.join(*arguments)
+
+    monkeypatch.setattr(membership, "join", leave_first)
+    second.join()
+    revision = group["a"].config.revision
+    membership._wake(group["a"]._caller.running_loop())
+    group.run(1)
+    assert (second.joined, group["a"].config.revision) == (True, revision)
+    second.leave()
+    assert keys(group["a"]) == []
+
+
+def test_a_watcher_reads_the_party_once_when_many_leave_together(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+    leaving, staying = followers(group)
+    for number in range(30):
+        Party(leaving if number % 2 else staying, "p", member=f"w{number}").join()
+    party, sizes, reads = staying.party("p"), [], []
+    present = party._present
+    monkeypatch.setattr(party, "_present", lambda rows: reads.append(rows) or present(rows))
+    with party.watch(lambda members: sizes.append(len(members))):
+        group.run(1)
+        leaving.stop()
+        group.run(1)
+    assert (sizes, len(reads)) == ([30, 15], 2)
+
+
+def test_nothing_remains_of_double_barriers_that_were_left(group: Group) -> None:
+    node, before = group["a"], live_objects(Keeper)
+    for number in range(5):
+        barrier = node.double_barrier(f"d/{number}", 1)
+        assert barrier.enter()
+        assert barrier.leave()
+        assert keys(node) == []
+    del barrier
+    group.run(0.1)
+    assert live_objects(Keeper) == before
+
+
+@pytest.fixture
+def gate_ttl(monkeypatch: pytest.MonkeyPatch) -> int:
+    monkeypatch.setattr("coord.api.recipes.barrier._GATE_TTL", 30 * 10**9)
+    monkeypatch.setattr("coord.api.recipes.barrier._RENEWAL_SECONDS", 10)
+    return 30
+
+
+def test_the_gate_outlasts_a_long_round_and_expires_if_the_participants_die(group: Group, gate_ttl: int) -> None:
+    node, other = followers(group)
+    first, second, late = Participant(node, count=2), Participant(other, count=2), Participant(other, count=2)
+    all_come(group, first, second)
+    second.goes()
+    late.comes()
+    group.run(2 * gate_ttl)
+    assert late.waits, "the first participant is still inside"
+    late.barrier._set_mode(other._caller.running_loop(), "withdrawing", unless=())
+    group.kill(node)
+    group.wait_until(lambda: keys(other) == [], gate_ttl + 1)
+
+
+def test_a_partitioned_participant_learns_of_its_round_after_the_others_have_left(group: Group) -> None:
+    node, other = followers(group)
+    cut_off = Participant(node, count=2)
+    cut_off.comes()
+    group.run(1)
+    group.partition([node], [other, group.leader()])
+    barrier = DoubleBarrier(other, "d", 2)
+    assert barrier.enter()
+    assert barrier.leave(timeout=3 * TTL)
+    group.heal()
+    group.wait_until(lambda: cut_off.inside, 30)
+
+
+def test_a_participant_can_leave_although_the_map_is_over_its_limit(group: Group) -> None:
+    barrier = DoubleBarrier(group["a"], "d", 1)
+    assert barrier.enter()
+    for node in group.running:
+        machine = node._caller.loop.engine.machine
+        machine.limits = replace(machine.limits, keys=1)
+    assert barrier.leave(timeout=5)

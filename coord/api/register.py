@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
 from coord.api.caller import Caller
-from coord.api.checks import check_name
+from coord.api.checks import check_name, check_ttl
 from coord.engine.view import Answered, Later
 from coord.errors import (
     ConfigurationError,
@@ -21,10 +22,23 @@ from coord.errors import (
 )
 from coord.machine.commands import SIGNED_MAX
 from coord.machine.values import Value, decode_value, encode_value
-from coord.paxos import operations
+from coord.paxos import expiring, operations
 from coord.paxos.acceptor import NO_BYTES
 from coord.paxos.engine import FRAME_BYTES_MAX
-from coord.paxos.operations import ANY, DECISION, GET, INCREMENT, LIST, LOST, OK, REGISTER, SET, SETTLE, UNSENT
+from coord.paxos.operations import (
+    ANY,
+    DECISION,
+    GET,
+    INCREMENT,
+    LIST,
+    LOST,
+    OK,
+    REGISTER,
+    SET,
+    SET_EXPIRING,
+    SETTLE,
+    UNSENT,
+)
 
 NAME_BYTES_MAX = 500
 #: Seconds for which a process answers with a decision that it knows; so many of them, and of so many bytes each.
@@ -131,7 +145,7 @@ def names(caller: Caller, prefix: str, decisions: bool, timeout: float | None) -
 
 
 class Decisions:
-    """Decide-once: a register that is set only while it has no value. It never changes, so it can be known here."""
+    """Decide-once: a register that is set only while it has no value. Unless it has a ttl, it is cached here."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
@@ -140,16 +154,19 @@ class Decisions:
         #: Replaced by each `forget`, so that an answer from before it is not kept.
         self._era = object()
 
-    def decide(self, name: str, value: Value, timeout: float | None) -> Any:
-        encoded, loop = _encoded(value), self._caller.running_loop()
+    def decide(self, name: str, value: Value, timeout: float | None, ttl: float | None = None) -> Any:
+        check_ttl(ttl)
+        kind, encoded, loop = SET, _encoded(value), self._caller.running_loop()
+        if ttl is not None:
+            kind, encoded = SET_EXPIRING, expiring.Expiring(math.ceil(ttl * 1e9), 0, encoded).encode()
         deadline = self._caller.deadline(loop, timeout)
         unknown: RegisterUnknown | None = None
         while True:
             try:
-                if found := self._ask(name, SET, encoded, max(0.0, deadline - loop.clock())):
+                if found := self._ask(name, kind, encoded, max(0.0, deadline - loop.clock())):
                     return decode_value(found)
             except RegisterUnknown as error:  # asking again does no harm
-                unknown = RegisterUnknown(*error.args, resolve=partial(self.decide, name, value))
+                unknown = RegisterUnknown(*error.args, resolve=partial(self.decide, name, value, ttl=ttl))
             except Unavailable:
                 if unknown is None:
                     raise
@@ -179,14 +196,14 @@ class Decisions:
         began, (until, found) = loop.clock(), self._known.get(name, (0.0, b""))
         if not found or began >= until:
             status, _, found, _ = _call(self._caller, DECISION + name, kind, value, 0, timeout, tuple)
-            found = value if kind == SET and status == OK else found
+            found = value if kind != GET and status == OK else found
             if len(self._known) >= _KNOWN_MAX:
                 self._known.clear()
-            if len(found) <= _KNOWN_BYTES_MAX:
+            if found and len(found) <= _KNOWN_BYTES_MAX and not expiring.expires(found):
                 self._known[name] = began + KNOWN_SECONDS, found
             if era is not self._era:
                 self._known.pop(name, None)
-        return found
+        return expiring.value_of(found)
 
 
 def check_frames(caller: Caller, what: str) -> None:
@@ -224,7 +241,8 @@ def _read(caller: Caller, key: str, answer: Answered, read: Callable[[Answered],
     if answer[0] == UNSENT:
         raise Unavailable(
             f"no majority of the voters answered for {key[1:]!r} in time (the first use of registers also needs a "
-            "leader, and protocol version 2); it had no effect, and may be repeated"
+            "leader and protocol version 2, and a decision with a ttl needs version 3); it had no effect, and "
+            "may be repeated"
         )
     if answer[0] == operations.FULL:
         limit = "max_state_bytes" if answer[1] & NO_BYTES else "max_registers"

@@ -1,4 +1,4 @@
-"""`coord register get`, `set` and `ls`."""
+"""`coord register get`, `set`, `ls` and `forget`."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ import argparse
 from coord.cli.config import print_entry, value_of
 from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json, printable
-from coord.control.errors import OK
+from coord.control.errors import FAILED, OK, CommandError
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = subparsers.add_parser("register", help="read, set or list the registers, which need no leader")
+    parser = subparsers.add_parser("register", help="read, set or list the registers; forget a decision")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 
     getting = commands.add_parser("get", help="print a register's value; exit code 1 if it has none")
@@ -28,7 +28,10 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     listing.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     listing.add_argument("--decisions", action="store_true", help="list the names that are decided instead")
 
-    for parser, func in ((getting, get), (setting, put), (listing, ls)):
+    forgetting = commands.add_parser("forget", help="remove a decision; exit code 1 if there is none")
+    forgetting.add_argument("key", metavar="NAME")
+
+    for parser, func in ((getting, get), (setting, put), (listing, ls), (forgetting, forget)):
         add_timeout(parser)
         add_node_arguments(parser)
         parser.set_defaults(func=func)
@@ -55,4 +58,14 @@ def ls(args: argparse.Namespace) -> int:
         print_json(names)
     elif names:
         print("\n".join(map(printable, names)))
+    return OK
+
+
+def forget(args: argparse.Namespace) -> int:
+    with client_of(args) as client:
+        existed = client.call("forget", args.timeout, name=args.key)
+    if args.output == "json":
+        print_json({"name": args.key, "forgotten": existed})
+    if not existed:
+        raise CommandError(f"no decision is named {args.key!r}. `coord register ls --decisions` lists them.", FAILED)
     return OK

@@ -14,10 +14,11 @@ from typing import Protocol
 from coord.errors import CoordError, StorageError
 from coord.machine import commands
 from coord.member.context import MemberContext
+from coord.member.decision_expiry import DecisionExpiry
 from coord.member.roster_changes import RosterChanges
 from coord.member.snapshots import Background, Snapshots
 from coord.paxos.engine import Paxos
-from coord.paxos.operations import UNSENT, Call
+from coord.paxos.operations import SET, SET_EXPIRING, UNSENT, Call
 from coord.paxos.sites import Resources
 from coord.raft.batch import encode_entry
 from coord.raft.membership import ANY
@@ -53,6 +54,8 @@ class Registers:
         self._member, self._storage, self._background = member, member.storage, background
         self.volatile = volatile
         self.paxos: Paxos | None = None
+        #: Exists once `paxos` does.
+        self._expiry: DecisionExpiry
         self.changes = RosterChanges(member)
         #: Takes part in three-phase commits with resources; without one this member is a witness.
         self.host: Resources | None = None
@@ -78,6 +81,7 @@ class Registers:
             self.paxos = Paxos(
                 who, self, self, member.core.rng, max_keys=options.max_registers, max_bytes=options.max_state_bytes
             )
+            self._expiry = DecisionExpiry(member, self.paxos)
             self.paxos.start(member.now, pieces, self._storage.acceptor_durable)
             member.counters.registers = self.paxos.proposer.counts
         return self.paxos
@@ -88,7 +92,10 @@ class Registers:
         return self.paxos is not None or active("registers", self._member.machine.protocol)
 
     def add(self, call: Call) -> None:
-        if self._member.failure is not None or not self.may_start:
+        allowed = self.may_start
+        if call.kind == SET_EXPIRING:
+            call.kind, allowed = SET, active("decision ttl", self._member.machine.protocol)
+        if self._member.failure is not None or not allowed:
             call.done((UNSENT, 0, b"", 0))
         else:
             self.start().add(call)
@@ -138,11 +145,15 @@ class Registers:
             paxos.adopt(member.machine.roster)
         if member.now >= self._look_at:
             self._look(paxos)
+        if member.now >= self._expiry.due:
+            member.asked |= self._expiry.run()
         own = paxos.flush()
+        if paxos.acceptor.changed_ttls:
+            self._expiry.schedule_changes()
         if self._storage.failure is not None or member.asked:
             member.asked = True
             return member.now
-        return own if own < due else due
+        return min(own, due, self._expiry.due)
 
     def _look(self, paxos: Paxos) -> None:
         """About once a heartbeat, in a turn that happens anyway."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from coord.machine.key_index import KeyIndex
 from coord.machine.limits import RECORD_OVERHEAD_BYTES
 from coord.paxos import synod
+from coord.paxos.expiring import expires
 from coord.paxos.messages import ACCEPTED, KEYS, PROMISE, REFUSED, VALUE, Message
 from coord.paxos.post import CELL, DROPPED, PROMISED, Post, Row
 from coord.paxos.synod import EMPTY, ZERO, Cell, ballot_of, parts_of
@@ -23,6 +24,8 @@ class Acceptor:
     def __init__(self, post: Post, max_keys: int, max_bytes: int) -> None:
         self._post, self._max_keys, self._max_bytes = post, max_keys, max_bytes
         self.floor = 0
+        #: Keys whose value has changed, and has or had a ttl. `coord.member.decision_expiry` empties it.
+        self.changed_ttls: dict[str, None] = {}
         self.clear()
 
     def clear(self) -> None:
@@ -108,6 +111,9 @@ class Acceptor:
     def _keep(self, key: str, cell: Cell) -> None:
         before = self.cells.get(key)
         self.cells[key] = cell
+        old = b"" if before is None else before[2]
+        if (expires(cell[2]) or expires(old)) and cell[2] != old:
+            self.changed_ttls[key] = None
         if before is None:
             self._index.add(key)
         elif before[2]:

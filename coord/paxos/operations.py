@@ -25,8 +25,10 @@ REGISTER, DECISION = "r", "d"
 ANY = -1
 #: Kinds of calls. SETTLE: a GET that writes the value again. COLLECT: a SETTLE that then drops a tombstone. SET: with
 #: the value b"" it deletes. LIST: a page of the keys with a prefix, above the key in `value`.
-GET, SETTLE, COLLECT, SET, INCREMENT, LIST = range(6)
-WRITES = (SET, INCREMENT)
+#: SET_EXPIRING: a SET of a `coord.paxos.expiring` value. Members that do not support these reject the unknown kind. The
+#: others check the protocol version and pass it on as a SET.
+GET, SETTLE, COLLECT, SET, INCREMENT, LIST, SET_EXPIRING = range(7)
+WRITES = (SET, INCREMENT, SET_EXPIRING)
 #: Statuses. UNSENT: no effect, now or later. LOST: it may have had its effect, and nobody can tell any more.
 OK, DIFFERS, NO_NUMBER, FULL, UNSENT, LOST = range(6)
 

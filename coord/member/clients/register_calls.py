@@ -9,7 +9,9 @@ from functools import partial
 from coord.engine.view import Answered
 from coord.machine.commands import KEY_BYTES_MAX, SIGNED_MAX, is_text
 from coord.member.registers import Registers
-from coord.paxos.operations import DECISION, GET, LIST, LOST, SETTLE, VALUE_BYTES_MAX, WRITES, Call
+from coord.paxos import expiring
+from coord.paxos.operations import DECISION, GET, LIST, LOST, SET_EXPIRING, SETTLE, VALUE_BYTES_MAX, WRITES, Call
+from coord.wire.version import active
 
 _REMEMBERED_MAX = 10_000
 
@@ -22,8 +24,21 @@ def is_allowed(call: Call) -> bool:
     if call.kind == LIST:  # whose number would raise the floor
         fits = call.number == 0 and len(call.value) <= KEY_BYTES_MAX
     else:
-        fits = call.kind in (GET, SETTLE, *WRITES) and len(call.value) <= VALUE_BYTES_MAX
+        value = expiring.value_of(call.value) if call.kind == SET_EXPIRING else call.value
+        fits = call.kind in (GET, SETTLE, *WRITES) and len(value) <= VALUE_BYTES_MAX
     return fits and is_text(call.key, KEY_BYTES_MAX) and abs(call.number) <= SIGNED_MAX
+
+
+def readable_by(version: int, tell: Tell) -> Tell:
+    """Wrap `tell` for a client that supports protocol `version`: older clients get decisions without their ttl."""
+    if active("decision ttl", version):
+        return tell
+
+    def without_ttl(answer: Answered) -> None:
+        status, number, value, last = answer
+        tell((status, number, expiring.value_of(value) if type(value) is bytes else value, last))
+
+    return without_ttl
 
 
 class RegisterCalls:

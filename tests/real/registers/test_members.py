@@ -59,6 +59,9 @@ def test_a_client(tmp_path):
         assert register.compare_and_set(large, version=coord.ABSENT) == register.entry().version
         assert (register.get(), here.registers("é"), register.delete()) == (large, [register.name], True)
         assert (here.decide("job", large), here.decide("job", 2), here.forget("job")) == (large, large, True)
+        assert (here.decide("job", large, ttl=3600), here.decide("job", 2)) == (large, large)
+        assert asyncio.run(coord.aio.Coordinator(here).decide("brief", 1, ttl=0.1)) == 1
+        until(lambda: here.decided("brief") is None, "the decision to expire")
         assert asyncio.run(coord.aio.Coordinator(here).register("n").increment(-2)) == -2
         with pytest.raises(coord.ConfigurationError, match="on disk"):
             here.transaction(protocol="3pc", participants=["b", "c"])
@@ -82,6 +85,9 @@ def test_commands_backups_and_recovery(tmp_path):
         assert parsed("register", "get", "n", *at) == {"name": "n", "value": 7, "version": 1}
         node.decide("job", "mine")
         assert (output("register", "ls", *at), output("register", "ls", "--decisions", *at)) == ("n\n", "job\n")
+        node.decide("mistake", 1)
+        assert parsed("register", "forget", "mistake", *at) == {"name": "mistake", "forgotten": True}
+        assert "no decision is named 'mistake'" in complaint(1, "register", "forget", "mistake", *at)
         assert registry.get_sample_value("coord_registers", {"group": "coord", "node": "node"}) == 2
         assert "--without-registers" in complaint(1, "snapshot", "save", file, *at)
     assert "--without-registers" in complaint(1, "snapshot", "save", file, *at)

@@ -1,0 +1,48 @@
+"""The value of a decision that has a ttl: a header, then the encoded value.
+
+    marker 1 | ttl 8 | deadline 8 | value
+
+Times are nanoseconds. No encoded value starts with the marker, which msgpack leaves unused. The caller that decides may
+have no leader to ask for the cluster time, so it writes the deadline as 0, and the leader fills it in.
+
+What must not live here: setting and enforcing deadlines (`coord.member.decision_expiry`).
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import NamedTuple
+
+from coord.machine.cluster_clock import TIME_MAX
+
+_MARKER = b"\xc1"
+_HEADER = struct.Struct("<cQQ")
+HEADER_BYTES = _HEADER.size
+
+
+class Expiring(NamedTuple):
+    ttl: int
+    #: Cluster time; 0: not set yet.
+    deadline: int
+    value: bytes
+
+    def encode(self) -> bytes:
+        return _HEADER.pack(_MARKER, self.ttl, min(self.deadline, TIME_MAX)) + self.value
+
+
+def expires(stored: bytes) -> bool:
+    """Return whether a stored value has a ttl."""
+    return stored[:1] == _MARKER and len(stored) > HEADER_BYTES
+
+
+def decode(stored: bytes) -> Expiring | None:
+    """Return the parts of a stored value, or None if it has no ttl."""
+    if not expires(stored):
+        return None
+    _, ttl, deadline = _HEADER.unpack_from(stored)
+    return Expiring(ttl, deadline, stored[HEADER_BYTES:])
+
+
+def value_of(stored: bytes) -> bytes:
+    """Return the encoded value, without a header."""
+    return stored[HEADER_BYTES:] if expires(stored) else stored

@@ -162,8 +162,8 @@ class Coordinator:
     def register(self, name: str) -> Register:
         return Register(self, self.sync.register(name))
 
-    async def decide(self, name: str, value: Value, *, timeout: float | None = None) -> Any:
-        return await self.call(self.sync.decide, name, value, timeout=timeout)
+    async def decide(self, name: str, value: Value, *, ttl: float | None = None, timeout: float | None = None) -> Any:
+        return await self.call(self.sync.decide, name, value, ttl=ttl, timeout=timeout)
 
     async def decided(self, name: str, default: Any = None, *, timeout: float | None = None) -> Any:
         return await self.call(self.sync.decided, name, default, timeout=timeout)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import itertools
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, MutableSet
 from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any, NoReturn, Protocol
@@ -82,6 +82,8 @@ class Caller:
         #: Shared by the recipes of one coordinator: its memberships in parties, by key, and the numbers for its seats.
         self.memberships: dict[str, Any] = {}
         self.seats = itertools.count(1)
+        #: The double barriers that wait for their shared renewal timer; None while that timer is not set.
+        self.double_barriers: MutableSet[Any] | None = None
         self.jobs = Jobs()
         #: See `coord.api.transactions.ledger`.
         self.ledgers: dict[Loop, Any] = {}

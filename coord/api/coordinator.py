@@ -151,11 +151,14 @@ class Coordinator:
         writes under way may show or not."""
         return registers.names(self._caller, prefix, decisions, timeout)
 
-    def decide(self, name: str, value: Any, *, timeout: float | None = None) -> Any:
-        """Propose `value`, and return the value that is decided for `name`: that of whoever was first. Harmless to
-        repeat. Errors as for `Register`. A decision of up to 4 KiB is then known here for a minute, without a
-        message."""
-        return self._decisions.decide(name, value, timeout)
+    def decide(self, name: str, value: Any, *, ttl: float | None = None, timeout: float | None = None) -> Any:
+        """Propose `value`, and return the value that is decided for `name`: the first that was proposed. Idempotent.
+        Errors as for `Register`.
+
+        ttl: if this proposal wins, the decision is removed after this many seconds, at least 0.1, and never earlier.
+            None: it stays until `forget`, and each process caches it for a minute if it has at most 4 KiB.
+        """
+        return self._decisions.decide(name, value, timeout, ttl)
 
     def decided(self, name: str, default: Any = None, *, timeout: float | None = None) -> Any:
         """The value that is decided for `name`, or `default`. Proposes nothing."""

@@ -102,6 +102,7 @@ ARGUMENTS: dict[str, dict[str, tuple[type, ...]]] = {
     "register_get": {"name": (str,), "timeout": _NUMBER},
     "register_set": {"name": (str,), "value": (object,), "version": (int, _NONE), "timeout": _NUMBER},
     "registers": {"prefix": (str,), "decisions": (bool,), "timeout": _NUMBER},
+    "forget": {"name": (str,), "timeout": _NUMBER},
     "move": {"step": (list,), "timeout": _NUMBER},
     "move_keys": {"timeout": _NUMBER},
     "hold": {
@@ -445,6 +446,9 @@ class ControlServer:
             return register.set(value, timeout=timeout)
         return register.compare_and_set(value, version=version, timeout=timeout)
 
+    def _forget(self, connection: socket.socket, name: str, timeout: float) -> bool:
+        return self._node.forget(name, timeout=timeout)
+
     def _registers(self, connection: socket.socket, prefix: str, decisions: bool, timeout: float) -> None:
         names = self._node.registers(prefix, decisions=decisions, timeout=timeout)
         for start in range(0, len(names), _KEYS_PER_ITEM):
@@ -491,6 +495,7 @@ _OPERATIONS: dict[str, Callable[..., Any]] = {
     "register_get": ControlServer._register_get,
     "register_set": ControlServer._register_set,
     "registers": ControlServer._registers,
+    "forget": ControlServer._forget,
     "move": ControlServer._move,
     "move_keys": ControlServer._move_keys,
     "hold": ControlServer._hold,

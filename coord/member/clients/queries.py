@@ -23,7 +23,7 @@ from coord.machine.records import Row, Write
 from coord.machine.transaction_commands import decision_of
 from coord.machine.transaction_table import INTENT
 from coord.member.clients.context import ClientService
-from coord.member.clients.register_calls import RegisterCalls, is_allowed
+from coord.member.clients.register_calls import RegisterCalls, is_allowed, readable_by
 from coord.member.context import MemberContext
 from coord.member.leader_tasks import LeaderTasks
 from coord.member.membership_requests import MembershipRequests, Wish
@@ -346,7 +346,8 @@ class QueryService:
         if type(value) is not bytes or type(number) is not int:
             raise _Malformed
         expires_at = self._replica.now + _IN_TIME * (pending.deadline - self._replica.now)
-        call = Call(_number(kind), _text(key), partial(self._answer, pending, OK), value, number, expires_at)
+        done = readable_by(pending.client.version, partial(self._answer, pending, OK))
+        call = Call(_number(kind), _text(key), done, value, number, expires_at)
         if not is_allowed(call):
             raise _Malformed
         pending.waits = lambda: None

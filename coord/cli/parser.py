@@ -29,23 +29,28 @@ class Parser(argparse.ArgumentParser):
         for name in vars(args):
             _convert(args, name, _unmask)
         if separator and "command" in args:
-            args.command = self._command(args.command, after)
+            args.command = self._command(args.command, after, args.operands)
         return args
 
-    def _command(self, parsed: list[str], after_separator: list[str]) -> list[str]:
-        """Return the command to run. argparse fills positional arguments from both sides of `--`, which would run a
-        different command than the user wrote."""
+    def _command(self, parsed: list[str], after_separator: list[str], operands: int) -> list[str]:
+        """Return the command to run, which follows `operands` other positional arguments. argparse fills these from
+        both sides of `--`, which would run a different command than the user wrote."""
         if parsed == after_separator:
             return parsed
         if len(parsed) > len(after_separator):
             self.error(f"unexpected argument {parsed[0]!r} before '--'. Put '--' before the whole command.")
-        if parsed[0] != "--" or len(parsed) == 1:
+        # `-- NAME command` is the POSIX form, and the only way to pass a name that starts with a dash.
+        if parsed[0] == "--" and len(parsed) > 1:
+            return parsed[1:]
+        if parsed[0] == "--" or len(after_separator) - len(parsed) < operands:
             self.error("an argument is missing before '--'. Everything after '--' is the command to run.")
-        # `-- -name -- command` is the only way to pass a name that starts with a dash.
-        return parsed[1:]
+        return parsed
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
         parsed, rest = super().parse_known_args(args, namespace)
+        positionals = [action.dest for action in self._actions if not action.option_strings]
+        if "command" in positionals:
+            parsed.operands = positionals.index("command")
         for action in self._actions:
             if action.metavar in _PATHS:
                 if action.required and getattr(parsed, action.dest) == "":

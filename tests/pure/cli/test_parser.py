@@ -32,6 +32,11 @@ def test_a_name_may_start_with_a_dash() -> None:
     assert (args.name, args.command) == ("-name", ["rm", "--", "-rf"])
 
 
+@pytest.mark.parametrize("line", ["lock run -- nightly rm -- -rf", "once run -d a -- job key rm -- -rf"])
+def test_the_separator_may_precede_all_positional_arguments(line: str) -> None:
+    assert parse(line).command == ["rm", "--", "-rf"]
+
+
 def test_two_dashes_can_be_a_value() -> None:
     assert parse("put -- key --").value == "--"
     assert parse("run-if-leader --value=-- -- true").value == "--"
@@ -42,7 +47,6 @@ def test_two_dashes_can_be_a_value() -> None:
     [
         ("lock run nightly rm -- -rf", "unexpected argument 'rm' before '--'"),
         ("run-if-leader rm -- -rf", "unexpected argument 'rm' before '--'"),
-        ("lock run -- nice true", "an argument is missing before '--'"),
         ("once run job -- nice true", "an argument is missing before '--'"),
         ("get key --timeout=--", "invalid seconds value: '--'"),
         ("-d a get key", "'-d' comes before the command"),

@@ -9,7 +9,6 @@ What must not live here: what a command does (`coord.machine`), sending it (`coo
 
 from __future__ import annotations
 
-import logging
 import weakref
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from concurrent.futures import Future
@@ -42,12 +41,13 @@ from coord.machine.config_store import STRIDE, ConfigStore
 from coord.machine.records import Change
 from coord.machine.values import Value, decode_value, encode_value
 from coord.system.interpreter import breathe
+from coord.system.logs import blocking_logger
 
 if TYPE_CHECKING:
     from coord.api.hold import Hold
     from coord.engine.view import View
 
-_log = logging.getLogger("coord.config")
+_log = blocking_logger("coord.config")
 
 #: For the `revision` of `compare_and_set` or `require_revision`: the key must be absent.
 ABSENT = commands.ABSENT

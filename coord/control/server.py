@@ -9,7 +9,6 @@ What must not live here: frames (`coord.control.protocol`), addresses (`coord.co
 from __future__ import annotations
 
 import dataclasses
-import logging
 import math
 import os
 import socket
@@ -44,9 +43,10 @@ from coord.machine.sessions import ENDING
 from coord.member.replica import member_of
 from coord.system.clock import clock
 from coord.system.interpreter import breathe
+from coord.system.logs import blocking_logger
 from coord.transports.poller import wait_readable
 
-_log = logging.getLogger("coord.cli")
+_log = blocking_logger("coord.cli")
 
 CONNECTIONS_MAX = 64
 #: Seconds a connection may say nothing, or not read, before it is closed.

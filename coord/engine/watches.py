@@ -10,7 +10,6 @@ What must not live here: where changes come from (`coord.machine.history`), thre
 
 from __future__ import annotations
 
-import logging
 import weakref
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator
@@ -20,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from coord.engine.prefixes import PrefixIndex
 from coord.errors import ClosedError, Compacted, CoordError
+from coord.system.logs import blocking_logger
 from coord.system.threads import Bell, WaitFor, wait_for
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ BACKLOG = 10_000
 #: Events one watch's callback gets before those of other watches have their turn.
 _EVENTS_PER_TASK = 100
 
-_log = logging.getLogger("coord.config")
+_log = blocking_logger("coord.config")
 
 
 @dataclass(slots=True, frozen=True)

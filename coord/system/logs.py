@@ -37,7 +37,7 @@ class Log:
     """
 
     def __init__(self, name: str) -> None:
-        self._logger = logging.getLogger(name)
+        self._logger = blocking_logger(name)
 
     def info(self, message: str, *args: object, **fields: object) -> None:
         self._say(logging.INFO, message, args, fields)
@@ -71,6 +71,13 @@ class Log:
             fields.setdefault("node", args[0])
         record = logger.makeRecord(logger.name, level, *place, message, args, raised, caller.f_code.co_name, fields)
         _writer.take(logger, record)
+
+
+def blocking_logger(name: str) -> logging.Logger:
+    """Return the logger of that name for threads that may wait for a handler. It escapes control characters too."""
+    logger = logging.getLogger(name)
+    logger.addFilter(_escape)
+    return logger
 
 
 def clean_up(log: Log, *steps: Callable[[], object]) -> None:
@@ -138,7 +145,6 @@ class _Writer:
                 if self._waiting:
                     logger, record = self._waiting.popleft()
                     if self._is_news(record):
-                        _escape(record)
                         logger.handle(record)
         finally:
             self._ident = 0
@@ -158,8 +164,9 @@ class _Writer:
         return times < REPEATS_MAX
 
 
-def _escape(record: logging.LogRecord) -> None:
-    """Escape control characters. A record without any keeps its template, by which error trackers group records."""
+def _escape(record: logging.LogRecord) -> bool:
+    """Escape control characters, and return True as a logging filter does. A record without any keeps its template, by
+    which error trackers group records."""
     # If an argument cannot be formatted, the handler fails in the same way, and `logging` reports that.
     with suppress(Exception):
         if not (message := record.getMessage()).isprintable():
@@ -168,6 +175,7 @@ def _escape(record: logging.LogRecord) -> None:
         trace = logging.Formatter().formatException(record.exc_info)
         if (escaped := printable_lines(trace)) != trace:
             record.exc_text = escaped
+    return True
 
 
 def _gist(record: logging.LogRecord) -> tuple[str, str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -144,3 +145,16 @@ def test_control_characters_are_escaped(handler: Slow) -> None:
     assert forged.getMessage() == "lock a\\nERROR forged\\x1b[2J is lost"
     assert plain.msg == "lock %s is lost"
     assert handler.format(failure).endswith("\nValueError: \\x1b[2J")
+
+
+def test_the_exception_of_a_watch_callback_is_escaped(caplog: pytest.LogCaptureFixture) -> None:
+    def callback(event: coord.Event) -> None:
+        raise ValueError(event.value)
+
+    with coord.Node(registry=None) as node, node.config.watch("k", callback=callback):
+        node.config["k"] = "\x1b[2J"
+        deadline = time.monotonic() + PATIENCE
+        while "ValueError: " not in caplog.text:
+            assert time.monotonic() < deadline
+            time.sleep(0.01)
+    assert "ValueError: \\x1b[2J" in caplog.text

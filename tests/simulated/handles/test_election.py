@@ -417,6 +417,7 @@ def test_a_callback_observes_and_may_raise(group: Group) -> None:
     observation = group["b"].election("job").observe(look)
     with pytest.raises(TypeError):
         next(observation)
+    assert group.wait_until(lambda: seen) == [None]
     (election,) = stand(group, "a")
     group.wait_until(lambda: len(seen) == 2)
     other = group["c"].election("job")

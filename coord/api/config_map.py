@@ -584,6 +584,6 @@ def changes_of(transaction: Transaction) -> tuple[Any, ...]:
 
 def _event(view: View, change: Change) -> Event:
     # Whoever gets the event may read the key next, and a client's cache hears of the change apart from the watch.
-    view.saw(change.key, change.revision)
+    view.saw(change.revision)
     value = None if change.record is None else decode_value(change.record.value)
     return Event(change.kind, change.key, value, change.revision)

@@ -258,7 +258,7 @@ class LocalView:
             call.claim()
             raise
 
-    def saw(self, key: str, revision: int) -> None:
+    def saw(self, revision: int) -> None:
         """A member answers a command when it applies it, so its copy includes it."""
 
     def leader(self) -> str | None:

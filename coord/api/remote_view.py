@@ -191,7 +191,7 @@ class RemoteView:
     def group_time(self) -> int:
         return self.remote.core.clock_base
 
-    def saw(self, key: str, revision: int) -> None:
+    def saw(self, revision: int) -> None:
         self.caches.saw(revision)
 
     # -- watching

@@ -191,8 +191,8 @@ class View(Protocol):
         """Make a call on a register. No answer: it is a write that may have been sent."""
         ...
 
-    def saw(self, key: str, revision: int) -> None:
-        """This coordinator was told that `key` changed at `revision`: all its plain reads must include that."""
+    def saw(self, revision: int) -> None:
+        """Record that a caller was shown a change at `revision`, which later plain reads must include."""
         ...
 
     def leader(self) -> str | None:

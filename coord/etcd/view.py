@@ -104,7 +104,7 @@ class EtcdView:
         """etcd tells durations only, so any clock will do."""
         return int(self._loop.clock() * _NANOSECONDS)
 
-    def saw(self, key: str, revision: int) -> None:
+    def saw(self, revision: int) -> None:
         """Every read includes it anyway."""
 
     def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:

@@ -106,8 +106,8 @@ class Commit:
             self._state = ABORTED
             why = "recovery has aborted it" if state == ABORTED else "the session in which it began has ended"
             raise TransactionAborted(f"the transaction came too late: {why}", True)
-        for operation in operations:
-            self._caller.view.saw(operation[1], self.revision)
+        if operations:
+            self._caller.view.saw(self.revision)
 
     def _propose(self, records: Records, compares: Sequence[Command], operations: Sequence[Command]) -> str:
         """Ask the group for the decision, or for the intent. Returns the state that it answers."""

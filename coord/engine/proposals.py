@@ -19,7 +19,7 @@ from itertools import islice
 from typing import Any
 
 from coord.errors import CoordError, OutcomeUnknown, QuotaExceeded
-from coord.machine.commands import DELETE, DELETE_PREFIX, PUT, TRANSACTION, WINDOW, kind_of
+from coord.machine.commands import WINDOW, kind_of
 from coord.raft.batch import encode_entry
 from coord.system.clock import clock
 from coord.system.threads import Waiter
@@ -84,15 +84,6 @@ class Proposal:
         self.session = session
         command = self.maker(session, self.sequence, low_water, *self.arguments)
         self.kind, self.entry = kind_of(command), encode_entry(command)
-
-    def writes_under(self, prefix: str) -> bool:
-        """Whether this is a write of the config map that may change a key with that prefix."""
-        kind, arguments = self.kind, self.arguments
-        if kind == TRANSACTION:
-            return any(operation[1].startswith(prefix) for operation in arguments[1])
-        if kind == DELETE_PREFIX and prefix.startswith(arguments[0]):
-            return True
-        return kind in (PUT, DELETE, DELETE_PREFIX) and bool(arguments[0].startswith(prefix))
 
     def may_be_sent(self) -> bool:
         """Claim the proposal for sending: from here on it may have happened. False: the caller gave up before."""

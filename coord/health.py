@@ -111,7 +111,10 @@ class MemberHealth(Health):
     def _why_not_ready(self, loop: Loop) -> str:
         replica = member_of(loop)
         if not replica.quorum_ok():
-            return "there is no quorum" if replica.core.role == LEADER else "it knows no leader"
+            if replica.core.role == LEADER:
+                return "there is no quorum"
+            refusal = replica.refusals.reason or next(iter(replica.refusals.elsewhere.values()), "")
+            return f"it knows no leader; {refusal}" if refusal else "it knows no leader"
         age = replica.age(loop.clock())
         return "" if age <= _OLD_SECONDS else f"its state is {age:.0f} s old" if age < float("inf") else "it catches up"
 

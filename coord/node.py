@@ -33,6 +33,7 @@ if TYPE_CHECKING:  # and at run time from `load_parts` on
     from coord.engine.counters import Counters
     from coord.engine.loop import Loop
     from coord.health import Health, MemberHealth
+    from coord.member.conflict_file import read_conflict, record_conflict
     from coord.member.epoch import founding_epoch
     from coord.member.figures import figures_of, round_trips_of
     from coord.member.promised_leases import promised
@@ -447,6 +448,8 @@ class Node(Coordinator):
         replica.peer_news.doubt = loop.transport.doubt
         if directory is not None:
             replica.own.wait_until(promised(directory.path).undelayed)
+            conflict = read_conflict(directory.files, directory.path)
+            replica.seeking.rivals.remember(conflict, partial(record_conflict, directory))
         loop.chores.append(partial(_check_files, replica, directory, loop.transport))
         if isinstance(storage, DiskStorage):
             storage.timed = replica.counters.fsync.add

@@ -35,6 +35,7 @@ from coord.control.on_demand import Control
 from coord.engine.counters import Counters
 from coord.engine.loop import Loop
 from coord.health import ClientHealth, Health, MemberHealth
+from coord.member.conflict_file import read_conflict, record_conflict
 from coord.member.epoch import founding_epoch
 from coord.member.figures import figures_of, round_trips_of
 from coord.member.promised_leases import promised

@@ -32,6 +32,7 @@ from coord.cli.measure import (
     sync_times,
 )
 from coord.errors import ConfigurationError, CoordError
+from coord.member.conflict_file import read_conflict
 from coord.node_arguments import ALONE, DESCRIPTORS
 from coord.options import Options
 from coord.raft.quorum import majority
@@ -374,6 +375,23 @@ def check_members(place: Place, answers: Mapping[str, Answer]) -> Finding:
     if not trips and place.says is None:
         return Finding("members", DOUBTFUL, f"none serves, as before a group's first start: {found}", why, fix)
     return Finding("members", WRONG, found, why, fix)
+
+
+def check_group(place: Place, answers: Mapping[str, Answer]) -> Finding | None:
+    """Check for a second group of this name. Returns None if there is no sign of one."""
+    why = "two groups of one name grant the same lock twice, and run the same job twice"
+    if conflict := read_conflict(OsFiles(), place.data_dir):
+        return Finding("group", WRONG, conflict, why, "keep one group; this finding ends when the member has started")
+    try:
+        identity = read_identity(OsFiles(), place.data_dir)
+    except (DamagedIdentity, OSError, CoordError):
+        return None  # `check_directory` reports it
+    own = identity.group_number if identity is not None else 0
+    others = [name for name, answer in answers.items() if own and answer.group_number not in (0, own)]
+    if not others:
+        return None
+    found = f"another group named {place.group!r} answers at the address of {', '.join(others)}"
+    return Finding("group", WRONG, found, why, 'keep one group: see "Two groups of one name" in docs/members.md')
 
 
 def check_software(place: Place) -> Finding:

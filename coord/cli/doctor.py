@@ -98,6 +98,7 @@ def _findings(settings: NodeSettings, place: Place, control: Address, duration: 
     addresses.pop(place.name or "", None)
     answers = ask_members(addresses, place.group, place.keys, _ANSWER_SECONDS)
     yield checks.check_members(place, answers)
+    yield from _some(checks.check_group(place, answers))
     yield checks.check_software(place)
     yield from _some(checks.check_versions(place))
     round_trip = max((answer.round_trip or 0.0 for answer in answers.values()), default=0.0)

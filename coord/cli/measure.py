@@ -129,6 +129,8 @@ class Answer:
     #: Seconds until the slowest of some answers; None if the member did not answer.
     round_trip: float | None
     problem: str = ""
+    #: The number of the member's group; 0 if it has none yet, or did not answer.
+    group_number: int = 0
 
 
 def ask_members(addresses: Mapping[str, str], group: str, keys: Keys | None, timeout: float) -> dict[str, Answer]:
@@ -151,7 +153,7 @@ def _ask_member(name: str, address: str, group: str, keys: Keys | None, timeout:
             times.append(clock() - before)
         if client.home != name:
             return Answer(None, f"at {address} is {client.home!r}, or it sent us there as it does not serve")
-        return Answer(max(times))
+        return Answer(max(times), group_number=int(client.status().cluster_id[16:], 16))
     except CoordError as error:
         return Answer(None, str(error))
     finally:

@@ -100,6 +100,10 @@ class Joining:
         self._introduced: dict[str, tuple[int, str]] = {}
         self._introduce_at = float("-inf")
 
+    def listed(self) -> dict[str, str]:
+        """Return the names in the `peers` of this start, by address."""
+        return {address: name for name, address in self._given.items()}
+
     def peers(self) -> dict[str, str]:
         """Names and addresses of all members to be reached, former ones included."""
         members = self._replica.core.membership.members

@@ -25,6 +25,8 @@ _log = Log("coord.raft")
 
 #: Strangers remembered for each purpose.
 _STRANGERS_MAX = 64
+#: Longest election timeouts for which a member does not campaign after it has heard from its group's successor.
+_YIELD_TIMEOUTS = 2
 
 
 class Looking(Protocol):
@@ -63,6 +65,8 @@ class Refusals:
         #: Incarnations of strangers from other groups that were answered since `_told_since`.
         self._told: set[int] = set()
         self._told_since = float("-inf")
+        self._had_leader = False
+        self._yields_until = float("-inf")
 
     # ----------------------------------------------------------------------------------------------------------------
     # What this member says.
@@ -140,9 +144,28 @@ class Refusals:
         too_few = any(len(v) - len(self.elsewhere) < majority(len(v)) for v in replica.core.quorums)
         if too_few and not may_be_added:
             self.reason = f"refused by {reason}"
+        self.yields_to_successor(sender)
+
+    def yields_to_successor(self, sender: Identity) -> bool:
+        """Postpone elections if `coord recover` has moved the sender from this member's group to a new one; return
+        whether they are postponed. Otherwise old members that return together would revive the old group.
+
+        A group that has had a leader since this member started is not lost, and does not yield."""
+        replica = self._replica
+        core = replica.core
+        record = core.membership.members.get(sender.name)
+        if not self._had_leader and record is not None and record.incarnation == sender.incarnation:
+            self._yields_until = replica.now + _YIELD_TIMEOUTS * replica.options.election_timeout[1]
+            core.election_due = max(core.election_due, self._yields_until)
+            self.reason = (
+                f"refused by {sender.name}, which `coord recover` has moved to a new group {self._group!r}. Move this "
+                "member's data directory away, start it with join=True, and add it with `coord member add`"
+            )
+        return replica.now < self._yields_until
 
     def over(self) -> None:
         """A leader is heard: forget all refusals."""
+        self._had_leader, self._yields_until = True, float("-inf")
         self.reason = ""
         self.elsewhere.clear()
         self.denied.clear()

@@ -13,10 +13,10 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Protocol
 
-from coord.errors import CoordError, StorageError
+from coord.errors import StorageError
 from coord.member import admission
+from coord.member.rivals import FIRST_PROBE, Probing, Rivals
 from coord.raft import election, founding, sender_check
 from coord.raft.founding import FOUNDERS_MAX, NO_BALLOT, Pledge
 from coord.raft.membership import ANY, MemberRecord, Membership
@@ -65,18 +65,10 @@ class _Empty:
     pledge: Pledge = field(default_factory=Pledge)
 
 
-class Seeker(admission.Admitting, Protocol):
-    def send_frame(self, name: str, frame: bytes, /) -> bool: ...
-
-    def reply(self, route: bytes, frame: bytes) -> bool: ...
-
-    def fail(self, error: CoordError) -> None: ...
-
-
 class Seeking:
-    """Every member has one, to answer others. Without seeds it asks nobody."""
+    """Every member has one, to answer others. Without seeds it asks only for `rivals`."""
 
-    def __init__(self, replica: Seeker, group: str, address: str, seeds: Seeds | None) -> None:
+    def __init__(self, replica: Probing, group: str, address: str, seeds: Seeds | None) -> None:
         self._replica, self._group, self._address = replica, group, address
         self._seeds = seeds or Seeds()
         self._pledge = self._seeds.pledge
@@ -87,14 +79,28 @@ class Seeking:
         self._exists, self._leaders = False, list[str]()
         #: The incarnation for which a frame to this member's name came here, and when.
         self._predecessor = ANY, -math.inf
-        #: The addresses to be connected to now, by the names that the transport has for them.
-        self.dialled: dict[str, str] = {}
+        #: The seeds and leaders that are being asked, by the names that the transport has for them.
+        self._asked: dict[str, str] = {}
         self._ask_at, self._attempt_at = replica.now, -math.inf
         self._started_at, self._logged = replica.now, ""
+        self.rivals = Rivals(replica, group, address, self._seeds.addresses)
+
+    @property
+    def dialled(self) -> dict[str, str]:
+        """The addresses to be connected to now, by the names that the transport has for them."""
+        return self._asked | self.rivals.dialled
 
     def deadline(self) -> float:
         """When `when_due` has something to do again."""
-        asks = self._seeds.addresses and (self._replica.core.leader is None or self.dialled or self._has_moved())
+        return min(self._next_round(), self.rivals.deadline())
+
+    def _next_round(self) -> float:
+        core = self._replica.core
+        if self._seeds.addresses:
+            asks = core.leader is None or bool(self._asked) or self._has_moved()
+        else:
+            # A group of one may have begun without an address, and nobody can be added until the log has one.
+            asks = len(core.membership.members) == 1 and core.leads_surely and bool(self._address) and self._has_moved()
         return self._ask_at if asks else math.inf
 
     def _has_moved(self) -> bool:
@@ -105,7 +111,8 @@ class Seeking:
 
     def when_due(self) -> None:
         replica = self._replica
-        if replica.now < self.deadline():
+        self.rivals.when_due()
+        if replica.now < self._next_round():
             return
         core, options = replica.core, replica.options
         self._ask_at = replica.now + options.heartbeat
@@ -113,8 +120,8 @@ class Seeking:
         lost = core.leader is None and replica.now > core.leader_contact + options.election_timeout[1]
         addresses = [*self._seeds.addresses, *self._leaders] if lost else []
         dialled = {NAMELESS + address: address for address in addresses if address != self._address}
-        if dialled != self.dialled:
-            self.dialled = dialled
+        if dialled != self._asked:
+            self._asked = dialled
             replica.connect()
         for number, address in enumerate(addresses):
             if address != self._address:
@@ -152,14 +159,17 @@ class Seeking:
     def step(self, sender: Identity, message: Seek | SeekResponse | Founding) -> None:
         if isinstance(message, Seek):
             self._answer(sender, message)
-        elif self.dialled and isinstance(message, SeekResponse):
+        elif isinstance(message, SeekResponse) and message.seed >= FIRST_PROBE:
+            self.rivals.on_response(sender, message)
+        elif self._asked and isinstance(message, SeekResponse):
             self._on_response(sender, message)
-        elif self.dialled and isinstance(message, Founding):
+        elif self._asked and isinstance(message, Founding):
             self._on_pledge(sender, message.pledge)
 
     def overhear(self, frame: bytes) -> None:
         """A frame was not for this member. It may show that a group seeks an earlier one of its name at its address."""
         replica = self._replica
+        self.rivals.hurry()
         if not self._seeds.addresses or replica.core.belonged:
             return
         try:
@@ -187,7 +197,8 @@ class Seeking:
         if seek.group != group_hash(self._group):
             standing, text = Standing.APART, f"is of the group {self._group!r}"
         elif number and sender.group_number and not same_cluster(sender, replica.identity):
-            standing, text = Standing.APART, "is of another group of this name"
+            self.rivals.answer(sender, seek)
+            return
         elif number:
             standing, text = admission.answer(replica, sender, seek)
         elif self._may_found:

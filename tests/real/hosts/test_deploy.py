@@ -29,8 +29,8 @@ pytest.importorskip("gunicorn")
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address")
 
 PAGE = read("deploy")
-MODULE, APP = blocks(PAGE)
-KEY, _, _, SAVE = blocks(PAGE, "sh")
+MODULE, APP, _ = blocks(PAGE)
+KEY, _, _, _, SAVE = blocks(PAGE, "sh")
 (UNIT,) = blocks(PAGE, "ini")
 SERVICE, PODS, BUDGET = yaml.safe_load_all(blocks(PAGE, "yaml")[0])
 

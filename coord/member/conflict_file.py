@@ -1,0 +1,38 @@
+"""The file `conflict` in a data directory: why the member stopped to prevent split brain (`coord.member.rivals`).
+
+`coord doctor` and the next start read it. What must not live here: detecting the conflict.
+"""
+
+from __future__ import annotations
+
+from coord.storage.directory import DataDirectory
+from coord.storage.files import Files
+from coord.system.logs import Log
+
+_log = Log("coord.host")
+
+CONFLICT = "conflict"
+_BYTES_MAX = 64 << 10
+
+
+def read_conflict(files: Files, path: str) -> str:
+    """Return the conflict recorded in the data directory at `path`; "" if there is none, or it cannot be read."""
+    try:
+        return files.read(f"{path}/{CONFLICT}", 0, _BYTES_MAX).decode(errors="replace")
+    except OSError:
+        return ""
+
+
+def record_conflict(directory: DataDirectory, conflict: str) -> None:
+    """Record the conflict, or remove the record if `conflict` is "". A failure is only logged: every start checks
+    again."""
+    files, path = directory.files, directory.path
+    try:
+        if conflict == read_conflict(files, path):
+            return
+        if conflict:
+            directory.write(CONFLICT, conflict.encode(errors="replace"))
+        else:
+            files.unlink(f"{path}/{CONFLICT}")
+    except OSError as error:
+        _log.warning("cannot update %s/%s: %s", path, CONFLICT, error)

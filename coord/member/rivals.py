@@ -1,0 +1,239 @@
+"""Detects split brain: `peers` or `seeds` list members that form another group of the same name.
+
+An *outsider* is a listed address at which this member's group has no member. That is usually harmless: the list is
+stale, or the member has not joined yet. So outsiders are probed with a `Seek`. A *rival* is an outsider that belongs to
+another group of this name, and lists this member in turn.
+
+This member stops if the rivals of one group are at least as many as its own quorum, and either a quorum of that group
+has just confirmed its leader, or the rivals are a majority of the list. Of two groups that serve, the smaller one
+therefore stops. A stray member cannot get a leader confirmed and is not a majority, so it stops nobody.
+
+What must not live here: joining a group (`coord.member.seeking`), refusing its frames (`coord.member.refusals`).
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from typing import NamedTuple, Protocol
+
+from coord.engine.reads import Confirmation, Reads
+from coord.errors import CoordError, IdentityError
+from coord.member.admission import Admitting
+from coord.raft.membership import ANY, Membership
+from coord.raft.messages import Seek, SeekResponse, Standing
+from coord.raft.quorum import majority
+from coord.transports.base import NAMELESS
+from coord.wire.frame import Identity, group_hash, same_cluster
+from coord.wire.peer_codec import encode
+from coord.wire.version import features
+
+#: Probes are numbered from here, so that their responses differ from those of seeds.
+FIRST_PROBE = 1 << 32
+#: Longest election timeouts that the startup check lasts after a conflict, so that a slow answer does not end it.
+_RECHECK_TIMEOUTS = 3
+#: The texts of `Standing.APART` between groups of one name. Members compare them, so they must not change.
+_UNRELATED = "is of another group of this name"
+_RIVAL = "is of another group of this name, which lists this member"
+_SERVING = "serves another group of this name, which lists this member"
+
+
+class _Answer(NamedTuple):
+    sender: Identity
+    text: str
+    received_at: float
+
+
+class Probing(Admitting, Protocol):
+    @property
+    def reads(self) -> Reads: ...
+
+    def send_frame(self, name: str, frame: bytes, /) -> bool: ...
+
+    def reply(self, route: bytes, frame: bytes) -> bool: ...
+
+    def fail(self, error: CoordError) -> None: ...
+
+
+class Rivals:
+    """Probes this member's outsiders, and answers the probes of other groups. Idle if there are no outsiders."""
+
+    def __init__(self, replica: Probing, group: str, address: str, seeds: Sequence[str]) -> None:
+        self._replica, self._group, self._address = replica, group, address
+        #: Names by address, from `peers`. Seeds have no names.
+        self._listed = dict.fromkeys(seeds, "") or replica.joining.listed()
+        self._addresses = list(self._listed)
+        self._record: Callable[[str], None] = lambda conflict: None
+        self._stopped_before = False
+        #: The addresses to connect to, by the names that the transport has for them.
+        self.dialled: dict[str, str] = {}
+        self._answers: dict[str, _Answer] = {}
+        #: The outsiders, and the membership and group number from which they were derived.
+        self._outsiders: dict[str, str] = {}
+        self._membership: Membership | None = None
+        self._group_number = 0
+        self._probe_at = replica.now
+        self._hurry_until = replica.now + replica.options.election_timeout[1]
+        #: The end of the startup check; None after it. A sole voter would elect itself before any answer could arrive,
+        #: so its election waits for the check.
+        self._checking_until: float | None = replica.now + replica.options.election_timeout[0]
+        self._election_due = replica.core.election_due
+        self._holds_election = replica.core.lone and bool(self._current_outsiders())
+        if self._holds_election:
+            replica.core.election_due = math.inf
+
+    def remember(self, previous: str, record: Callable[[str], None]) -> None:
+        """Keep conflicts across restarts; call this before the first loop iteration. `previous` is the conflict that
+        stopped the previous process, or "". `record` stores a conflict, or "" after a start without one."""
+        self._record, self._stopped_before = record, bool(previous)
+        if previous:
+            self._checking_until = self._replica.now + _RECHECK_TIMEOUTS * self._replica.options.election_timeout[1]
+
+    def deadline(self) -> float:
+        """Return when `when_due` next has work to do."""
+        replica = self._replica
+        if self._current_outsiders() != self.dialled or self._ends_check():
+            return replica.now
+        return self._probe_at if self.dialled else math.inf
+
+    def when_due(self) -> None:
+        replica = self._replica
+        core, now = replica.core, replica.now
+        if self._current_outsiders() != self.dialled:
+            self.dialled = dict(self._outsiders)
+            replica.connect()
+        if self.dialled and now >= self._probe_at:
+            hurried = now < self._hurry_until or self._checking_until is not None
+            self._probe_at = now + (replica.options.heartbeat if hurried else replica.options.election_timeout[1])
+            for peer, address in self.dialled.items():
+                self._probe(peer, FIRST_PROBE + self._addresses.index(address))
+        if self._ends_check():
+            self._checking_until, self._stopped_before = None, False
+            self._record("")
+            if self._holds_election:
+                core.election_due = self._election_due
+
+    def hurry(self) -> None:
+        """Probe at every heartbeat for a while: another group may be about to elect a leader."""
+        now, options = self._replica.now, self._replica.options
+        self._hurry_until = now + options.election_timeout[1]
+        self._probe_at = min(self._probe_at, now + options.heartbeat)
+
+    def answer(self, sender: Identity, seek: Seek) -> None:
+        """Answer a member of another group of this name."""
+        replica = self._replica
+        route = replica.refusals.route
+
+        def reply(text: str) -> None:
+            response = SeekResponse(0, seek.seed, Standing.APART, text)
+            to, version = sender.incarnation, features["seeds"]
+            replica.reply(
+                route, encode(replica.identity, sender.name, response, recipient_incarnation=to, version=version)
+            )
+
+        self.hurry()
+        if replica.refusals.yields_to_successor(sender) or not self._lists(sender, seek.address):
+            reply(_UNRELATED)
+        elif replica.core.leader is None:
+            reply(_RIVAL)
+        else:
+            # A member that was paused may still know a leader that is long gone.
+            replica.reads.add([Confirmation(lambda error: reply(_SERVING) if error is None else None)])
+
+    def on_response(self, sender: Identity, response: SeekResponse) -> None:
+        """Handle the response to a probe, and stop this member if it completes the evidence."""
+        replica, number = self._replica, response.seed - FIRST_PROBE
+        if number >= len(self._addresses) or NAMELESS + self._addresses[number] not in self._current_outsiders():
+            return
+        address, foreign = self._addresses[number], self._is_foreign(sender)
+        if not foreign and sender.group_number and self._has_joined(sender.name):
+            del self._outsiders[NAMELESS + address]  # another spelling of a member's address
+            return
+        text = response.text if foreign else ""
+        before = self._answers.get(address)
+        is_new_rival = text == _RIVAL and (before is None or before.text != _RIVAL)
+        if is_new_rival and self._checking_until is not None and sender.name < replica.identity.name:
+            # Of two sole voters that start together, the first by name goes ahead, and the other finds it serving.
+            self._checking_until = max(self._checking_until, replica.now + replica.options.election_timeout[1])
+        self._answers[address] = _Answer(sender, text, replica.now)
+        if rivals := self._prevailing(sender):
+            conflict = self._describe(rivals)
+            self._record(conflict)
+            replica.fail(IdentityError(conflict))
+
+    def _current_outsiders(self) -> dict[str, str]:
+        """Return the outsiders in the form of `dialled`. Cached, because every loop iteration asks."""
+        replica = self._replica
+        if replica.core.membership is not self._membership or replica.identity.group_number != self._group_number:
+            self._membership, self._group_number = replica.core.membership, replica.identity.group_number
+            self._outsiders = {NAMELESS + address: address for address in self._find_outsiders()}
+        return self._outsiders
+
+    def _find_outsiders(self) -> list[str]:
+        replica = self._replica
+        identity, membership = replica.identity, replica.core.membership
+        founded = 0 != identity.group_number == membership.group_number
+        if not founded or not membership.has(identity.name, identity.incarnation):
+            return []
+        members = {record.address for name, record in membership.members.items() if self._has_joined(name)}
+        return [
+            address
+            for address, name in self._listed.items()
+            if address != self._address and not (self._has_joined(name) if name else address in members)
+        ]
+
+    def _has_joined(self, name: str) -> bool:
+        """Return whether `name` is a member, and not only added: the process of that name may be in another group."""
+        record = self._replica.core.membership.members.get(name)
+        return record is not None and (record.has_vote or record.incarnation != ANY)
+
+    def _is_foreign(self, sender: Identity) -> bool:
+        return sender.group_number != 0 and not same_cluster(sender, self._replica.identity)
+
+    def _lists(self, sender: Identity, address: str) -> bool:
+        """Return whether `peers` or `seeds` name the sender. A seed may spell its address differently."""
+        answered = any(answer.sender == sender for answer in self._answers.values())
+        return answered or address in self._listed or sender.name in self._listed.values()
+
+    def _probe(self, peer: str, number: int) -> None:
+        replica = self._replica
+        belonged = max(1, replica.core.membership_committed)  # 0 would ask for a place in the group
+        seek = Seek(0, group_hash(self._group), number, ANY, belonged, self._address)
+        replica.send_frame(peer, encode(replica.identity, "", seek, version=features["seeds"]))
+
+    def _ends_check(self) -> bool:
+        """Return whether the startup check ends now: its time is up, or every outsider gave a harmless answer."""
+        replica = self._replica
+        if self._checking_until is None:
+            return False
+        return replica.now >= self._checking_until or all(
+            address in self._answers and not self._answers[address].text for address in self._outsiders.values()
+        )
+
+    def _prevailing(self, sender: Identity) -> list[str]:
+        """Return the rivals in the sender's group if this member must yield to them; else nothing."""
+        replica = self._replica
+        since = replica.now - replica.options.election_timeout[1]
+        rivals = {
+            answer.sender.name: answer.text
+            for answer in self._answers.values()
+            if answer.text in (_RIVAL, _SERVING)
+            and answer.sender.cluster_id == sender.cluster_id
+            and answer.received_at >= since
+        }
+        if len(rivals) < majority(len(replica.core.voters)):
+            return []
+        outnumbered = len(rivals) >= max(2, majority(len(self._listed)))
+        # A known conflict does not end because the other group is between two leaders.
+        return sorted(rivals) if _SERVING in rivals.values() or outnumbered or self._stopped_before else []
+
+    def _describe(self, rivals: Sequence[str]) -> str:
+        core, others = self._replica.core, ", ".join(rivals)
+        setting = "peers" if any(self._listed.values()) else "seeds"
+        return (
+            f"Member {core.name!r} stopped to prevent split brain. Its group {self._group!r} consists of "
+            f"{', '.join(core.membership.members)}, but its {setting} include {others} of another group of that name. "
+            "No data was changed. Choose the group to keep. Stop the members of the other one, move their data "
+            "directories away, start them with join=True, and add them with `coord member add`. "
+            'See "Two groups of one name" in docs/members.md'
+        )

@@ -1,0 +1,160 @@
+"""From one machine to three: the procedure in docs/deploy.md, and what happens without it."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import urllib.request
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import coord
+from opening.lab import until
+from pages import blocks, read, shell_variables, typed
+from ports import free_port
+
+PAGE = read("deploy")
+SECTION = PAGE.partition("## From one machine to three")[2].partition("\n## ")[0]
+QUICK = coord.Options(heartbeat=0.05, election_timeout=(0.5, 1.0), session_ttl=3.0)
+#: The startup check ends only through answers.
+PATIENT = coord.Options(election_timeout=(60.0, 70.0), session_ttl=300.0)
+#: Follows the application's call of `coord.open`: evaluates each line of its input, and prints the result.
+WORKER = """
+import sys
+print("started", flush=True)
+for line in sys.stdin:
+    print(eval(line), flush=True)
+here.stop()
+"""
+
+
+class Worker:
+    def __init__(self, code: str, folder: Path, running: ExitStack, **variables: str) -> None:
+        folder.mkdir(exist_ok=True)
+        self.process = running.enter_context(
+            subprocess.Popen(
+                [sys.executable, "-c", code + WORKER],
+                cwd=folder,
+                env=shell_variables(folder) | variables,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+            )
+        )
+        running.callback(self.process.kill)
+        assert self.process.stdout.readline() == "started\n"
+
+    def evaluate(self, expression: str) -> str:
+        print(expression, file=self.process.stdin, flush=True)
+        return str(self.process.stdout.readline().strip())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address")
+def test_the_documented_procedure_keeps_the_data(directory: Path) -> None:
+    (code,), (add,), port = blocks(SECTION), blocks(SECTION, "sh"), free_port()
+    typed(blocks(PAGE, "sh")[0], directory)
+    secret = typed("tail -n 1 orders.key", directory).strip()
+
+    def local(text: str) -> str:
+        text = text.replace("10.0.0.", "127.0.0.").replace(":7400", f":{port}")
+        assert text.count("tcp://") == text.count("tcp://127.0.0."), "the page has an address that is not replaced"
+        return text
+
+    def deploy(name: str, number: int) -> Worker:
+        own = local(code.replace("0.0.0.0", f"127.0.0.{number}"))
+        return Worker(own, directory / name, running, MEMBER=name, COORD_SECRET=secret)
+
+    with ExitStack() as running:
+        old = Worker('import coord\nhere = coord.open(data_dir="shared")', directory / "node", running)
+        old.evaluate('here.config.put("kept", "yes", timeout=60)')
+        token = int(old.evaluate('here.lock("before").acquire(timeout=60).token'))
+        # The dangerous order: the new machines start while the first one does not listen yet.
+        b, c = deploy("b", 2), deploy("c", 3)
+        old.process.communicate(timeout=60)
+        first, second = deploy("node", 1), deploy("node", 1)
+        assert second.evaluate('here.config.get("kept", linearizable=True, timeout=60)') == "yes"
+        assert b.evaluate("here.health().ready()")
+
+        typed(local(add), directory / "node")
+        until(lambda: b.evaluate("sum(member.voter for member in here.cluster.members())") == "3", "three voters")
+        for worker in first, second:
+            worker.process.communicate(timeout=60)
+        for worker in b, c:
+            assert worker.evaluate('here.config.get("kept", linearizable=True, timeout=60)') == "yes"
+        assert int(c.evaluate('here.lock("after").acquire(timeout=60).token')) > token
+
+
+class Machines:
+    """`node` has a group of its own, and `b` and `c` have bootstrapped another one."""
+
+    def __init__(self, directory: Path, running: ExitStack, listing: str) -> None:
+        self.directory, self._running = directory, running
+        self._peers = {name: f"tcp://127.0.0.1:{free_port()}" for name in ("node", "b", "c")}
+        self._listed = {"peers": self._peers} if listing == "peers" else {"seeds": [*self._peers.values()], "expect": 2}
+        typed("coord keygen key", directory)
+        with coord.open(data_dir=directory / "node", registry=None) as old:
+            old.config["kept"] = "yes"
+        self.others = [self.open(name) for name in "bc"]
+        for other in self.others:
+            other.wait_ready(60)
+
+    def open(self, name: str, options: coord.Options = QUICK, **more: Any) -> coord.Client:
+        keys = coord.Keys.load(self.directory / "key")
+        settings = {"bind": self._peers[name], "data_dir": self.directory / name, "keys": keys, "registry": None}
+        return self._running.enter_context(coord.open(name, options=options, **settings, **self._listed, **more))
+
+    def doctor(self, name: str, *more: str) -> dict[str, Any]:
+        """Return the finding about a second group; an empty one if there is none."""
+        command = f"coord doctor --data-dir {name} --key key --seconds 0.1 -o json {' '.join(more)} || test $? = 1"
+        findings = json.loads(typed(command, self.directory))["findings"]
+        return next((finding for finding in findings if finding["check"] == "group"), {})
+
+
+def is_ready(port: int) -> bool:
+    try:
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}/readyz", timeout=60):
+            return True
+    except OSError:
+        return False
+
+
+def test_a_running_member_stops_when_it_meets_the_other_group(directory: Path) -> None:
+    with ExitStack() as running:
+        machines, port = Machines(directory, running, "peers"), free_port()
+        for other in machines.others:
+            other.stop()
+        workers = [machines.open("node", metrics=f"127.0.0.1:{port}") for _ in range(2)]
+        hold = workers[1].lock("billing").acquire(timeout=60)
+        until(lambda: is_ready(port), "the first machine serves alone")
+
+        others = [machines.open(name) for name in "bc"]
+        for worker in workers:
+            until(lambda worker=worker: "coord member add" in worker.health().ready(), "the worker names the remedy")
+        assert not is_ready(port)
+        with pytest.raises(coord.CoordError):
+            workers[1].config.put("lost", True, timeout=0.2)
+        assert machines.doctor("node")["mark"] == "wrong"
+        others[0].config.put("written", True, timeout=60)
+        until(lambda: not hold.held(), "the lease has ended")
+        for worker in workers:
+            worker.stop(0.1)
+
+
+def test_a_contradicted_member_starts_only_after_the_remedy(directory: Path) -> None:
+    with ExitStack() as running:
+        machines = Machines(directory, running, "seeds")
+        address = machines.others[0].cluster.members()[0].address
+        assert "address of b" in machines.doctor("node", "--name node", f"--peers b={address}")["found"]
+        with pytest.raises(coord.IdentityError, match="split brain"):
+            machines.open("node", options=PATIENT, mode="process", timeout=60)
+
+        for name, other in zip("bc", machines.others, strict=True):
+            other.stop(0.1)
+            (directory / name).rename(directory / f"{name}.old")
+            machines.open(name, join=True)
+        assert machines.open("node", options=PATIENT).config.get("kept", linearizable=True, timeout=60) == "yes"
+        assert not machines.doctor("node")

@@ -335,7 +335,8 @@ class RemoteView:
 
         try:
             arguments = ticket, kind, key, value, number
-            answer = self.ask("register", *arguments, deadline=deadline, once=kind in WRITES, optional=True).value
+            reply = self.ask("register", *arguments, deadline=deadline, once=kind in WRITES, optional=True)
+            answer = reply.value if reply.status == OK else None  # an older member rejects what it does not know
         except OutcomeUnknown:
             return None, later
         except Unavailable:

@@ -13,6 +13,8 @@ from prometheus_client import CollectorRegistry
 import coord
 import coord.aio
 from cli.lab import complaint, output, parsed
+from coord.member.clients import register_calls
+from coord.paxos.operations import INCREMENT, SET
 from ports import free_addresses
 from safety import never
 from transactions.databases import until
@@ -65,6 +67,20 @@ def test_a_client(tmp_path):
         assert asyncio.run(coord.aio.Coordinator(here).register("n").increment(-2)) == -2
         with pytest.raises(coord.ConfigurationError, match="on disk"):
             here.transaction(protocol="3pc", participants=["b", "c"])
+
+
+def test_a_ttl_is_refused_by_a_member_that_does_not_know_it(monkeypatch):
+    monkeypatch.setattr(register_calls, "WRITES", (SET, INCREMENT))
+    address = next(free_addresses())
+    with (
+        coord.Node("a", bind=address, options=OPTIONS, registry=None),
+        coord.connect(address, options=OPTIONS) as client,
+    ):
+        assert client.decided("job") is None
+        # OutcomeUnknown: the deadline may pass while a refusal is in flight.
+        with pytest.raises((coord.Unavailable, coord.OutcomeUnknown)):
+            client.decide("job", 1, ttl=60, timeout=0.3)
+        assert client.decided("job") is None
 
 
 def test_a_client_whose_answer_is_lost(tmp_path, monkeypatch):

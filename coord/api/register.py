@@ -234,7 +234,11 @@ def _call(
         if answer[0] != UNSENT or loop.clock() >= deadline:
             return _read(caller, key, answer, read)
         loop.check()
-        loop.back_off(min(_AGAIN_SECONDS, deadline - loop.clock()))
+        if (left := deadline - loop.clock()) < 2 * _AGAIN_SECONDS:
+            # An attempt with no time for its answer would turn "no effect" into "unknown".
+            loop.back_off(max(0.0, left))
+            return _read(caller, key, answer, read)
+        loop.back_off(_AGAIN_SECONDS)
 
 
 def _read(caller: Caller, key: str, answer: Answered, read: Callable[[Answered], Any]) -> Any:

@@ -8,7 +8,7 @@ import coord
 from coord.member.clients.register_calls import readable_by
 from coord.member.replica import member_of
 from coord.paxos import expiring
-from coord.paxos.operations import OK
+from coord.paxos.operations import OK, UNSENT
 from coord.paxos.proposer import Proposer
 from coord.testing import Group
 from coord.wire import version
@@ -123,6 +123,19 @@ def test_a_ttl_is_refused_until_the_protocol_version_allows_it(group, monkeypatc
     with pytest.raises(coord.Unavailable, match="ttl needs version 3"):
         group["a"].decide("job", 1, ttl=5, timeout=0.5)
     assert group["b"].decided("job") is None
+
+
+def test_a_refused_call_is_not_repeated_when_no_time_is_left_for_the_answer(group, monkeypatch):
+    times_left = []
+
+    def refuse(kind, key, value, number, deadline):
+        times_left.append(deadline - group["a"]._caller.loop.clock())
+        return (UNSENT, 0, b"", 0), None
+
+    monkeypatch.setattr(group["a"]._caller.view, "operate", refuse)
+    with pytest.raises(coord.Unavailable):
+        group["a"].decide("job", 1, ttl=5, timeout=0.52)
+    assert min(times_left) > 0.04
 
 
 @pytest.mark.parametrize("ttl", [0, -1, True, "5", float("nan"), float("inf")])

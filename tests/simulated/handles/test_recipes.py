@@ -1075,5 +1075,5 @@ def test_a_participant_can_leave_although_the_map_is_over_its_limit(group: Group
     assert barrier.enter()
     for node in group.running:
         machine = node._caller.loop.engine.machine
-        machine.limits = replace(machine.limits, keys=1)
+        machine.limits = replace(machine.limits, state_bytes=1)
     assert barrier.leave(timeout=5)

@@ -21,6 +21,7 @@ def check_config(recorded: Recorded, final: Iterable[dict[str, list[Any]]]) -> d
         "plain reads": own["local reads"],
         "reads with a bounded age": judge.check_ages(recorded, log),
         "watch events": own["watched"],
+        # 0 if the search reached its limit of steps, which fails the run.
         "operations in the linearizability search": shared["searched"],
         "keys at the end": judge.check_end(recorded, final),
     }

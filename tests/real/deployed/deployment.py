@@ -164,10 +164,8 @@ class Deployment:
         statuses = self._wait(lambda statuses: progress.lacking(statuses, "rested"))
         last = max(status["rested"] for status in statuses.values())
         service.write_json(self.directory / service.FINAL, last)
-        statuses = self._wait(
-            lambda statuses: progress.lacking(statuses, "final") + progress.watches_behind(statuses, last)
-        )
-        return [status["final"] for status in statuses.values()]
+        self._wait(lambda statuses: progress.lacking(statuses, "final") + progress.watches_behind(statuses, last))
+        return [json.loads((self.directory / f"{slot}.final").read_text()) for slot in SLOTS]
 
     def _wait(self, missing: Callable[[Statuses], list[str]]) -> Statuses:
         """Poll the workers' statuses until `missing` returns an empty list. Returns these statuses."""

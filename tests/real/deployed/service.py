@@ -78,7 +78,9 @@ def _work(settings: dict[str, Any], slot: str, here: coord.Client) -> NoReturn:
             status["rested"] = workload.mark()
         if "final" not in status and (directory / FINAL).exists():
             here.config.get(PREFIX, min_revision=json.loads((directory / FINAL).read_text()), timeout=PATIENCE)
-            status["final"] = {entry.key: [entry.value, entry.revision] for entry in here.config.entries(PREFIX)}
+            final = {entry.key: [entry.value, entry.revision] for entry in here.config.entries(PREFIX)}
+            write_json(directory / f"{slot}.final", final)
+            status["final"] = True
         status.update(workload.progress(), leader=here.cluster.leader(), home=here.home)
         write_json(directory / f"{slot}.status", status)
         time.sleep(_STATUS_SECONDS)

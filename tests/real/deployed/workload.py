@@ -22,7 +22,7 @@ STEADY = "steady writer"
 ACTIVITIES = ("writer 0", STEADY, "reader 0", "looker", "max_age reader", "age reader", "short holder")
 #: Seconds between two asynchronous writes. They do not wait for each other, so the load continues during a stall.
 STEADY_SECONDS = 0.2
-#: Reads with a bounded age choose among the keys of this many past seconds, which covers the longest fault.
+#: Reads with a bounded age choose among the keys of this many past seconds, mostly among the latest.
 _PAST_SECONDS = 12.0
 #: Number of locks of each kind, and the longest hold in seconds. Long holds outlast a session, so that a fault makes
 #: their holder lose the lock while it still polls `held()`.
@@ -106,7 +106,8 @@ class Workload(Clients):
 
     def _write_steadily(self, client: str, rng: random.Random) -> None:
         while not self._ending.wait(STEADY_SECONDS):
-            key, value = f"{self._key(rng)}/{self._node.name}", f"{self._seed} {client} {clock():.6f}"
+            now = clock()
+            key, value = _key_at(now, self._node.name), f"{self._seed} {client} {now:.6f}"
             number = self._history.begin(client, "put", key=key, value=value)
             self._node.config.put_async(key, value).add_done_callback(partial(self._record_write, number))
 
@@ -132,8 +133,7 @@ class Workload(Clients):
 
     def _read_as_of(self, client: str, rng: random.Random, as_of: float, **bound: float) -> None:
         """Make a read that must include every write that was acknowledged before the time `as_of`."""
-        in_use_at = as_of - _PAST_SECONDS * rng.random() ** 3
-        key = f"{PREFIX}{int(in_use_at / KEY_SECONDS)}/{rng.randrange(KEYS)}"
+        key = _key_at(as_of - _PAST_SECONDS * rng.random() ** 3, rng.randrange(KEYS))
         number = self._history.begin(client, "look", key=key, as_of=as_of, **bound)
         try:
             self._answer(number, self._node.config.entry(key, timeout=rng.uniform(*TIMEOUTS), **bound))
@@ -176,6 +176,11 @@ class Workload(Clients):
             hold.release()
             return True
         return False
+
+
+def _key_at(time: float, name: object) -> str:
+    """Return a key that is in use at `time`. Keys change over time, which keeps each key's history short."""
+    return f"{PREFIX}{int(time / KEY_SECONDS)}/{name}"
 
 
 def _applied_index(here: coord.Client) -> int:

@@ -37,7 +37,12 @@ def drop_frames(world: World) -> None:
         world.timeline.after(world.rng.uniform(0.1, 0.3), drop_frames, world)
 
 
-def run(seed: int) -> None:
+def run(*seeds: int) -> None:
+    for seed in seeds:
+        run_one(seed)
+
+
+def run_one(seed: int) -> None:
     world = World(seed, clients=2, rough=False)
     for client in world.clients.values():
         client.wants = False
@@ -53,11 +58,10 @@ def run(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_writes_resume_under_steady_load(seed: int) -> None:
-    run(seed)
+    run_one(seed)
 
 
 @pytest.mark.parametrize("edit", MUTANTS.values(), ids=MUTANTS)
 def test_a_postponed_retry_is_caught(edit: Edit) -> None:
     with rewritten([edit]), pytest.raises(AssertionError, match="writes are stalled"):
-        for seed in range(20):
-            run(seed)
+        run(*range(20))

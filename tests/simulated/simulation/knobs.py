@@ -200,6 +200,7 @@ def draw(seed: int) -> Knobs:
             "max_inflight_messages": int(one_of("inflight", 1, 2, 64 if in_order else 8)),
             "max_uncommitted_bytes": uncommitted,
             "snapshot_entries": int(one_of("snapshot entries", 1 << 30, 8, 20, 80)),
+            "snapshot_bytes": int(one_of("snapshot bytes", 16 << 20, 16 << 20, 1024, 4096)),
             "snapshot_chunk_bytes": int(one_of("chunk bytes", 100, 400, 4096)),
             "history_revisions": int(one_of("history", 5, 40, 10_000)),
         },

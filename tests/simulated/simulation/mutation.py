@@ -69,6 +69,7 @@ class Mutant:
         knobs.registers = False  # they have mistakes of their own
         # Load hides mistakes that show only in an idle group. Worlds that need these two switch them on.
         knobs.steady_load, knobs.reset_every = False, NEVER
+        del knobs.options["snapshot_bytes"]  # each world chooses how often it takes snapshots
         self.world(knobs)
         return knobs
 

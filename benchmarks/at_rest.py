@@ -57,7 +57,7 @@ def idle(directory: Path) -> None:
 
 def start(directory: Path, under_way: int) -> None:
     """Of a group of one, to its first write. The log is copied from a running member, as a kill would leave it."""
-    options, took = coord.Options(snapshot_entries=1 << 30), []
+    options, took = coord.Options(snapshot_entries=1 << 30, snapshot_bytes=1 << 40), []
     with coord.Node(data_dir=directory / "filled", options=options, registry=None) as node:
         load.pipelined(load.async_puts(load.CoordTarget(node)), under_way, calls=ENTRIES)
         for number in range(STARTS):

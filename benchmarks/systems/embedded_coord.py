@@ -50,6 +50,7 @@ class Coord(Embedded):
         options = {**self.options, "default_timeout": self.terms.patience}
         if self.terms.whole_log:
             options["snapshot_entries"] = 1 << 30
+            options["snapshot_bytes"] = 1 << 40
         node = {"bind": self._peers[member], "peers": self._peers, "data_dir": str(self.directory / member)}
         return {"at": member, "node": node, "options": options, "workers": self.terms.workers}
 

@@ -19,7 +19,7 @@ from processes.harness import PATIENCE
 from safety import check_states
 
 #: No snapshot, so that the log of the whole run is there to be read.
-WHOLE_LOG = {"snapshot_entries": 1 << 30}
+WHOLE_LOG = {"snapshot_entries": 1 << 30, "snapshot_bytes": 1 << 40}
 #: Of a hold's work there must be so many seconds left for it to be worth asking for more.
 WORTH_SECONDS = 0.1
 #: For which a hold that is to be hit works on, if it is not told to end: longer than any fault takes.

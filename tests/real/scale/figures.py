@@ -111,7 +111,13 @@ class Running:
 
 
 def options_of(scale: Scale, **others: Any) -> dict[str, Any]:
-    return {"max_keys": KEYS_MAX, "max_state_bytes": STATE_BYTES_MAX, "snapshot_entries": 1 << 30, **others}
+    return {
+        "max_keys": KEYS_MAX,
+        "max_state_bytes": STATE_BYTES_MAX,
+        "snapshot_entries": 1 << 30,
+        "snapshot_bytes": 1 << 40,
+        **others,
+    }
 
 
 def addresses_of(place: Path, names: str) -> dict[str, str]:

@@ -37,7 +37,7 @@ _KEYS_AT_ONE_END = "it has keys, and this process has none, or the other way rou
 _KEY_REJECTED = "it does not know this process's key"
 #: A CURVE server that cannot decrypt the first command closes the connection without a reply.
 _HANGS_UP = (
-    "the connection keeps closing during the handshake; either it has another key than is known for it here, or the "
+    "the connection keeps closing during the handshake; either this process has the wrong key for that member, or the "
     "network drops connections"
 )
 _FAILED = zmq.Event.HANDSHAKE_FAILED_NO_DETAIL | zmq.Event.HANDSHAKE_FAILED_PROTOCOL | zmq.Event.HANDSHAKE_FAILED_AUTH

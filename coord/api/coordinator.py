@@ -156,7 +156,7 @@ class Coordinator:
         Errors as for `Register`.
 
         ttl: if this proposal wins, the decision is removed after this many seconds, at least 0.1, and never earlier.
-            None: it stays until `forget`, and each process caches it for a minute if it has at most 4 KiB.
+            With None, it stays until `forget`, and each process caches a value of up to 4 KiB for a minute.
         """
         return self._decisions.decide(name, value, timeout, ttl)
 

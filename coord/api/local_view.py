@@ -44,7 +44,7 @@ _MANY, _PRESENT_TRIES = 2000, 3
 
 
 class _OnceCurrent:
-    """`LocalView.config` until the first read has waited for the group. Then the copy takes the place of this."""
+    """Stands in for `LocalView.config` until the first read has waited for the group. The copy then replaces it."""
 
     def __get__(self, view: LocalView, kind: type[LocalView]) -> Reader:
         return view._first_copy(view._caller.deadline(view._loop, None))

@@ -381,7 +381,7 @@ def check_group(place: Place, answers: Mapping[str, Answer]) -> Finding | None:
     """Check for a second group of this name. Returns None if there is no sign of one."""
     why = "two groups of one name grant the same lock twice, and run the same job twice"
     if conflict := read_conflict(OsFiles(), place.data_dir):
-        return Finding("group", WRONG, conflict, why, "keep one group; this finding ends when the member has started")
+        return Finding("group", WRONG, conflict, why, "keep one group; this check passes once the member starts")
     try:
         identity = read_identity(OsFiles(), place.data_dir)
     except (DamagedIdentity, OSError, CoordError):

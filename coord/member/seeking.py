@@ -66,7 +66,7 @@ class _Empty:
 
 
 class Seeking:
-    """Every member has one, to answer others. Without seeds it asks only for `rivals`."""
+    """Sends and answers `Seek` probes. Without seeds, a member sends them only to detect split brain (`rivals`)."""
 
     def __init__(self, replica: Probing, group: str, address: str, seeds: Seeds | None) -> None:
         self._replica, self._group, self._address = replica, group, address

@@ -215,7 +215,7 @@ class HomeConnection(Turn):
             selector.failed(address, "a member of another group", self.now)
             return
         if message.state == FULL:
-            selector.failed(address, f"{sender.name!r} has as many clients as it takes (max_clients)", self.now)
+            selector.failed(address, f"{sender.name!r} has reached its limit on clients (max_clients)", self.now)
             return
         if selector.settled or address == selector.home:
             return
@@ -262,8 +262,8 @@ class HomeConnection(Turn):
         return message.number > PINGS
 
     def _note_age(self, asked_at: float, age: int) -> None:
-        """The home's copy was `age` nanoseconds old at some time after `asked_at`, and not past the revision in the
-        answer to a ping: see `RenewedWithAge`."""
+        """Record that the attached member's copy was `age` nanoseconds old at some time after `asked_at`, and not past
+        the revision in the response to a ping. See `RenewedWithAge`."""
         self._home_age = age
         if age < NEVER:
             self.confirm(self._pinged_revision, asked_at - age / _NANOSECONDS)

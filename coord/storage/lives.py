@@ -30,7 +30,7 @@ class LifeLock:
     and nobody knows for sure when this life is over."""
 
     def __init__(self, directory: str, name: str, version: int | None = None) -> None:
-        """name: of no other life. version: the newest protocol version that a worker supports."""
+        """name: unique to this process lifetime. version: the newest protocol version that a worker supports."""
         self._pid = os.getpid()
         self._path = f"{directory}/{PREFIX}{name}"
         self._descriptor = -1

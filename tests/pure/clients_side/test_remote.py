@@ -191,7 +191,7 @@ def test_hello_welcome_attach_and_only_then_commands() -> None:
 @pytest.mark.parametrize(
     ("word", "why"),
     [
-        (welcome(FULL), "as many clients as it takes"),
+        (welcome(FULL), "has reached its limit on clients"),
         (replace(welcome(), state=OTHER_GROUP, group_hash=7), "another group"),
     ],
 )

@@ -75,7 +75,7 @@ def test_a_wrong_key_for_the_members_is_named_as_a_possible_cause(locked: Locked
     while True:
         with pytest.raises(coord.Unavailable) as raised:
             connect(list(locked.peers.values()), group="locked", keys=keys, timeout=next(timeouts))
-        if "either it has another key than is known for it here" in str(raised.value):
+        if "this process has the wrong key for that member" in str(raised.value):
             break
     locked.nodes["a"].config["after"] = True
 
@@ -200,7 +200,7 @@ def test_a_member_says_why_there_is_no_leader(locked: Locked) -> None:
         lambda: node._caller.loop is not None and node._caller.loop.engine.refusals.denied,
         "b hears that a has another key",
     )
-    with pytest.raises(coord.Unavailable, match="either it has another key than is known for it here"):
+    with pytest.raises(coord.Unavailable, match="this process has the wrong key for that member"):
         node.config.put("k", 1, timeout=0.5)
 
 

@@ -25,8 +25,6 @@ _log = Log("coord.raft")
 
 #: Strangers remembered for each purpose.
 _STRANGERS_MAX = 64
-#: Longest election timeouts for which a member does not campaign after it has heard from its group's successor.
-_YIELD_TIMEOUTS = 2
 
 
 class Looking(Protocol):
@@ -66,7 +64,7 @@ class Refusals:
         self._told: set[int] = set()
         self._told_since = float("-inf")
         self._had_leader = False
-        self._yields_until = float("-inf")
+        self._yields = False
 
     # ----------------------------------------------------------------------------------------------------------------
     # What this member says.
@@ -116,6 +114,8 @@ class Refusals:
         if awaited or name not in core.membership.members:
             identity = identity._replace(fingerprint=group_hash(self._group))
         why = f"{core.name} waits for {name!r} to join" if awaited else sender_check.why_not(core, name, incarnation)
+        if name not in core.membership.members:
+            why += "; to join this group, run `coord member add`"
         why = f"group {self._group!r}: {why}; if another is meant, correct peers"
         replica.reply(self.route, encode(identity, name, Unknown(core.term, why), recipient_incarnation=incarnation))
 
@@ -147,25 +147,24 @@ class Refusals:
         self.yields_to_successor(sender)
 
     def yields_to_successor(self, sender: Identity) -> bool:
-        """Postpone elections if `coord recover` has moved the sender from this member's group to a new one; return
-        whether they are postponed. Otherwise old members that return together would revive the old group.
+        """Stop campaigning if `coord recover` has moved the sender from this member's group to a new one; return
+        whether this member has stopped. Otherwise old members that return together would revive the old group.
 
         A group that has had a leader since this member started is not lost, and does not yield."""
         replica = self._replica
         core = replica.core
         record = core.membership.members.get(sender.name)
         if not self._had_leader and record is not None and record.incarnation == sender.incarnation:
-            self._yields_until = replica.now + _YIELD_TIMEOUTS * replica.options.election_timeout[1]
-            core.election_due = max(core.election_due, self._yields_until)
+            self._yields, core.election_due = True, float("inf")
             self.reason = (
                 f"refused by {sender.name}, which `coord recover` has moved to a new group {self._group!r}. Move this "
                 "member's data directory away, start it with join=True, and add it with `coord member add`"
             )
-        return replica.now < self._yields_until
+        return self._yields
 
     def over(self) -> None:
         """A leader is heard: forget all refusals."""
-        self._had_leader, self._yields_until = True, float("-inf")
+        self._had_leader, self._yields = True, False
         self.reason = ""
         self.elsewhere.clear()
         self.denied.clear()

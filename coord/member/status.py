@@ -49,7 +49,7 @@ class ReplicaStatus(Turn):
         if not self.freshness.is_blank:
             return False
         is_new = now < self.freshness.started_at + max(FIRST_COPY_SECONDS, self.options.election_timeout[1])
-        return is_new or bool(self.refusals.reason) or not self.lacks_majority()
+        return is_new or bool(self.refusals.reason or self.refusals.elsewhere) or not self.lacks_majority()
 
     def lacks_majority(self) -> bool:
         """Return whether no leader is known and no majority was heard within an election timeout."""

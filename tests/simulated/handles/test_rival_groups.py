@@ -181,6 +181,12 @@ def test_members_that_return_after_a_recovery_neither_serve_nor_stop_the_new_gro
     assert not machines.watcher.count
 
 
+@BOTH_LISTS
+def test_members_that_know_of_a_recovery_do_not_revive_their_group_while_the_new_one_is_down(seeds):
+    machines = Machines(seeds).up("abc", "abc").expect("abc").down("ab").recover("c").up("c", "abc").expect("c")
+    machines.up("ab", "abc").expect("c").down("c").wait(30).up("c", "abc").expect("c")
+
+
 @pytest.mark.parametrize("stray", "abc")
 def test_a_member_that_was_paused_during_a_recovery_stops_nobody(stray):
     machines = Machines().up("abc", "abc").expect("abc")
@@ -216,6 +222,13 @@ def test_a_removed_member_that_serves_alone_does_not_stop_a_larger_group():
 
 def test_a_group_that_reuses_addresses_from_a_stale_list_stops_nobody():
     moved_group().wipe("ab").up("ab", "ab").expect("abcde").up("c", "abc").expect("abcde")
+
+
+def test_a_member_that_waits_to_be_added_does_not_answer_from_its_empty_copy():
+    machines = Machines().up("a", "a").expect("a").up("bc", "abc", join=True).wait(10)
+    waiting = machines.processes["b"]
+    assert waiting.replica.is_loading(waiting.local())
+    assert "coord member add" in waiting.replica.refusals.elsewhere["a"]
 
 
 def test_a_complete_group_probes_nobody():

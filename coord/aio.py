@@ -52,6 +52,7 @@ from coord.errors import CoordError, LeadershipLost, LockTimeout
 from coord.machine import commands
 from coord.machine.replies import intent_in
 from coord.machine.values import Value
+from coord.member.replica import member_of
 from coord.shared import Opened
 from coord.system.event_loops import Interruption, Landing, this_task
 from coord.system.threads import fresh
@@ -243,8 +244,9 @@ class ConfigMap:
             await _confirm_reads(self._coordinator.caller, timeout)
         elif not self._was_current:
             # The first plain read may have to wait for the group, which it must not do here.
-            await self._coordinator.call(self._coordinator.caller.config)
-            self._was_current = True
+            caller = self._coordinator.caller
+            await self._coordinator.call(caller.config_as_of, False, timeout)
+            self._was_current = not member_of(caller.running_loop()).freshness.is_blank
 
     async def _range(
         self, read: Callable[..., list[T]], prefix: str, linearizable: bool, timeout: float | None

@@ -459,3 +459,26 @@ def test_no_thread_is_left_behind() -> None:
 
 def test_its_watch_has_the_name_that_it_was_released_with() -> None:
     assert repr(coord.aio.Watch) == "<class 'coord.aio.Watch'>"
+
+
+def test_reads_of_an_empty_member_never_wait_on_the_event_loop(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    waited_on = set()
+
+    def is_loading(replica: Any, now: float) -> bool:
+        waited_on.add(threading.current_thread())
+        return loading
+
+    async def main() -> None:
+        nonlocal loading
+        peers = {name: f"ipc://{tmp_path}/{name}" for name in "abc"}
+        async with coord.aio.Node("a", bind=peers["a"], peers=peers, data_dir=tmp_path / "d", registry=None) as node:
+            assert await node.config.get("k") is None  # the group cannot be reached
+            loading = True
+            waited_on.clear()
+            with pytest.raises(coord.Unavailable, match="has no data yet"):
+                await node.config.get("k", timeout=0.1)
+
+    loading = False
+    monkeypatch.setattr("coord.member.status.ReplicaStatus.is_loading", is_loading)
+    run(main())
+    assert waited_on and threading.current_thread() not in waited_on

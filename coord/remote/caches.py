@@ -104,7 +104,12 @@ class Caches:
 
     def saw(self, revision: int) -> None:
         """Record that a caller was shown the state at `revision`."""
-        self._floor.raise_to(revision)
+        if revision > self._floor.value:
+            self._floor.raise_to(revision)
+            # Not left to the next read, which may come when no member can be reached.
+            for cache in self._caches:
+                if self._may_lag_silently(cache, revision):
+                    self._post(partial(self._catch_up, cache, revision))
 
     def doubt(self) -> None:
         """Record that a caller was just shown the state at a revision that is not known."""

@@ -50,6 +50,18 @@ def starve(reader, prefix):
     subscriptions.on_changes = filtered
 
 
+@pytest.mark.parametrize("caches", [["p/"], ["p/", "q/"]])
+def test_a_cache_serves_an_outage_that_follows_a_read_of_other_keys(caches):
+    world, reader = steady(*caches)
+    cached = reader.config["p/a"]
+    world.put("q/a")
+    world.run(0.03)
+    reader.config["q/a"]
+    world.run(0.03)
+    world.cut(between([reader.client.name], NAMES))
+    assert reader.config.get("p/a", timeout=1) == cached
+
+
 def cache_without_changes(max_age=None):
     world, reader = steady("p/")
     starve(reader, "p/")

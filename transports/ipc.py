@@ -101,6 +101,8 @@ class PathClaim:
         #: Where the socket is while it is hidden.
         self._away = f"{address.path}.away"
         self._lock_fd = -1
+        #: The directory that a relative path starts from.
+        self._base = None if os.path.isabs(address.path) else _identify(".")
         self._lock_identity: tuple[int, int] | None = None
         #: False while `renew` cannot get the path back.
         self.held = True
@@ -130,6 +132,9 @@ class PathClaim:
             return None
         listener = None
         try:
+            if self._base is not None and _identify(".") != self._base:
+                self.held = False  # after a chdir, the path names another file
+                return None
             if _identify(self._lock_path) != self._lock_identity:
                 self._take_lock()
             if closed or not self._file.exists():

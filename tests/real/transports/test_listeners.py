@@ -181,3 +181,14 @@ def test_invalid_input_closes_the_connection(server, raw, stream, reason):
     while raw.recv(4096):
         continue
     assert server.frames == []
+
+
+def test_a_relative_socket_path_survives_a_change_of_directory(start, path, monkeypatch):
+    elsewhere = path.parent / "elsewhere"
+    elsewhere.mkdir()
+    monkeypatch.chdir(path.parent)
+    server = start(ZeroMQTransport(f"ipc://{path.name}"))
+    monkeypatch.chdir(elsewhere)
+    server.transport.rebind()
+    assert not list(elsewhere.iterdir())
+    check_delivery(server, connect(start, server, path))

@@ -13,6 +13,7 @@ from typing import Any
 
 from coord.testing.hardware import Hardware
 from coord.testing.network import Conditions
+from coord.wire import peer_codec
 from simulation.knobs import NEVER, Knobs, draw
 from simulation.rewrite import Edit, rewritten
 from simulation.world import RECOVERY_TIMEOUTS, World
@@ -87,8 +88,13 @@ def mutant(
 @contextmanager
 def applied(mutant: Mutant) -> Iterator[None]:
     """Within this context the mistake is made, by every member."""
-    with rewritten(mutant.edits):
-        yield
+    # The codec remembers the headers that it has accepted. Those must not cross from one version of it to the other.
+    peer_codec._check_header.cache_clear()
+    try:
+        with rewritten(mutant.edits):
+            yield
+    finally:
+        peer_codec._check_header.cache_clear()
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -88,6 +88,12 @@ def test_a_mistake_is_gone_when_it_was_looked_at() -> None:
     assert follower.on_append.__code__ is before
 
 
+def test_a_mistake_in_the_codec_leaves_nothing_in_its_cache() -> None:
+    (mutant,) = (mutant for mutant in MUTANTS if mutant.name == "frames of another group are taken in")
+    assert hunt(mutant.name, 1, 1).seeds
+    mutant.try_seed(1)
+
+
 def test_what_is_not_caught_is_missed_and_what_breaks_the_harness_is_not_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -159,7 +159,7 @@ class ControlServer:
             raise
 
     def listener_changed(self) -> None:
-        """Wake the accepting thread, which may still wait on the socket that `Listener.rebind` replaced. Must not be
+        """Wake the accepting thread, which may still wait on the socket that `Listener.replace` replaced. Must not be
         called during or after `wind_up`."""
         os.write(self._wake_write, b"x")
 

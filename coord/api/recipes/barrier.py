@@ -217,7 +217,7 @@ class DoubleBarrier(Keeper):
                 return commands.put, (key, encode_value(self.count), True)
             return self._plan_cleanup(gate, passed, receipts) or self._plan_gate(seats, gate, passed)
         if self._mode != _OUT and seated:
-            return self._plan_exit(seats[self._seat][0], gate, passed)
+            return self._plan_exit(seats[self._seat][0], gate, passed, receipts)
         self._mode = _OUT
         self._round &= {(seat, revision) for seat, (revision, _) in seats.items()}
         was_last = max(receipts.values(), default=0) in self._written
@@ -225,9 +225,12 @@ class DoubleBarrier(Keeper):
         self._idle = not self._round and cleanup is None
         return cleanup
 
-    def _plan_exit(self, revision: int, gate: int, passed: set[tuple[str, int]]) -> Command:
+    def _plan_exit(self, revision: int, gate: int, passed: set[tuple[str, int]], receipts: dict[str, int]) -> Command:
         """Give up the seat that was taken at `revision`."""
         operations = [commands.delete_operation(self._prefix + self._seat)]
+        # Receipts of an earlier round that did not end cleanly.
+        stale = receipts.keys() - {self._receipt(seat_revision) for _, seat_revision in passed}
+        operations += map(commands.delete_operation, sorted(stale)[: commands.OPERATIONS_MAX - 2])
         # A full map refuses the receipt, which must not keep this participant from leaving.
         if (self._seat, revision) in passed and self._refusal is None:
             operations.append(commands.put_operation(self._receipt(revision), encode_value(None), ttl=_GATE_TTL))

@@ -1077,3 +1077,19 @@ def test_a_participant_can_leave_although_the_map_is_over_its_limit(group: Group
         machine = node._caller.loop.engine.machine
         machine.limits = replace(machine.limits, state_bytes=1)
     assert barrier.leave(timeout=5)
+
+
+def test_receipts_do_not_accumulate_over_rounds_in_which_a_participant_dies(group: Group) -> None:
+    steady = group.leader()
+    barrier, counts = steady.double_barrier("d", 2), []
+    for _ in range(3):
+        dying = followers(group)[0]
+        doomed = dying.double_barrier("d", 2)
+        group.after(0.5, partial(barrier.enter, 30))
+        assert doomed.enter(30)
+        group.run(1)
+        group.kill(dying)
+        assert barrier.leave(60)
+        assert group.restart(dying.name).wait_ready()
+        counts.append(len(keys(steady)))
+    assert counts == [2, 2, 2], "the gate and one receipt"

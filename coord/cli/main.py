@@ -68,7 +68,7 @@ _ABOUT = {
     "delete": "delete a key; exit code 1 if it was absent",
     "ls": "list the keys, and with --values what they hold",
     "watch": "print what is there, then every change, until Ctrl-C",
-    "register": "read, set or list the registers, which need no leader",
+    "register": "read, set or list the registers; forget a decision",
     "lock": "list locks, or run a command that holds one",
     "session": "list the sessions with what they hold, or end one",
     "txn": "list the transactions in doubt, or resolve one",

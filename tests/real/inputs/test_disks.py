@@ -93,6 +93,13 @@ def refused(node: coord.Node) -> str:
     return text
 
 
+def assert_has_no_data(node: coord.Node) -> None:
+    """A refused member has received nothing, and does not present its empty copy as the group's data."""
+    assert len(node._caller.running_loop().engine.machine.store) == 0
+    with pytest.raises(coord.Unavailable, match="has no data yet: refused by its group"):
+        node.config.get("k", timeout=0.1)
+
+
 def test_a_member_with_a_wiped_disk(nodes: Nodes) -> None:
     a, b, c = nodes.start("a", "b", "c")
     a.config.put("k", 1, timeout=PATIENCE)
@@ -101,7 +108,7 @@ def test_a_member_with_a_wiped_disk(nodes: Nodes) -> None:
     shutil.rmtree(nodes.directory / "c")
     (wiped,) = nodes.start("c")
     assert "refused by its group" in refused(wiped)
-    assert wiped.config.snapshot() == {}
+    assert_has_no_data(wiped)
     assert a.config.put("k", 3, timeout=PATIENCE) > 0
     assert b.config.get("k", linearizable=True, timeout=PATIENCE) == 3
 
@@ -138,7 +145,7 @@ def test_two_with_one_name(nodes: Nodes) -> None:
     for member in members:
         assert member.config.put("k", 2, timeout=PATIENCE) > 0
     assert members[2].config.get("k", linearizable=True) == 2
-    assert second.config.snapshot() == {}
+    assert_has_no_data(second)
 
 
 def test_a_member_with_other_peers_than_the_group_was_founded_with(nodes: Nodes) -> None:

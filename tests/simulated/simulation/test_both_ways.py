@@ -11,7 +11,7 @@ from simulation.case import Case
 from simulation.rewrite import Edit, rewritten
 
 #: Worlds whose groups are steady now and then, and that are soon over.
-SEEDS = (703, 704)
+SEEDS = (703, 706, 718)
 #: Steps that the short way might forget, or get wrong.
 MISTAKES = [
     ("take_append", "state.reset_timer(core)", "pass"),

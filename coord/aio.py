@@ -49,6 +49,7 @@ from coord.client import Client
 from coord.engine.proposals import Maker
 from coord.engine.reads import Read
 from coord.errors import CoordError, LeadershipLost, LockTimeout
+from coord.errors import QueueFull as QueueFull  # released programs may import it from here
 from coord.machine import commands
 from coord.machine.replies import intent_in
 from coord.machine.values import Value

@@ -39,7 +39,10 @@ if TYPE_CHECKING:  # and at run time from `load_parts` on
     from coord.member.promised_leases import promised
     from coord.member.replica import Replica, member_of
     from coord.metrics.register import expose, parse_site
-    from coord.node_arguments import (
+    from coord.options import Options, check_member
+    from coord.peer_list import DnsName
+    from coord.raft.membership import MemberRecord
+    from coord.runtime.member_config import (
         ALONE,
         check_expect,
         check_exposure,
@@ -49,9 +52,6 @@ if TYPE_CHECKING:  # and at run time from `load_parts` on
         warn_of_even,
         warn_of_place,
     )
-    from coord.options import Options, check_member
-    from coord.peer_list import DnsName
-    from coord.raft.membership import MemberRecord
     from coord.security.keys import Keys, check_keys
     from coord.security.permissions import Rights
     from coord.storage.base import Storage
@@ -495,7 +495,7 @@ class Node(Coordinator):
         return os.path.realpath(self._data_dir) if self._data_dir is not None else ""
 
 
-#: Makes the client of a member that runs in another process. `coord.shared`, which imports this module, sets it.
+#: Makes the client of a member that runs in another process. Set by `coord.runtime.shared`.
 _make_apart: Callable[..., Client]
 
 

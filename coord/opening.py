@@ -1,6 +1,6 @@
 """`coord.open`: for hosts of several processes, which share one member of the group. Each has the whole interface.
 
-What must not live here: what it returns (`coord.shared`).
+What must not live here: what it returns (`coord.runtime.shared`).
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ if TYPE_CHECKING:  # and at run time from `load_parts` on
     from coord.client import Client
     from coord.options import Options
     from coord.peer_list import DnsName
+    from coord.runtime.shared import Opened
     from coord.security.keys import Keys
-    from coord.shared import Opened
 
 if TYPE_CHECKING:  # and never at run time: it loads prometheus_client
     from coord.metrics.collector import Registry

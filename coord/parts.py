@@ -41,7 +41,12 @@ from coord.member.figures import figures_of, round_trips_of
 from coord.member.promised_leases import promised
 from coord.member.replica import Replica, member_of
 from coord.metrics.register import expose, parse_site
-from coord.node_arguments import (
+from coord.options import KEY_BYTES_MAX, Options, check_member
+from coord.peer_list import DnsName
+from coord.raft.membership import MemberRecord, is_name
+from coord.remote.engine import Remote
+from coord.remote.member_selector import MemberSelector
+from coord.runtime.member_config import (
     ALONE,
     check_expect,
     check_exposure,
@@ -51,14 +56,9 @@ from coord.node_arguments import (
     warn_of_even,
     warn_of_place,
 )
-from coord.options import KEY_BYTES_MAX, Options, check_member
-from coord.peer_list import DnsName
-from coord.raft.membership import MemberRecord, is_name
-from coord.remote.engine import Remote
-from coord.remote.member_selector import MemberSelector
+from coord.runtime.shared import Opened
 from coord.security.keys import Keys, check_keys
 from coord.security.permissions import Rights
-from coord.shared import Opened
 from coord.storage.base import Storage
 from coord.storage.directory import DataDirectory, boot_id, directory_lost, open_directory
 from coord.storage.disk import DiskStorage

@@ -33,9 +33,9 @@ from coord.cli.measure import (
 )
 from coord.errors import ConfigurationError, CoordError
 from coord.member.conflict_file import read_conflict
-from coord.node_arguments import ALONE, DESCRIPTORS
 from coord.options import Options
 from coord.raft.quorum import majority
+from coord.runtime.member_config import ALONE, DESCRIPTORS
 from coord.security.keys import Keys, check_keys
 from coord.storage.directory import DamagedIdentity, read_identity
 from coord.storage.files import OsFiles

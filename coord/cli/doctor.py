@@ -25,9 +25,9 @@ from coord.cli.settings import NodeSettings, add_arguments, settings_of
 from coord.control.client import ControlClient, control_address
 from coord.control.errors import FAILED, OK, CommandError
 from coord.errors import ConfigurationError
-from coord.node_arguments import split_seeds
 from coord.options import Options
 from coord.peer_list import DnsName
+from coord.runtime.member_config import split_seeds
 from coord.security.keys import Keys
 from coord.system.clock import clock
 from coord.transports.address import Address

@@ -20,13 +20,13 @@ from coord.cli.main import main, parser_of
 from coord.cli.settings import add_arguments, settings_of
 from coord.control.listener import SOCKET
 from coord.engine.watches import BACKLOG
-from coord.host_member import _REST_MAX, ATTACH
 from coord.machine.commands import COMPARES_MAX, KEY_BYTES_MAX, OPERATIONS_MAX
 from coord.machine.limits import RECORD_OVERHEAD_BYTES
 from coord.machine.values import DEPTH_MAX
 from coord.member.clients.rate_limit import BAD_FRAME, FRAME_BYTES, FRAMES_AT_ONCE, FRAMES_PER_SECOND, WAITING_MAX
 from coord.member.clients.service import SHED
 from coord.options import _RANGES
+from coord.runtime.host import _REST_MAX, ATTACH
 from coord.security.permissions import USUAL, Rights
 from coord.transports.address import IPC_PATH_BYTES_MAX
 from coord.transports.router import REPLIES_QUEUED

@@ -12,7 +12,7 @@ from dataclasses import replace
 import gevent
 
 import coord
-from coord.shared import Opened
+from coord.runtime.shared import Opened
 from node.group import QUICK, until
 
 #: Seconds for which one greenlet computes, and nobody else runs.

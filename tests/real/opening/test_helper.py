@@ -14,9 +14,10 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
-from coord import host_member, member_process
-from coord.host_member import HostMember
-from coord.member_process import Helper, from_row, to_row
+from coord.runtime import helper as member_process
+from coord.runtime import host as host_member
+from coord.runtime.helper import Helper, from_row, to_row
+from coord.runtime.host import HostMember
 from coord.security.keys import Keys
 from coord.system.processes import open_process, this_process
 from opening.conftest import Opener

@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from coord.host_member import Host, HostSelector
 from coord.remote.member_selector import PATIENCE, REST_MAX
+from coord.runtime.host import Host, HostSelector
 
 HERE, OTHER, THIRD = "ipc:///a/attach.sock", "tcp://127.0.0.1:1", "tcp://127.0.0.1:2"
 

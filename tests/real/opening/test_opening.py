@@ -20,11 +20,11 @@ import pytest
 
 import coord
 from cli.lab import output
-from coord import host_member
 from coord.engine.loop import Loop
-from coord.host_member import ATTACH, HostMember, attach_address
-from coord.member_process import Helper
-from coord.shared import Opened
+from coord.runtime import host as host_member
+from coord.runtime.helper import Helper
+from coord.runtime.host import ATTACH, HostMember, attach_address
+from coord.runtime.shared import Opened
 from coord.system.clock import clock
 from coord.transports import places
 from node.group import PATIENCE, until

@@ -15,7 +15,7 @@ import time
 from typing import Any
 
 import coord
-from coord.shared import Opened
+from coord.runtime.shared import Opened
 from processes.member import Served, say, serve
 
 #: However a test ends, what it forked does not live longer.

@@ -14,7 +14,7 @@ import prometheus_client
 import pytest
 
 import coord
-from coord.shared import Opened
+from coord.runtime.shared import Opened
 from coord.transports.curve import new_secret, public_of
 from security.locked import Locked
 

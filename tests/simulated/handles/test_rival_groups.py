@@ -5,9 +5,9 @@ import pytest
 from coord.cli.recover import force_new_group, survey
 from coord.errors import IdentityError
 from coord.member.membership_requests import Wish
-from coord.node_arguments import check_seeds
 from coord.options import Options
 from coord.raft.membership import ADD, REMOVE
+from coord.runtime.member_config import check_seeds
 from coord.storage.offline import open_stopped
 from coord.testing.disk import DATA, SimDisk
 from coord.testing.hardware import Hardware, Start, address_of

@@ -10,10 +10,10 @@ from coord.errors import IdentityError, MembershipError, StorageError
 from coord.machine import commands
 from coord.member.membership_requests import Wish
 from coord.member.replica import member_of
-from coord.node_arguments import check_seeds
 from coord.options import Options
 from coord.raft.membership import DEMOTE, REMOVE
 from coord.raft.roles import LEADER
+from coord.runtime.member_config import check_seeds
 from coord.testing import Group
 from coord.testing.disk import DATA, SimDisk
 from coord.testing.hardware import Hardware, Start, address_of

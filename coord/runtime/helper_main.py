@@ -1,5 +1,5 @@
 """The process that runs a member for its host's process: `mode="process"`. Not a command for people; see
-`coord.member_process`.
+`coord.runtime.helper`.
 
 It takes orders on stdin, and reports on stdout. It ends when it is told to, when its member ends, or when the process
 that started it ends. It ignores SIGINT, SIGTERM and SIGHUP: they may be sent to the whole process group, and the
@@ -17,8 +17,7 @@ import threading
 from typing import BinaryIO
 
 from coord.errors import CoordError
-from coord.host_member import HostMember
-from coord.member_process import (
+from coord.runtime.helper import (
     ENDED,
     FAILED,
     LOADED,
@@ -33,6 +32,7 @@ from coord.member_process import (
     report,
     send,
 )
+from coord.runtime.host import HostMember
 from coord.system.processes import Process, open_process
 
 #: Seconds for stopping the member, if the process that started this one cannot say how many.

@@ -4,8 +4,6 @@ For hosts whose threads keep the interpreter busy: the member has its own interp
 process is started by exec, never by a fork of the host, and ends when the host's process does, however that ends.
 Everything else is as with a member on a thread: the process that starts the member attaches to it, like every other
 process of this host.
-
-What must not live here: the work of that process (`coord.cli.helper`), the decision to start it (`coord.host_member`).
 """
 
 from __future__ import annotations
@@ -46,7 +44,7 @@ _PATIENCE = 1.0
 START, STOP, REPORT = "start", "stop", "report"
 LOADED, READY, FAILED, ENDED, LOG, REPORTED = "loaded", "ready", "failed", "ended", "log", "reported"
 #: What that process runs: it looks for modules where the host does, in the same order.
-_START = "import sys; sys.path[:] = sys.argv[1:]; from coord.cli.helper import main; sys.exit(main())"
+_START = "import sys; sys.path[:] = sys.argv[1:]; from coord.runtime.helper_main import main; sys.exit(main())"
 #: Arguments of `coord.Node` that stay in the host's process.
 _KEPT = ("registry", "healthcheck")
 
@@ -148,7 +146,7 @@ def read_report(status: dict[str, Any], counted: dict[str, Any]) -> tuple[Status
 
 
 class Helper:
-    """The member's process, for the process that starts it; `coord.host_member` uses it like a `HostMember`."""
+    """The member's process, for the process that starts it; `coord.runtime.host` uses it like a `HostMember`."""
 
     def __init__(self, name: str, attach: str, arguments: Mapping[str, Any]) -> None:
         """The arguments are those of a `HostMember`, already checked."""

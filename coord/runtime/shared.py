@@ -1,7 +1,7 @@
 """What `coord.open` returns, in each of the processes that share one member of the group.
 
 What must not live here: `open` itself (`coord.opening`), the choice of the process that runs the member
-(`coord.host_member`), what every client does (`coord.client`).
+(`coord.runtime.host`), what every client does (`coord.client`).
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from coord.client import Client, check_name
 from coord.engine.loop import Loop
 from coord.engine.view import Reader
 from coord.errors import ConfigurationError, CoordError
-from coord.host_member import Host, HostMember, HostSelector, attach_address
-from coord.member_process import Helper
 from coord.node import runs_apart
 from coord.options import Options, for_member
 from coord.raft.membership import NAME_BYTES_MAX
 from coord.remote.engine import Remote
+from coord.runtime.helper import Helper
+from coord.runtime.host import Host, HostMember, HostSelector, attach_address
 from coord.security.keys import Keys
 from coord.storage.lives import LifeLock
 from coord.system import forks, shutdown

@@ -28,6 +28,9 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 import coord.node as members
+from coord.aio.jobs import AsyncJob, async_job
+from coord.aio.transactions import AsyncTransaction, AsyncTransactions
+from coord.aio.watch import Watch as Watch
 from coord.api import config_writes as writes
 from coord.api import coordinator as coordinators
 from coord.api import election as elections
@@ -40,11 +43,8 @@ from coord.api.hold import Hold, end_of, leave
 from coord.api.leadership import Leader, Leadership
 from coord.api.local_view import LocalView
 from coord.api.lock import LockInfo
-from coord.api.once_async import AsyncJob, async_job
 from coord.api.session import Session
 from coord.api.status import Member, Status
-from coord.api.transactions.asynchronous import AsyncTransaction, AsyncTransactions
-from coord.api.watch_async import Watch as Watch
 from coord.client import Client
 from coord.engine.proposals import Maker
 from coord.engine.reads import Read
@@ -54,7 +54,7 @@ from coord.machine import commands
 from coord.machine.replies import intent_in
 from coord.machine.values import Value
 from coord.member.replica import member_of
-from coord.shared import Opened
+from coord.runtime.shared import Opened
 from coord.system.event_loops import Interruption, Landing, this_task
 from coord.system.threads import fresh
 

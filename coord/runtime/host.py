@@ -5,7 +5,7 @@ When that connection ends, the `Host` tries to take the lock. The process that g
 under the same name and with the same data. The kernel frees the lock at the moment its process is dead, however it
 died, and never before. Without the lock, a process binds no address and changes nothing on the disk.
 
-What must not live here: the users' interface (`coord.shared`), the lock itself (`coord.storage.directory`).
+What must not live here: the users' interface (`coord.runtime.shared`), the lock itself (`coord.storage.directory`).
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError, IdentityError, Unavailable
 from coord.member.replica import Replica
 from coord.member.worker_versions import WorkerVersions
-from coord.member_process import Helper
 from coord.metrics.register import load
 from coord.node import Node, Source
 from coord.remote.member_selector import REST_MAX, REST_MIN, MemberSelector
+from coord.runtime.helper import Helper
 from coord.storage.directory import (
     LOCK,
     DamagedIdentity,

@@ -1,0 +1,1 @@
+"""The backends behind `coord.Node`, `coord.connect` and `coord.open`."""

@@ -36,10 +36,20 @@ def record_path(name: str, key: str) -> str:
     return f"{RECORDS}{name}/{quote(key, safe='')}"
 
 
+def retry_path(name: str, key: str) -> str:
+    """Return the config key that exists while a failed run must not be retried yet."""
+    return f"{RESTS}{name}/{quote(key, safe='')}"
+
+
 def job_of(path: str) -> tuple[str, str]:
     """The job and the key whose record is at `path`."""
     name, _, key = path.removeprefix(RECORDS).rpartition("/")
     return name, unquote(key)
+
+
+def timestamp() -> float:
+    """Return the time for a record, in seconds since 1970. It is only displayed: no rule depends on it."""
+    return time.time()
 
 
 def why_not(record: Mapping[str, Any], rests: bool, attempts: int | None) -> str:

@@ -15,12 +15,13 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial, wraps
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
-from urllib.parse import quote
 
+from coord.api import job_rules
 from coord.api.checks import NAME_BYTES_MAX, check_name, check_number, patience
 from coord.api.config_map import ConfigMap
 from coord.api.election import close_all
@@ -31,19 +32,15 @@ from coord.api.job_records import (
     FAILED,
     KEEP_SECONDS,
     LOCK,
-    NEWEST,
     NOT_NOW,
     RAN,
     RECORDS,
-    RESTS,
     RETRY_SECONDS,
-    begun,
     check_key,
-    ended,
     job_of,
-    record_path,
-    why_not,
+    timestamp,
 )
+from coord.api.job_rules import Period, Start, Update
 from coord.api.lock import Lock, hide, wanted
 from coord.errors import (
     ClosedError,
@@ -60,8 +57,6 @@ from coord.system.logs import Log
 
 if TYPE_CHECKING:
     from coord.api.caller import Caller
-    from coord.api.config_map import Transaction
-    from coord.api.config_writes import Entry
 
 _log = Log("coord.jobs")
 
@@ -172,11 +167,6 @@ def _release(hold: Hold) -> None:
         give_up(hold)
 
 
-def _record(entry: Entry | None) -> dict[str, Any]:
-    """What was noted; nothing if somebody else has written there."""
-    return entry.value if entry is not None and isinstance(entry.value, dict) else {}
-
-
 class _Job:
     """One job: runs it, and notes what becomes of that. Only the holder of its lock writes."""
 
@@ -195,88 +185,77 @@ class _Job:
         self._name, self._key = name, key
         self._waits, self._timeout = waits, timeout
         self._attempts, self._retry, self._keep = attempts, retry, keep
-        #: The records of the runs in this process, by their keys.
-        self._running: dict[str, dict[str, Any]] = {}
 
     def run(
         self, fn: Callable[..., Any], names: set[str], /, *arguments: Any, key: str | None = None, **keywords: Any
     ) -> JobRun:
         """See `Job.run`. names: which of `key` and `hold` the function takes."""
-        made_up = key is not None
+        explicit = key is not None
         if key is None:
             key = self._key() if callable(self._key) else self._key
-        outcome = NOT_NOW if key is None else self.look(check_key(key), made_up)
-        if outcome or key is None:
-            return self._told(JobRun(outcome, key))
+        if key is None:
+            return self._told(JobRun(NOT_NOW, None))
+        period = Period(self._name, check_key(key), explicit, self._attempts, self._retry, self._keep)
+        if self._is_done(period):
+            return self._told(JobRun(DONE, key))
         hold = _acquire(Lock(self._caller, LOCK + self._name), self._waits, self._timeout)
         if hold is None:
             return self._told(JobRun(BUSY, key))
         try:
             with _Working(self._caller):
-                outcome = self.begin(hold, key, made_up)
-                if outcome:
-                    return self._told(JobRun(outcome, key))
+                start = self._begin(period, hold)
+                if isinstance(start, str):
+                    return self._told(JobRun(start, key))
                 given = {name: value for name, value in (("key", key), ("hold", hold)) if name in names}
                 try:
                     result = fn(*arguments, **keywords, **given)
                 except BaseException as error:
                     self._count(FAILED)
-                    self.failed(hold, key, error)
+                    try:
+                        self._end(period, hold, start, repr(error))
+                    except CoordError as problem:
+                        _log.warning("job %r, %r: its failure could not be noted: %s", self._name, key, problem)
                     raise
-                self.done(hold, key)
+                self._end(period, hold, start, None)
                 return self._told(JobRun(RAN, key, result))
         finally:
             _release(hold)
 
-    def look(self, key: str, made_up: bool) -> str:
-        """Why there is nothing to do, as far as is known here; "" if it takes the lock to know."""
-        entry = self._config.entry(self._path(key))
-        if entry is None or _record(entry).get("state") != DONE:
-            return ""
-        if not made_up and self._config.get(NEWEST + self._name) != key:
-            # Another host's clock is in another period: what that one began must not make this one's record go.
-            self._keep_newest(key, entry)
-        return DONE
+    def _is_done(self, period: Period) -> bool:
+        done, update = job_rules.check_done(period, self._read)
+        if update is not None:
+            try:
+                self._commit(update, None)
+            except CoordError as error:
+                _log.info("job %r, %r: %s", period.name, period.key, error)
+        return done
 
-    def begin(self, hold: Hold, key: str, made_up: bool) -> str:
-        """Note that it begins; or why it does not. Raises what keeps the group from noting it: then nothing begins."""
+    def _begin(self, period: Period, hold: Hold) -> Start | str:
+        while True:
+            start = job_rules.begin(period, self._read, self._caller.name, timestamp())
+            if isinstance(start, str):
+                return start
+            with suppress(Conflict):
+                self._commit(start.update, hold)
+                return start
+
+    def _end(self, period: Period, hold: Hold, start: Start, error: str | None) -> None:
+        """Record the end of the run. A success is retried until the hold is lost; a failure is tried once."""
+        now = timestamp()
         while True:
             try:
-                return self._try_to_begin(hold, key, made_up)
-            except Conflict:
-                continue  # a worker whose clock is in another period has kept its record, without the lock
-
-    def _try_to_begin(self, hold: Hold, key: str, made_up: bool) -> str:
-        path = self._path(key)
-        # Whatever was noted before the lock was granted is in what is read from here on.
-        entry = self._config.entry(path, linearizable=True)
-        record = _record(entry)
-        why = why_not(record, self._rest(key) in self._config, self._attempts)
-        if why:
-            return why
-        record = begun(self._caller.name, record.get("tries", 0) + 1)
-        newest = self._config.get(NEWEST + self._name)
-        with self._config.transaction() as transaction:
-            transaction.require(hold)
-            if not made_up and newest != key:
-                transaction.put(NEWEST + self._name, key)
-                self._let_go(transaction, newest)
-            transaction.put(path, record, ttl=self._keep if made_up and newest != key else None)
-        self._running[key] = record
-        return ""
-
-    def done(self, hold: Hold, key: str) -> None:
-        """Keeps trying until the hold is lost for good; LockLost then: the work is done, and will be repeated."""
-        self._note(hold, key, DONE, "")
-
-    def failed(self, hold: Hold, key: str, error: BaseException) -> None:
-        """The function's exception is on its way: nothing is raised here, and one try has to do."""
-        try:
-            self._note(hold, key, FAILED, repr(error), tries=1)
-        except CoordError as problem:
-            _log.warning("job %r, %r: its failure could not be noted: %s", self._name, key, problem)
-
-    # -- within
+                hold.check()
+                self._commit(job_rules.end(period, self._read, start.record, error, now), hold)
+                return
+            except _MAY_PASS as problem:
+                if error is not None:
+                    raise
+                _log.warning("job %r, %r: its end is not noted yet: %s", period.name, period.key, problem)
+            except LockLost:
+                # Its lease may come back with the session.
+                if hold.lost.is_set() or error is not None:
+                    raise
+            hold.lost.wait(_PAUSE_SECONDS)
 
     def _told(self, run: JobRun) -> JobRun:
         self._count(run.outcome)
@@ -287,54 +266,18 @@ class _Job:
         if loop is not None:
             loop.post(partial(loop.engine.counters.job_called, outcome))
 
-    def _path(self, key: str) -> str:
-        return record_path(self._name, key)
+    def _read(self, path: str, linearizable: bool) -> tuple[Any, int]:
+        entry = self._config.entry(path, linearizable=linearizable)
+        return (None, 0) if entry is None else (entry.value, entry.revision)
 
-    def _rest(self, key: str) -> str:
-        """Where a failed run says that the next one has to wait."""
-        return f"{RESTS}{self._name}/{quote(key, safe='')}"
-
-    def _note(self, hold: Hold, key: str, state: str, error: str, tries: float = float("inf")) -> None:
-        record = ended(self._running.pop(key), state, error)
-        while True:
-            try:
-                with self._config.transaction() as transaction:
-                    transaction.require(hold)
-                    # A client asks for this, so it may fail as the write does.
-                    newest = self._config.get(NEWEST + self._name)
-                    transaction.put(self._path(key), record, ttl=None if newest == key else self._keep)
-                    if record["state"] == FAILED and self._retry:
-                        transaction.put(self._rest(key), record["tries"], ttl=self._retry)
-                return
-            except _MAY_PASS as problem:
-                tries -= 1
-                if tries <= 0:
-                    raise
-                _log.warning("job %r, %r: its end is not noted yet: %s", self._name, key, problem)
-            except LockLost:
-                # Its lease may come back with the session.
-                if hold.lost.is_set() or tries <= 1:
-                    raise
-            hold.lost.wait(_PAUSE_SECONDS)
-
-    def _keep_newest(self, key: str, entry: Entry) -> None:
-        newest = self._config.entry(NEWEST + self._name)
-        try:
-            with self._config.transaction() as transaction:
-                transaction.require_revision(NEWEST + self._name, 0 if newest is None else newest.revision)
-                transaction.require_revision(entry.key, entry.revision)
-                transaction.put(NEWEST + self._name, key)
-                transaction.put(entry.key, entry.value)
-                self._let_go(transaction, None if newest is None else newest.value)
-        except CoordError as error:
-            _log.info("job %r, %r: %s", self._name, key, error)
-
-    def _let_go(self, transaction: Transaction, key: str | None) -> None:
-        """The record of an older period goes after a while."""
-        old = None if key is None else self._config.entry(self._path(key))
-        if old is not None:
-            transaction.require_revision(old.key, old.revision)
-            transaction.put(old.key, old.value, ttl=self._keep)
+    def _commit(self, update: Update, hold: Hold | None) -> None:
+        with self._config.transaction() as transaction:
+            if hold is not None:
+                transaction.require(hold)
+            for path, revision in update.revisions.items():
+                transaction.require_revision(path, revision)
+            for put in update.puts:
+                transaction.put(put.key, put.value, ttl=put.ttl)
 
 
 class _Working:

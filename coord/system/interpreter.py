@@ -14,8 +14,11 @@ from __future__ import annotations
 import sys
 import time
 
-#: Seconds: the interval that Python begins with, and the one while somebody hurries.
-_USUAL, _SHORT = 0.005, 0.0005
+#: Python's default switch interval, in seconds.
+_USUAL = 0.005
+#: The lowered interval. The odd value identifies it as coord's, even if the application saves it and sets it again
+#: later, so an application's own 0.0005 is never reset. It survives Python's truncation to microseconds; 501 does not.
+_SHORT = 0.000499
 #: Seconds a long piece of work pauses, some thousand times a second: enough for a waiting thread to take over.
 _BREATH = 50e-6
 #: Seconds of a pause that looks for a computing thread. On a crowded machine that thread needs some milliseconds to get

@@ -10,7 +10,7 @@ from coord.system import interpreter
 from coord.system.interpreter import FEW, hurry, relax
 from coord.system.threads import Waiter
 
-USUAL, SHORT = 0.005, 0.0005
+USUAL, SHORT = 0.005, interpreter._SHORT
 
 
 @pytest.fixture(autouse=True)
@@ -40,7 +40,7 @@ def test_many_would_only_be_in_each_others_way():
     assert sys.getswitchinterval() == SHORT
 
 
-@pytest.mark.parametrize("chosen", [0.01, 0.001, 0.0001])
+@pytest.mark.parametrize("chosen", [0.01, 0.001, 0.0005, 0.0001])
 def test_what_the_host_has_chosen_stays(chosen):
     sys.setswitchinterval(chosen)
     hurry("one")
@@ -49,11 +49,24 @@ def test_what_the_host_has_chosen_stays(chosen):
     assert sys.getswitchinterval() == pytest.approx(chosen)
 
 
-def test_what_the_host_chooses_meanwhile_stays():
+@pytest.mark.parametrize("chosen", [0.02, 0.0005])
+def test_what_the_host_chooses_meanwhile_stays(chosen):
     hurry("one")
-    sys.setswitchinterval(0.02)
+    sys.setswitchinterval(chosen)
     relax("one")
-    assert sys.getswitchinterval() == pytest.approx(0.02)
+    assert sys.getswitchinterval() == pytest.approx(chosen)
+
+
+def test_the_short_interval_is_restored_after_the_application_saved_it_and_set_it_again():
+    hurry("one")
+    saved = sys.getswitchinterval()
+    sys.setswitchinterval(1.0)
+    relax("one")
+    sys.setswitchinterval(saved)
+    assert saved < USUAL / 5
+    hurry("one")
+    relax("one")
+    assert sys.getswitchinterval() == USUAL
 
 
 class Asleep:

@@ -155,7 +155,7 @@ class Loop:
 
     def back_off(self, longest: float) -> None:
         """Let others go first, for a random time up to `longest` seconds."""
-        time.sleep(random.uniform(0, max(0.0, longest)))
+        time.sleep(random.SystemRandom().uniform(0, max(0.0, longest)))
 
     # ----------------------------------------------------------------------------------------------------------------
     # For other threads.

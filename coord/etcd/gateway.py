@@ -158,7 +158,8 @@ class Gateway:
         """
         rounds, place = divmod(attempt, len(self.address.servers))
         if rounds and not place:
-            self._closed.wait(max(0.0, min(random.uniform(0.02, 0.05) * rounds, _PAUSE_MAX, deadline - clock())))
+            pause = random.SystemRandom().uniform(0.02, 0.05) * rounds
+            self._closed.wait(max(0.0, min(pause, _PAUSE_MAX, deadline - clock())))
         until = min(deadline, clock() + self._patience * min(1 + rounds, _PATIENCE_TIMES))
         server, reached = self._server, self.revision
         try:
@@ -211,7 +212,7 @@ class Gateway:
 
     def pause(self) -> None:
         """Wait a moment before another attempt. ClosedError after `close`."""
-        self._closed.wait(random.uniform(0.1, 0.3))
+        self._closed.wait(random.SystemRandom().uniform(0.1, 0.3))
         self._check_open()
 
     def close(self) -> None:

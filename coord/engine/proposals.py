@@ -98,8 +98,9 @@ class Proposal:
         return True
 
     def error_at_end(self, error: CoordError) -> CoordError:
-        """What its caller is told if the member or client stops with `error`."""
-        if not self.sent:
+        """Give the proposal up because the engine stopped with `error`, and return the error for its caller."""
+        # Checking `sent` would race with etcd's writer thread, which may be about to send the proposal.
+        if self.give_up():
             return error
         return OutcomeUnknown(f"on its way when this happened: {error}; read before repeating it")
 

@@ -1,26 +1,38 @@
-"""What the turns of a member and of a client have in common: they send proposals, and answer callers at the end.
+"""The life cycle of a proposal, shared by the member, client and etcd engines: enqueue, submit, expire, answer, end.
 
-What must not live here: how a turn handles messages and events (`coord.member.replica`, `coord.remote.engine`).
+Each engine handles its own messages and timers: `coord.member.replica`, `coord.remote.engine`, `coord.etcd.engine`.
 """
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 from coord.engine.lease import Lease
-from coord.engine.proposals import Maker, Numbering, Outbox, Proposal
+from coord.engine.proposals import EXPIRED, WITHDRAWN, Maker, Numbering, Proposal
 from coord.engine.session import OwnSession
 from coord.errors import CoordError
 from coord.options import Options
 
+#: If a loop iteration is this many heartbeats late, the engine's view of its session may be out of date.
+LATE_HEARTBEATS = 5
 
-class Turn:
-    """Everything here runs on the loop's thread."""
+
+class SendQueue(Protocol):
+    """Holds proposals until the engine sends them."""
+
+    def add(self, proposal: Proposal) -> None:
+        """Append `proposal` and mark it as queued."""
+        ...
+
+
+class Turn(ABC):
+    """Base class of the engines. Everything here runs on the loop's thread."""
 
     options: Options
     numbering: Numbering
-    outbox: Outbox
+    outbox: SendQueue
     own: OwnSession
     now: float
     #: Why this member or client stopped for good, or None.
@@ -79,6 +91,50 @@ class Turn:
         """End the session now instead of letting its ttl run out, and open no other. True while this is under way: run
         a `turn`, then call this again."""
         return self.own.close()
+
+    def disk_progressed(self) -> bool:
+        """Return whether disk progress requires a loop iteration. Only a member has a disk."""
+        return False
+
+    def hand_over(self) -> bool:
+        """Start a leadership transfer, and return whether one started. Only a member can lead."""
+        return False
+
+    def handed_over(self) -> str | None:
+        """Return "" if the transfer succeeded, the reason if it failed, and None while it is in progress."""
+        return ""
+
+    def end(self, error: CoordError) -> None:
+        """Stop permanently. Waiting callers get `error`, or OutcomeUnknown if their proposal was sent."""
+        if self.failure is not None:
+            return
+        self.failure = error
+        for proposal in self.numbering.unanswered():
+            self.numbering.end(proposal.sequence)
+            self._answers.append((proposal.done, proposal.error_at_end(error)))
+        self._end_parts(error)
+        self._answer()
+
+    @abstractmethod
+    def _end_parts(self, error: CoordError) -> None:
+        """Stop the session, and fail everything other than proposals that callers wait for."""
+
+    def _expire_proposals(self) -> None:
+        """Answer the proposals whose deadline has passed."""
+        for proposal in self.numbering.unanswered():
+            if self.now >= proposal.expires_at:
+                answer = WITHDRAWN if proposal.give_up() else EXPIRED
+                self.numbering.give_up(proposal.sequence)
+                self._answers.append((proposal.done, answer))
+
+    def _answer_and_send(self, send: Callable[[], None]) -> None:
+        """Answer callers. If their callbacks submit more commands, `send` those in this loop iteration too."""
+        self._submitted = False
+        self._answer()
+        while self._submitted and self.failure is None:
+            self._submitted = False
+            send()
+            self._answer()
 
     def _answer(self) -> None:
         """Wake callers last: each one woken may take the interpreter from this thread."""

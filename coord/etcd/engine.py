@@ -18,7 +18,7 @@ from typing import Any
 from coord.engine.counters import Counters
 from coord.engine.lock_requests import Requests
 from coord.engine.loop import Loop
-from coord.engine.proposals import EXPIRED, WITHDRAWN, Maker, Numbering, Proposal
+from coord.engine.proposals import Numbering, Proposal
 from coord.engine.reads import Read
 from coord.engine.session import OwnSession
 from coord.engine.turn import Turn
@@ -64,6 +64,14 @@ class _SessionIds(random.Random):
         return new_lease(SESSION)
 
 
+class _WriteQueue(deque[Proposal]):
+    """The proposals that wait for the writer, oldest first."""
+
+    def add(self, proposal: Proposal) -> None:
+        proposal.queued = True
+        self.append(proposal)
+
+
 class EtcdEngine(Turn):
     """Implements `coord.engine.engine.Engine`. Invariant: the session changes only while the writer is idle, so every
     unanswered command is then known to have had no effect."""
@@ -88,7 +96,7 @@ class EtcdEngine(Turn):
         self._answers = []
         self._writer, self._pulse = Worker(loop, "writes"), Worker(loop, "renewals")
         self._feeds: list[Feed] = []
-        self._queue: deque[Proposal] = deque()
+        self.outbox: _WriteQueue = _WriteQueue()
         self._standing: dict[int, Standing] = {}
         #: For each lock that a request waits for: its feed, and what that has told last.
         self._awaited: dict[str, Feed] = {}
@@ -139,24 +147,6 @@ class EtcdEngine(Turn):
             self._take_pulse()
         return min(self.own.deadline(), max(self._housekeeping_due, now if self.unanswered else self._first_end))
 
-    def enqueue(self, proposals: Sequence[Proposal]) -> None:
-        for proposal in proposals:
-            if proposal.session != self.numbering.session:
-                self.numbering.encode_again(proposal)
-            proposal.queued = True
-            self._queue.append(proposal)
-
-    def submit(self, maker: Maker, arguments: tuple[Any, ...], done: Callable[[Any], None]) -> bool:
-        if self.failure is not None:
-            return False
-        limit = self.options.max_batch_bytes
-        proposal = self.numbering.begin(
-            maker, arguments, done, most=1 << 30, max_bytes=limit, patience=0.0, expires_at=math.inf
-        )
-        if proposal is not None:
-            self.enqueue([proposal])
-        return proposal is not None
-
     def restart_outbox(self) -> None:
         """Another session begins."""
         epoch = self._session.epoch
@@ -164,7 +154,7 @@ class EtcdEngine(Turn):
         self._session.epoch = epoch
         self._locks = SessionLocks(self._session)
         self.machine.begin(self._session.id)
-        self._queue = deque(self.numbering.unanswered())
+        self.outbox = _WriteQueue(self.numbering.unanswered())
         self._standing, self._to_serve, self._renewal = {}, {}, 0
         self._follow_awaited()
 
@@ -174,28 +164,12 @@ class EtcdEngine(Turn):
     def may_decide(self) -> bool:
         return self.failure is None and not self.gateway.all_failed
 
-    def disk_progressed(self) -> bool:
-        return False
-
-    def hand_over(self) -> bool:
-        return False
-
-    def handed_over(self) -> str | None:
-        return ""
-
-    def end(self, error: CoordError) -> None:
-        if self.failure is not None:
-            return
-        self.failure = error
+    def _end_parts(self, error: CoordError) -> None:
         self._writer.close()
         self._pulse.close()
-        for proposal in self.numbering.unanswered():
-            unknown = OutcomeUnknown(f"on its way when this happened: {error}; read before repeating it")
-            self._settle(proposal, error if proposal.give_up() else unknown)
         self.own.stop(error)
         for feed in self._feeds:
             feed.end(error)
-        self._answer()
 
     def close(self, patience: float = 0.0) -> None:
         deadline = self._loop.clock() + _JOIN_SECONDS
@@ -271,16 +245,16 @@ class EtcdEngine(Turn):
                 self._writer.begin(session.open, partial(self._opened, self.now))
             return
         session.proposal = None
-        while self._queue and self._queue[0].abandoned:
-            self._queue.popleft()
+        while self.outbox and self.outbox[0].abandoned:
+            self.outbox.popleft()
         # In turns with commands, so that neither starves.
-        self._serves = bool(self._to_serve) and not self.own.leaving and not (self._serves and self._queue)
+        self._serves = bool(self._to_serve) and not self.own.leaving and not (self._serves and self.outbox)
         if self._serves:
             name = next(iter(self._to_serve))
             del self._to_serve[name]
             self._writer.begin(partial(locks.serve, name), partial(self._served, name))
-        elif self._queue:
-            proposal = session.proposal = self._queue.popleft()
+        elif self.outbox:
+            proposal = session.proposal = self.outbox.popleft()
             command = proposal.maker(session.id, proposal.sequence, proposal.sequence - 1, *proposal.arguments)
             self._writer.begin(partial(_carry_out, session, locks, command), partial(self._done, proposal))
 
@@ -312,8 +286,8 @@ class EtcdEngine(Turn):
         stays = proposal.kind in (commands.RELEASE, commands.CANCEL) and isinstance(reply, CoordError)
         if stays or proposal.kind == commands.CLOSE_SESSION:
             self._give_session_up()
-        if not isinstance(reply, Ended | GivenUp):
-            self._settle(proposal, reply)
+        if not isinstance(reply, Ended | GivenUp) and self.numbering.end(proposal.sequence) is not None:
+            self._answers.append((proposal.done, reply))
 
     def _take_news(self, result: Any) -> None:
         """What the writer's last task did to the session and its requests."""
@@ -337,10 +311,6 @@ class EtcdEngine(Turn):
         if events:
             self._follow_awaited()
         self.requests.publish(events)
-
-    def _settle(self, proposal: Proposal, reply: Any) -> None:
-        if self.numbering.end(proposal.sequence) is not None:
-            self._answers.append((proposal.done, reply))
 
     def _give_session_up(self) -> None:
         self._session.over = True
@@ -385,10 +355,8 @@ class EtcdEngine(Turn):
 
     def _housekeep(self) -> None:
         self._housekeeping_due = self.now + self.options.heartbeat
-        for proposal in self.numbering.unanswered():
-            if self.now >= proposal.expires_at:
-                self._settle(proposal, WITHDRAWN if proposal.give_up() else EXPIRED)
-        self._queue = deque(proposal for proposal in self._queue if not proposal.abandoned)
+        self._expire_proposals()
+        self.outbox = _WriteQueue(proposal for proposal in self.outbox if not proposal.abandoned)
         self._feeds = [feed for feed in self._feeds if not feed.closed or feed.thread.is_alive()]
         if self.now >= self._first_end:
             self._to_serve.update({one.name: None for one in self._standing.values() if self.now >= one.ends_at})

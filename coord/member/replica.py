@@ -19,9 +19,10 @@ from typing import Any
 from coord.engine.counters import Counters
 from coord.engine.lock_requests import Requests
 from coord.engine.loop import Loop
-from coord.engine.proposals import EXPIRED, WITHDRAWN, Numbering, Outbox, Proposal
+from coord.engine.proposals import Numbering, Outbox, Proposal
 from coord.engine.reads import Read, Reads
 from coord.engine.session import OwnSession
+from coord.engine.turn import LATE_HEARTBEATS
 from coord.engine.watches import Watches
 from coord.errors import CoordError, IdentityError, StorageError
 from coord.machine.state_machine import Machine
@@ -85,9 +86,6 @@ from coord.wire.frame import BadFrame, Identity, is_for_one, same_cluster
 from coord.wire.peer_codec import decode, encode
 
 _raft_log, _net_log, _wal_log = Log("coord.raft"), Log("coord.net"), Log("coord.wal")
-
-#: Heartbeats that a turn may be late: after more, this member's view of its session may be out of date.
-_LATE_HEARTBEATS = 5
 
 #: Commands that give the core nothing new.
 _LAST = {Send}
@@ -207,7 +205,7 @@ class Replica(ShortTurn):
         self.asked = self._awaits_disk = self._steady = False
         self._look_at_disk()
         due = now >= self._due
-        if now > self._due + _LATE_HEARTBEATS * self.options.heartbeat:
+        if now > self._due + LATE_HEARTBEATS * self.options.heartbeat:
             self.own.lease.late = True
         if due:
             self.own.give_up_if_lapsed()
@@ -222,13 +220,7 @@ class Replica(ShortTurn):
         self._work()
         self.freshness.note_quorum()
         self.own.tell()
-        self._submitted = False
-        self._answer()
-        while self._submitted and self.failure is None:
-            # A caller that was answered has proposed more, which need not wait for the next turn.
-            self._submitted = False
-            self._work()
-            self._answer()
+        self._answer_and_send(self._work)
         self._due = max(now, self._deadline())
         self._awaits_disk = self.core.awaits_disk()
         if self._awaits_disk and self.storage.durable() != self._durable:
@@ -274,22 +266,14 @@ class Replica(ShortTurn):
             _raft_log.error("%s: stopped: %s", self.identity.name, error)
             self.end(error)
 
-    def end(self, error: CoordError) -> None:
-        """Take no more turns. Waiting callers get `error`, or OutcomeUnknown if their proposal was sent."""
-        if self.failure is not None:
-            return
-        self.failure = error
+    def _end_parts(self, error: CoordError) -> None:
         self.reads_until = float("-inf")
         self.core.halt(str(error))
-        for proposal in self.numbering.unanswered():
-            self.numbering.end(proposal.sequence)
-            self._answers.append((proposal.done, proposal.error_at_end(error)))
         self._answers += [(read.done, error) for read in self.reads.drop()]
         self.own.stop(error)
         self.membership_requests.end(error)
         self.registers.end()
         self.watches.end(error)
-        self._answer()
 
     # ----------------------------------------------------------------------------------------------------------------
     # One turn.
@@ -532,11 +516,7 @@ class Replica(ShortTurn):
             self._disk_full = self.storage.full
             self.counters.disk_full += self._disk_full
             _wal_log.warning("%s: %s", self.identity.name, _NO_ROOM if self._disk_full else "there is room again")
-        for proposal in self.numbering.unanswered():
-            if self.now >= proposal.expires_at:
-                answer = WITHDRAWN if proposal.give_up() else EXPIRED
-                self.numbering.give_up(proposal.sequence)
-                self._answers.append((proposal.done, answer))
+        self._expire_proposals()
         if self.core.leader is None:
             self.outbox.prune()
             self.reads.prune()

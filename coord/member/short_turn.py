@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from coord.engine.proposals import Outbox
 from coord.member.applying import Applying
 from coord.member.peer_news import PeerNews
 from coord.raft import follower, leader, sender_check, snapshot_transfer, state
@@ -56,6 +57,7 @@ class ShortTurn(Applying):
 
     identity: Identity
     storage: Storage
+    outbox: Outbox
     send_frame: Callable[[str, bytes], bool]
     #: When the next general turn is due, and when `_housekeep` is.
     _due: float

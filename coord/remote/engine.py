@@ -16,9 +16,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from coord.engine.lock_requests import Requests
-from coord.engine.proposals import EXPIRED, WITHDRAWN, Numbering, Outbox, Proposal
+from coord.engine.proposals import Numbering, Outbox, Proposal
 from coord.engine.reads import Read
 from coord.engine.session import OwnSession
+from coord.engine.turn import LATE_HEARTBEATS
 from coord.errors import CoordError, OutcomeUnknown
 from coord.machine import commands, replies
 from coord.machine.lock_table import LockEvent
@@ -64,8 +65,6 @@ from coord.wire.frame import BadFrame, Identity, version_of
 
 _log = Log("coord.net")
 
-#: If a turn comes this many heartbeats late, what this client knows of its session may be old.
-_LATE_HEARTBEATS = 5
 #: How many entries the client's own member may be behind for the client to go back: applied in a moment.
 _BEHIND_MAX = 1000
 #: Submits sent in one go.
@@ -118,7 +117,7 @@ class Remote(HomeConnection):
         self.machine.begin(self.numbering.session)
         self.own = OwnSession(self, rng, alone=False)
         self.requests = Requests(self)
-        self.outbox = Outbox(lambda: rng.getrandbits(64), self._pause, options.max_batch_bytes)
+        self.outbox: Outbox = Outbox(lambda: rng.getrandbits(64), self._pause, options.max_batch_bytes)
         self.queries = Queries(max(1.0, options.keepalive), options.max_pending)
         self.subscriptions = Subscriptions(self._say, self.seen.raise_to, max(1.0, options.keepalive))
 
@@ -153,7 +152,7 @@ class Remote(HomeConnection):
         """Do all that follows from what arrived by `now`. Returns when the next turn is due at the latest."""
         self.now = now
         self.counters.turns += 1
-        if now > self._due + _LATE_HEARTBEATS * self.options.heartbeat:
+        if now > self._due + LATE_HEARTBEATS * self.options.heartbeat:
             self.own.lease.late = True
         self.enqueue(proposals)
         self.own.give_up_if_lapsed()
@@ -177,13 +176,7 @@ class Remote(HomeConnection):
         self.own.when_due()
         self._work()
         self.own.tell()
-        self._submitted = False
-        self._answer()
-        while self._submitted and self.failure is None:
-            # Callers that were answered want more, and should not wait for the next turn.
-            self._submitted = False
-            self._work()
-            self._answer()
+        self._answer_and_send(self._work)
         self._due = self._deadline()
         return self._due
 
@@ -223,17 +216,6 @@ class Remote(HomeConnection):
         """How many answers are expected soon."""
         return 0 if self.core.leader is None else self.unanswered + len(self.queries)
 
-    def disk_progressed(self) -> bool:
-        """A client has no disk."""
-        return False
-
-    def hand_over(self) -> bool:
-        """A client never leads its group."""
-        return False
-
-    def handed_over(self) -> str | None:
-        return ""
-
     def close(self, patience: float = 0.0) -> None:
         """Nothing to close: the loop closes what a client has open."""
 
@@ -242,14 +224,7 @@ class Remote(HomeConnection):
         """All watches and observed elections."""
         return self.subscriptions
 
-    def end(self, error: CoordError) -> None:
-        """No more turns. Callers that wait get `error`, or OutcomeUnknown if their command was sent."""
-        if self.failure is not None:
-            return
-        self.failure = error
-        for proposal in self.numbering.unanswered():
-            self.numbering.end(proposal.sequence)
-            self._answers.append((proposal.done, proposal.error_at_end(error)))
+    def _end_parts(self, error: CoordError) -> None:
         for question in self.queries.end(error):
             unknown = OutcomeUnknown(f"asked for when this happened: {error}; look before repeating it")
             self._answers.append((question.done, unknown if question.once and question.sent is not None else error))
@@ -258,7 +233,6 @@ class Remote(HomeConnection):
         if self.selector.home is not None:
             self._say(Bye())
         self.core.leader = None
-        self._answer()
 
     # ----------------------------------------------------------------------------------------------------------------
     # What comes in.
@@ -553,14 +527,8 @@ class Remote(HomeConnection):
         for proposal, sent_at in self.side_writes.copy().items():
             if self.now >= sent_at + _SIDE_CALL_SECONDS and self.take_back(proposal) and not proposal.abandoned:
                 self.enqueue((proposal,))
-        oldest = 0
-        for proposal in self.numbering.unanswered():
-            if proposal.sent and not oldest:
-                oldest = proposal.sequence
-            if self.now >= proposal.expires_at:
-                answer = WITHDRAWN if proposal.give_up() else EXPIRED
-                self.numbering.end(proposal.sequence)
-                self._answers.append((proposal.done, answer))
+        oldest = next((proposal.sequence for proposal in self.numbering.unanswered() if proposal.sent), 0)
+        self._expire_proposals()
         if self.core.leader is None:
             self.outbox.prune()
         if self.core.leader is None or oldest != self._awaited[0]:

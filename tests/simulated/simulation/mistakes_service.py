@@ -166,7 +166,7 @@ OUTCOMES = [
         "trap 54",
         (
             Replica,
-            "_housekeep",
+            "_expire_proposals",
             "answer = WITHDRAWN if proposal.give_up() else EXPIRED",
             "answer = WITHDRAWN; proposal.give_up()",
         ),

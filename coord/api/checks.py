@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 from coord.errors import ConfigurationError
+from coord.system.texts import plain
 
 FOR_EVER = float("inf")
 #: Bytes in UTF-8 that the name of a job, a counter, a party or a barrier may have.
 NAME_BYTES_MAX = 200
 
 
-def check_name(name: object, kind: str, most: int) -> None:
-    """Raise TypeError or ConfigurationError unless `name` is a str of 1 to `most` bytes in UTF-8."""
+def check_name(name: object, kind: str, most: int) -> str:
+    """Return `name` as a plain str. TypeError or ConfigurationError unless it is a str of 1 to `most` UTF-8 bytes."""
     if not isinstance(name, str):
         raise TypeError(f"the name of a {kind} is a str, not {type(name).__name__}")
+    name = plain(name)
     try:
         length = len(name.encode())
     except UnicodeEncodeError as error:
         raise ConfigurationError(f"{kind} name has a lone surrogate at {error.start}; it has no UTF-8") from error
     if not 0 < length <= most:
         raise ConfigurationError(f"{kind} name of {length} bytes in UTF-8; it must have 1 to {most}")
+    return name
 
 
 def check_number(name: str, value: object, low: int, high: int) -> None:

@@ -7,8 +7,17 @@ import os
 import re
 from collections.abc import Mapping
 from contextlib import suppress
+from typing import TypeVar, cast
+
+T = TypeVar("T")
 
 _MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
+
+
+def plain(value: T) -> T:
+    """Return an instance of a `str` subclass as a plain `str`, and any other value unchanged. A subclass may format,
+    compare or serialize differently from its characters: `f"{member}"` of a str enum is "Class.MEMBER"."""
+    return cast("T", str.__str__(value)) if isinstance(value, str) else value
 
 
 def decode(data: bytes) -> str:

@@ -1,0 +1,187 @@
+"""Argument binding for the decorators `locked`, `leader_only` and `once`, both synchronous and asynchronous.
+
+A decorator injects some parameters, such as `hold`. The wrapper's signature shows only the other parameters, because
+schedulers check a call against it, and the wrapper accepts the calls that this signature allows.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+import warnings
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial, update_wrapper
+from inspect import Parameter, Signature, isawaitable, signature
+from types import MethodType
+from typing import Any
+
+from coord.system.callbacks import check_callable, check_result, check_sync, implementation, name_of
+
+#: The name of a lock or job: a literal string, or a function of the call's arguments.
+Name = str | Callable[..., str]
+
+#: The field names in "{customer}", "{order.id}", "{}" and "%(customer)s".
+_FIELD = re.compile(r"(?:\{|%\()(\w*)[}).\[!:]")
+_POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD, Parameter.VAR_POSITIONAL)
+_NAMED = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+
+
+class Decorated:
+    """A function under one of coord's decorators. For each call, use `prepare`, and then `call` or `call_async`."""
+
+    def __init__(
+        self, fn: Any, decorator: str, injected: Sequence[str], name: Name = "", *, asynchronous: bool = False
+    ) -> None:
+        """Check `fn`; TypeError if the decorator cannot run it. Warn if `name` looks like a template.
+
+        decorator: its name, for messages. injected: the parameters that it supplies, if `fn` has them.
+        asynchronous: the wrapper uses `call_async`, so `fn` may be a coroutine function.
+        """
+        self._method_type = type(fn) if isinstance(fn, classmethod | staticmethod) else None
+        self._fn: Callable[..., Any] = fn.__func__ if self._method_type else fn
+        (check_callable if asynchronous else check_sync)(self._fn, decorator)
+        self._decorator, self._name = decorator, name
+        #: The function's name, for messages.
+        self.label = name_of(self._fn)
+        declared = _signature(self._fn)
+        self._injected = _injection_points(declared, injected, self.label)
+        self._shown = Signature([one for one in declared.parameters.values() if one.name not in self._injected])
+        # Another decorator may supply or consume arguments, and still show the signature of the function that it wraps.
+        self._signature_is_exact = not any(hasattr(one, "__wrapped__") for one in (self._fn, implementation(self._fn)))
+        #: The parameters to pass to the name function by keyword; None if it takes the same arguments as the call.
+        self._name_parameters: list[str] | None = None
+        if callable(name):
+            check_sync(name, f"{decorator}(name=...)")
+            asked = _signature(name).parameters
+            if all(one.kind in _NAMED and one.name in self._shown.parameters for one in asked.values()):
+                self._name_parameters = list(asked)
+        else:
+            _warn_of_template(name, declared, decorator)
+
+    def prepare(self, arguments: Sequence[Any], keywords: Mapping[str, Any]) -> str:
+        """Check the arguments of a call, and return the name for it, which the caller must validate. Call this before
+        acquiring anything: it raises TypeError if the arguments do not fit the signature."""
+        name = self._name
+        if not self._signature_is_exact and not callable(name):
+            return name
+        bind = self._shown.bind if self._signature_is_exact else self._shown.bind_partial
+        try:
+            bound = bind(*arguments, **{key: value for key, value in keywords.items() if key not in self._injected})
+        except TypeError as error:
+            raise TypeError(f"{self.label}() was not called: {error}") from None
+        if not callable(name):
+            return name
+        bound.apply_defaults()
+        if self._name_parameters is None:
+            result = name(*bound.args, **bound.kwargs)
+        else:
+            result = name(**{key: value for key, value in bound.arguments.items() if key in self._name_parameters})
+        return check_result(result, f"{self._decorator}(name=...)")
+
+    def call(self, arguments: Sequence[Any], keywords: Mapping[str, Any], **values: Any) -> Any:
+        """Call the function, with `values` for the injected parameters. TypeError if it returns an awaitable or a
+        generator."""
+        return check_result(self._invoke(arguments, keywords, values), self._decorator)
+
+    async def call_async(self, arguments: Sequence[Any], keywords: Mapping[str, Any], **values: Any) -> Any:
+        """Like `call`, but await the function's result if it is awaitable."""
+        result = self._invoke(arguments, keywords, values)
+        return check_result(await result if isawaitable(result) else result, self._decorator)
+
+    def wrap(self, wrapper: Callable[..., Any], run: Callable[..., Any] | None = None) -> Any:
+        """Give `wrapper` the function's name, docstring and shown signature, and return the decorator's result.
+
+        run: becomes the attribute `run`. On a method, it is bound to the same instance or class as the method.
+        """
+        # Partials and callable objects have no name for `update_wrapper` to copy.
+        wrapper.__name__ = self.label.removesuffix(".__call__").rpartition(".")[2]
+        update_wrapper(wrapper, self._fn)
+        if self._injected:
+            wrapper.__signature__ = self._shown  # type: ignore[attr-defined]
+        if run is not None:
+            wrapper.run = run  # type: ignore[attr-defined]
+            if self._method_type is classmethod:
+                return update_wrapper(_ClassMethodJob(wrapper), wrapper)
+            if self._method_type is None and self._is_method():
+                return update_wrapper(_MethodJob(wrapper), wrapper)
+        return wrapper if self._method_type is None else self._method_type(wrapper)
+
+    def _invoke(self, arguments: Sequence[Any], keywords: Mapping[str, Any], values: Mapping[str, Any]) -> Any:
+        positional, named = list(arguments), dict(keywords)
+        for name, position in self._injected.items():
+            if position is not None and position < len(positional):
+                positional.insert(position, values[name])
+                named.pop(name, None)
+            else:
+                named[name] = values[name]
+        return self._fn(*positional, **named)
+
+    def _is_method(self) -> bool:
+        """Return whether the function is defined in a class body, and takes the instance or class."""
+        scope = self.label.rpartition(".")[0]
+        in_class = bool(scope) and not scope.endswith("<locals>")
+        return in_class and next(iter(self._shown.parameters), "") in ("self", "cls")
+
+
+class _MethodJob(partial[Any]):
+    """A job in a class body. A plain function would not do: Python binds it, but not its attribute `run`. This is a
+    `partial` so that `inspect` still recognizes a coroutine function."""
+
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        return self.func if instance is None else _bind_job(self.func, instance)
+
+
+class _ClassMethodJob(partial[Any]):
+    """A job that is a class method."""
+
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        return _bind_job(self.func, owner or type(instance))
+
+
+def _bind_job(job: Any, target: object) -> MethodType:
+    def run(*arguments: Any, **keywords: Any) -> Any:
+        # `billing.charge.run(billing)`, with an explicit instance, is supported too.
+        explicit = arguments and arguments[0] is target
+        return job.run(*(arguments if explicit else (target, *arguments)), **keywords)
+
+    method: Any = update_wrapper(partial(job), job)
+    method.run = run
+    return MethodType(method, target)
+
+
+def _signature(fn: Callable[..., Any]) -> Signature:
+    """Return the signature of `fn`. Annotations are not evaluated: only type checkers may import their names."""
+    try:
+        if sys.version_info >= (3, 14):
+            from annotationlib import Format
+
+            return signature(fn, annotation_format=Format.STRING)
+        return signature(fn)
+    except ValueError:
+        # Some built-in functions have no signature.
+        return signature(lambda *arguments, **keywords: None)
+
+
+def _injection_points(declared: Signature, names: Sequence[str], label: str) -> dict[str, int | None]:
+    """Return those of `names` that are parameters, in their declared order. Each has its position if a positional
+    argument of the caller can follow it, and otherwise None."""
+    parameters = list(declared.parameters.values())
+    points: dict[str, int | None] = {}
+    for position, parameter in enumerate(parameters):
+        if parameter.name not in names or parameter.kind == Parameter.VAR_KEYWORD:
+            continue
+        if parameter.kind not in _NAMED:
+            raise TypeError(f"{label}: its parameter `{parameter.name}` cannot be given by name")
+        followed = any(later.kind in _POSITIONAL and later.name not in names for later in parameters[position:])
+        points[parameter.name] = position if followed else None
+    return points
+
+
+def _warn_of_template(name: str, declared: Signature, decorator: str) -> None:
+    parameters = declared.parameters
+    if any(field in parameters or (parameters and not field) for field in _FIELD.findall(name)):
+        warnings.warn(
+            f"The name {name!r} passed to {decorator} is not formatted, so all calls share this one name. For a name "
+            'that depends on the arguments, pass a function, such as `lambda customer: f"customer/{customer}"`.',
+            stacklevel=4,
+        )

@@ -1,0 +1,73 @@
+"""Checks that a function of the application has done its work when it returns.
+
+Calling a coroutine function or a generator function only creates an object, and runs none of its body. `check_sync`
+rejects such a function at registration. A wrapper can hide it, so each result is checked as well.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from functools import partial
+from inspect import isasyncgenfunction, isawaitable, iscoroutinefunction, isgeneratorfunction, isroutine
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+_REMEDY = "Pass a regular function that does its work before it returns. For async functions, use coord.aio."
+
+
+def implementation(fn: Callable[..., Any]) -> Callable[..., Any]:
+    """Return the function or class that a call of `fn` runs, if `fn` is a partial or a callable object; else `fn`."""
+    while isinstance(fn, partial):
+        fn = fn.func
+    return fn if isroutine(fn) or isinstance(fn, type) else type(fn).__call__
+
+
+def name_of(fn: Callable[..., Any]) -> str:
+    """Return a name of `fn` for messages."""
+    return str(getattr(fn, "__qualname__", None) or getattr(implementation(fn), "__qualname__", fn))
+
+
+def is_async(fn: Callable[..., Any]) -> bool:
+    """Return whether `fn` is declared with `async def`. False for a regular wrapper around such a function."""
+    return iscoroutinefunction(fn) or iscoroutinefunction(implementation(fn))
+
+
+def check_callable(fn: object, what: str) -> None:
+    """Raise TypeError if `fn` is not callable, or is a generator function. `what` names the method or parameter that
+    received it, such as "on_elected"."""
+    if not callable(fn):
+        raise TypeError(f"{what} expects a function, but {fn!r} is not callable.")
+    if isgeneratorfunction(implementation(fn)) or isasyncgenfunction(implementation(fn)):
+        raise _would_not_run(fn, what, "Pass a function without `yield`.")
+
+
+def check_sync(fn: Any, what: str) -> None:
+    """Like `check_callable`, and also reject a coroutine function."""
+    check_callable(fn, what)
+    if is_async(fn):
+        raise _would_not_run(fn, what, _REMEDY)
+
+
+def check_result(result: T, what: str) -> T:
+    """Return the `result` of a function whose value or completion matters. Raise TypeError if it is an awaitable or a
+    generator. A coroutine is closed, so that it cannot run later."""
+    if isawaitable(result) or isinstance(result, Generator | AsyncGenerator):
+        if isinstance(result, Coroutine):
+            result.close()
+        raise TypeError(
+            f"The function passed to {what} returned {result!r} instead of finishing its work. "
+            f"Its result is not awaited or iterated. {_REMEDY}"
+        )
+    return result
+
+
+def check_ignored(result: object, what: str) -> None:
+    """Like `check_result`, for a callback whose result is ignored. It may return a task or a future, which runs without
+    being awaited."""
+    if result is not None and not hasattr(result, "add_done_callback"):
+        check_result(result, what)
+
+
+def _would_not_run(fn: Callable[..., Any], what: str, remedy: str) -> TypeError:
+    return TypeError(f"{name_of(fn)} is a coroutine or generator function, so {what} would not run its body. {remedy}")

@@ -1,0 +1,207 @@
+"""Argument binding under the decorators, and the checks of functions and their results."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import functools
+import inspect
+import warnings
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from coord.api.callables import Decorated, Name
+from coord.system.callbacks import check_ignored, check_result, check_sync
+
+
+def decorator(name: Name = "name") -> Callable[[Any], Any]:
+    """Inject "K" as `key` and "H" as `hold`. `run` returns the name and the result."""
+
+    def decorate(fn: Any) -> Any:
+        decorated = Decorated(fn, "decorator", ("key", "hold"), name)
+
+        def run(*arguments: Any, **keywords: Any) -> Any:
+            return decorated.prepare(arguments, keywords), decorated.call(arguments, keywords, key="K", hold="H")
+
+        return decorated.wrap(lambda *arguments, **keywords: run(*arguments, **keywords)[1], run)
+
+    return decorate
+
+
+def passthrough(fn: Any) -> Any:
+    return functools.wraps(fn)(lambda *arguments, **keywords: fn(*arguments, **keywords))
+
+
+class CallableObject:
+    def __call__(self, hold: str, a: int, b: int = 2) -> Any:
+        return hold, a, b
+
+
+@pytest.mark.parametrize(
+    "fn",
+    [
+        lambda hold, a, b=2: (hold, a, b),
+        lambda a, hold, b=2: (hold, a, b),
+        lambda a, b=2, hold=None: (hold, a, b),
+        lambda a, b=2, *, hold: (hold, a, b),
+        lambda hold, a, key, b=2: (hold, a, b) if key == "K" else None,
+        functools.partial(lambda first, hold, a, b=2: (hold, a, b), 0),
+        passthrough(lambda hold, a, b=2: (hold, a, b)),
+        CallableObject(),
+        CallableObject().__call__,
+    ],
+)
+def test_calls_follow_the_shown_signature(fn: Any) -> None:
+    call = decorator()(fn)
+    assert str(inspect.signature(call)).replace(": 'int'", "").replace(" = ", "=") == "(a, b=2)"
+    assert call(1) == call(1, 2) == call(1, b=2) == call(b=2, a=1) == call(1, hold="ignored") == ("H", 1, 2)
+
+
+def test_variadic_arguments_follow_an_injected_parameter() -> None:
+    call = decorator()(lambda hold, *rest, **named: (hold, rest, named))
+    assert call() == ("H", (), {})
+    assert call(1, 2, x=3) == ("H", (1, 2), {"x": 3})
+
+
+def test_wrong_arguments_are_rejected_before_the_call() -> None:
+    decorated = Decorated(lambda hold, a: None, "decorator", ("hold",))
+    for arguments in ((), (1, 2)):
+        with pytest.raises(TypeError, match="was not called"):
+            decorated.prepare(arguments, {})
+
+
+def test_an_inner_decorator_may_supply_arguments() -> None:
+    def work(database: str, a: int, hold: str) -> Any:
+        return database, a, hold
+
+    assert decorator()(functools.wraps(work)(lambda *rest, **named: work("db", *rest, **named)))(1) == ("db", 1, "H")
+
+
+class Billing:
+    @decorator()
+    def method(self, hold: str, a: int) -> Any:
+        return self, hold, a
+
+    @decorator()
+    @classmethod
+    def above_classmethod(cls, hold: str, a: int) -> Any:
+        return cls, hold, a
+
+    @classmethod
+    @decorator()
+    def below_classmethod(cls, hold: str, a: int) -> Any:
+        return cls, hold, a
+
+    @decorator()
+    @staticmethod
+    def above_staticmethod(hold: str, a: int) -> Any:
+        return hold, a
+
+    @staticmethod
+    @decorator()
+    def below_staticmethod(hold: str, a: int) -> Any:
+        return hold, a
+
+
+def test_methods_and_their_run_are_bound() -> None:
+    billing = Billing()
+    assert inspect.ismethod(billing.method)
+    assert list(inspect.signature(billing.method).parameters) == ["a"]
+    assert billing.method(1) == Billing.method(billing, 1) == (billing, "H", 1)
+    for run in (billing.method.run(1), billing.method.run(billing, 1), Billing.method.run(billing, 1)):
+        assert run == ("name", (billing, "H", 1))
+    for owner in (billing, Billing):
+        assert owner.above_classmethod(1) == owner.below_classmethod(1) == (Billing, "H", 1)
+        assert owner.above_classmethod.run(1)[1] == (Billing, "H", 1)
+        assert owner.above_staticmethod.run(1)[1] == owner.below_staticmethod(1) == ("H", 1)
+
+
+def test_an_async_method_is_still_a_coroutine_function() -> None:
+    def decorate(fn: Any) -> Any:
+        decorated = Decorated(fn, "decorator", ("hold",), asynchronous=True)
+
+        async def call(*arguments: Any, **keywords: Any) -> Any:
+            return await decorated.call_async(arguments, keywords, hold="H")
+
+        return decorated.wrap(call, call)
+
+    class Service:
+        @decorate
+        async def work(self, hold: str, a: int) -> Any:
+            return hold, a
+
+    assert inspect.iscoroutinefunction(Service().work)
+    assert asyncio.run(Service().work.run(1)) == ("H", 1)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        lambda customer, region: f"{region}/{customer}",
+        lambda region, customer: f"{region}/{customer}",
+        lambda a, c, r: f"{r}/{c}",
+        lambda *arguments: f"{arguments[2]}/{arguments[1]}",
+    ],
+)
+def test_a_name_function_gets_the_same_values_however_they_are_passed(name: Name) -> None:
+    run = decorator(name)(lambda hold, amount, customer, region="eu": None).run
+    assert {run(5, 7)[0], run(5, 7, "eu")[0], run(customer=7, amount=5)[0]} == {"eu/7"}
+
+
+@pytest.mark.parametrize("name", ["c/{customer}", "c/{customer.id}", "c/{customer!r}", "c/%(customer)s", "c/{}"])
+def test_a_template_warns_and_stays_literal(name: str) -> None:
+    with pytest.warns(UserWarning, match="is not formatted") as caught:
+        assert decorator(name)(lambda customer: None).run(7)[0] == name
+    assert caught[0].filename == __file__
+
+
+def test_braces_that_name_no_parameter_do_not_warn() -> None:
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        decorator("{billing}/customer")(lambda customer: None)
+
+
+async def coroutine() -> None:
+    """Never runs."""
+
+
+def generator() -> Any:
+    yield
+
+
+async def async_generator() -> Any:
+    yield
+
+
+class AsyncObject:
+    async def __call__(self) -> None:
+        """Never runs."""
+
+
+DEFERRED = [coroutine, generator, async_generator, AsyncObject(), functools.partial(AsyncObject())]
+
+
+@pytest.mark.parametrize("fn", DEFERRED)
+def test_a_function_whose_body_would_not_run_is_rejected(fn: Any) -> None:
+    with pytest.raises(TypeError, match="is a coroutine or generator function, so hook would not run its body"):
+        check_sync(fn, "hook")
+    check_sync(passthrough(fn), "hook")
+    for check in (check_result, check_ignored):
+        result = passthrough(fn)()
+        with pytest.raises(TypeError, match="passed to hook returned"):
+            check(result, "hook")
+        assert not inspect.iscoroutine(result) or inspect.getcoroutinestate(result) == inspect.CORO_CLOSED
+
+
+def test_a_scheduled_task_is_accepted_only_where_the_result_is_ignored() -> None:
+    async def main() -> None:
+        task = asyncio.create_task(coroutine())
+        check_ignored(task, "hook")
+        check_ignored(concurrent.futures.Future(), "hook")
+        with pytest.raises(TypeError):
+            check_result(task, "job")
+        await task
+
+    asyncio.run(main())

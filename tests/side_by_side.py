@@ -6,6 +6,7 @@ What must not live here: what a test may start.
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,9 @@ _APART = (
     "tests/simulated/commits/",
     "tests/simulated/paxos/",
 )
+#: The tests of the conformance suite share one group for each entry point, so they stay together by entry point.
+_CONFORMANCE = "tests/real/conformance/"
+_ENTRY_POINT = re.compile(r"[\[-]on=((?:aio-)?\w+)")
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -39,6 +43,8 @@ def pytest_xdist_make_scheduler(config, log):
 
     class Scheduling(LoadScopeScheduling):
         def _split_scope(self, nodeid: str) -> str:
+            if nodeid.startswith(_CONFORMANCE) and (entry_point := _ENTRY_POINT.search(nodeid)):
+                return _CONFORMANCE + entry_point[1]
             return nodeid if nodeid.startswith(_APART) else nodeid.partition("::")[0]
 
     config.option.loadscopereorder = False

@@ -1,0 +1,1 @@
+"""The conformance suite: each behaviour of the public API, written once and run on every entry point."""

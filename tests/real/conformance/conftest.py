@@ -1,0 +1,230 @@
+"""Runs each test of this directory on every entry point of docs/entry-points.md.
+
+Markers:
+
+- `needs("feature")`: where the page lists the feature as unsupported, the test must raise `coord.Unsupported`.
+- `only_on(*names)`, `not_on(*names)`: for a difference that the page states. See `EntryPoint.matches` for the names.
+
+On `fork`, a test runs in a child that is forked after its fixtures were created. A test with the fixture `fork` starts
+in the parent instead, and continues in the child when it calls `fork()`.
+"""
+
+from __future__ import annotations
+
+import inspect
+import itertools
+import os
+import tempfile
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+import coord
+import coord.aio
+from conformance import deployment as deployments
+from conformance.blocking import Blocking, EventLoop
+from conformance.entry_points import ENTRY_POINTS, UNSUPPORTED
+from conformance.forking import Fork
+from coord.api.caller import caller_of
+from node.group import PATIENCE, until
+
+_PASSED = pytest.StashKey[bool]()
+_numbers = itertools.count()
+
+
+def pytest_configure(config):
+    config.addinivalue_line("markers", "needs(feature): the test must raise Unsupported where the feature is")
+    config.addinivalue_line("markers", "only_on(*entry_points): the behaviour is specific to these entry points")
+    config.addinivalue_line("markers", "not_on(*entry_points): the behaviour differs on these entry points")
+
+
+def pytest_generate_tests(metafunc):
+    if "entry" not in metafunc.fixturenames:
+        return
+    entries = ENTRY_POINTS
+    for marker, wanted in (("only_on", True), ("not_on", False)):
+        for mark in metafunc.definition.iter_markers(marker):
+            unknown = [name for name in mark.args if not any(entry.matches(name) for entry in ENTRY_POINTS)]
+            assert not unknown, f"{marker}: no such entry points: {unknown}"
+            entries = [entry for entry in entries if entry.matches(*mark.args) is wanted]
+    assert entries, f"{metafunc.definition.name} runs on no entry point"
+    metafunc.parametrize("entry", entries, ids=[f"on={entry.name}" for entry in entries])
+
+
+def pytest_collection_modifyitems(items):
+    """Order the suite by entry point, so that each group is started once."""
+    places = [place for place, item in enumerate(items) if item.path.parent == Path(__file__).parent]
+
+    def rank(item):
+        entry = getattr(item, "callspec", None) and item.callspec.params.get("entry")
+        return ENTRY_POINTS.index(entry) if entry else -1
+
+    for place, item in zip(places, sorted((items[place] for place in places), key=rank), strict=True):
+        items[place] = item
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem):
+    fixtures = pyfuncitem.funcargs
+    if "entry" not in fixtures:
+        return None
+    entry = fixtures["entry"]
+    test = partial(pyfuncitem.obj, **{name: fixtures[name] for name in inspect.signature(pyfuncitem.obj).parameters})
+    features = [UNSUPPORTED[mark.args[0]] for mark in pyfuncitem.iter_markers("needs")]
+    if any(entry.matches(*feature.entry_points) for feature in features):
+        pyfuncitem.user_properties.append(("unsupported", True))
+        test = partial(_expect_unsupported, test)
+    if entry.name == "fork" and "forker" in fixtures:
+        forker = fixtures["forker"]
+        forker.run(test if "fork" in fixtures else lambda: (forker.fork(), test()), fixtures["started"].close)
+    else:
+        test()
+    pyfuncitem.stash[_PASSED] = True
+    return True
+
+
+def _expect_unsupported(test):
+    with pytest.raises(coord.Unsupported):
+        test()
+
+
+@pytest.fixture(scope="package")
+def current():
+    """The deployment of the entry point whose tests are running, in a list."""
+    deployments = []
+    yield deployments
+    while deployments:
+        deployments.pop().close()
+
+
+@pytest.fixture
+def deployment(entry, current):
+    if current and current[0].entry != entry:
+        current.pop().close()
+    if not current:
+        with ExitStack() as on_error:
+            made = on_error.enter_context(deployments.deployment_for(entry))
+            made.start()
+            on_error.pop_all()
+        current.append(made)
+    return current[0]
+
+
+@pytest.fixture
+def forker(deployment):
+    return Fork(deployment)
+
+
+@pytest.fixture
+def adapt(entry):
+    """A function that gives a synchronous coordinator the interface of the entry point."""
+    if not entry.is_aio:
+        yield lambda coordinator: coordinator
+        return
+    loop = EventLoop()
+    yield lambda coordinator: loop.call(lambda: coord.aio.Coordinator(coordinator))
+    loop.close()
+
+
+@pytest.fixture
+def started(deployment, adapt, forker):
+    """Stops the coordinators of a test at its end, in the forked child too."""
+    with ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture
+def here(request, deployment, adapt, started):
+    """The coordinator under test: started, with an empty map.
+
+    A coordinator that runs a member is reused by the next test, unless the test stops it, fails, or leaves a lock, a
+    candidacy or an ephemeral key behind. So close watches, and stop `here` if other registrations would outlive the
+    test.
+    """
+    coordinator, parent = deployment.begin_test(), os.getpid()
+
+    def end():
+        if os.getpid() == parent:
+            deployment.end_test(coordinator, request.node.stash.get(_PASSED, False))
+        else:
+            coordinator.stop()
+
+    started.callback(end)
+    return adapt(coordinator)
+
+
+@pytest.fixture
+def cfg(here):
+    return here.config
+
+
+@pytest.fixture
+def connect(deployment, here, started):
+    """A function that returns one more coordinator of the group, by name. These are always synchronous."""
+    return lambda name: started.enter_context(deployment.connect(name))
+
+
+@pytest.fixture
+def other(connect):
+    """A second coordinator of the group."""
+    return connect("other")
+
+
+@pytest.fixture
+def prefix():
+    """A prefix that no other test uses. Lock-delays, registers and decisions outlive their test."""
+    return f"test-{next(_numbers)}/"
+
+
+@pytest.fixture
+def fork(entry, forker):
+    """A function that forks on the entry point `fork`, and returns in the child. Elsewhere it does nothing.
+
+    The parent keeps running, as the master of gunicorn does. It calls the optional argument before the child continues.
+    """
+    return forker.fork if entry.name == "fork" else lambda in_parent=None: None
+
+
+@pytest.fixture
+def lose_session(forker):
+    """A function that ends the session of a coordinator, and returns once the coordinator knows."""
+
+    def lose(coordinator):
+        loop = caller_of(coordinator.target.sync if isinstance(coordinator, Blocking) else coordinator).running_loop()
+        until(lambda: loop.engine.own.is_open, "a session")
+        lease = loop.engine.lease
+        forker.expire(lease.session)
+        loop.post(loop.engine.own.renew_now)
+        until(lambda: lease.ended, "the end of the session")
+
+    return lose
+
+
+@pytest.fixture
+def create(entry, deployment, adapt, started):
+    """A function that returns a coordinator of the entry point that is not started, in a new group of one.
+
+    It takes `options`, and other arguments that the entry point has, such as `healthcheck`.
+    """
+
+    def make(options=deployments.OPTIONS, **settings):
+        folder = started.enter_context(tempfile.TemporaryDirectory(dir=deployment.folder))
+        address = f"ipc://{folder}/c"
+        member = {"name": "c", "bind": address, "peers": {"c": address}, "options": options, "registry": None}
+        member["data_dir"] = None if entry.backend in ("single", "connect", "cache") else f"{folder}/data"
+        if entry.is_etcd:
+            made = coord.Client(deployment.etcd.address, group=Path(folder).name, options=options, **settings)
+        elif entry.backend in ("connect", "cache"):
+            started.enter_context(coord.Node(**member))
+            cache = deployments.CACHED if entry.backend == "cache" else ()
+            made = coord.Client(address, options=options, cache=cache, **settings)
+        else:
+            if entry.backend == "worker":
+                started.enter_context(coord.open(**member, process="first", timeout=PATIENCE))
+            made = deployments.create(entry.backend, member, **settings)
+        started.callback(made.stop)
+        return adapt(made)
+
+    return make

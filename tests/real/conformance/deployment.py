@@ -1,0 +1,215 @@
+"""Starts the group behind an entry point, and creates coordinators for it."""
+
+from __future__ import annotations
+
+import itertools
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from pathlib import Path
+
+import coord
+from conformance.entry_points import EntryPoint
+from coord.api.caller import caller_of
+from coord.cli.session import sessions
+from coord.control.client import ControlClient, control_address
+from coord.etcd import kv
+from coord.machine import commands
+from coord.raft.batch import encode_entry
+from coord.security.keys import generate
+from node.group import PATIENCE, STEADY, stand_now, until
+from on_etcd.servers import Etcd, soon
+from ports import free_port
+
+OPTIONS = replace(STEADY, heartbeat=0.15)
+#: What the `cache` entry point caches. Tests use keys both inside and outside these prefixes.
+CACHED = ("k", "p/a", "db/", "test-", "coord/")
+
+_RUN_MEMBER = """
+import sys, coord
+keys = coord.Keys.load({key!r}, {allowed!r})
+with coord.open(keys=keys, options=coord.{options!r}, **{arguments!r}):
+    print(flush=True)
+    sys.stdin.read()
+"""
+
+
+def create(backend: str, member: dict, **settings) -> coord.Coordinator:
+    """Return a coordinator that runs, or shares, the member with the arguments `member`. It is not started."""
+    if backend in ("single", "node", "process"):
+        return coord.Node(**member, mode="process" if backend == "process" else "thread", **settings)
+    mode = "process" if backend == "helper" else "auto"
+    return coord.open(**member, mode=mode, on_fork="attach" if backend == "fork" else "raise", lazy=True, **settings)
+
+
+class Deployment(ExitStack):
+    """What the tests of one entry point share. Each test has it to itself, and begins with an empty map."""
+
+    #: The data directory through which `coord` commands reach the group; None if they cannot.
+    data_dir: Path | None = None
+    #: The names of the members.
+    members: tuple[str, ...] = ()
+
+    def __init__(self, entry: EntryPoint) -> None:
+        super().__init__()
+        self.entry = entry
+        self.folder = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="coord")))
+
+    def start(self) -> None:
+        """Start what all tests share."""
+
+    def begin_test(self) -> coord.Coordinator:
+        """Return the started coordinator under test."""
+        raise NotImplementedError
+
+    def end_test(self, here: coord.Coordinator, reusable: bool) -> None:
+        here.stop()
+
+    def connect(self, name: str) -> coord.Coordinator:
+        """Return another started coordinator of the same group."""
+        raise NotImplementedError
+
+    def expire(self, session: int) -> None:
+        """End `session` now, as if the group had not heard from its owner for too long."""
+        raise NotImplementedError
+
+
+class SingleMember(Deployment):
+    """A new group of one, in memory, for each test."""
+
+    members = ("c",)
+
+    def begin_test(self):
+        self.address = f"ipc://{self.folder}/c"
+        self.node = coord.Node("c", bind=self.address, peers={"c": self.address}, options=OPTIONS, registry=None)
+        return self.node.start(PATIENCE)
+
+    def connect(self, name):
+        return coord.connect(self.address, name=name, options=OPTIONS, timeout=PATIENCE)
+
+    def expire(self, session):
+        _expire(self.node, session)
+
+
+class ThreeMembers(Deployment):
+    """A group with keys on TCP. Members a and b run in this process; the entry point decides who runs member c."""
+
+    members = ("a", "b", "c")
+
+    def start(self):
+        self.data_dir = self.folder / "c"
+        self.peers = {name: f"tcp://127.0.0.1:{free_port()}" for name in self.members}
+        lines = [f"member {name} {generate(str(self.folder / f'{name}.key'))}" for name in self.members]
+        lines.append(f"client * {generate(str(self.folder / 'client.key'))} admin")
+        (self.folder / "allowed").write_text("\n".join(lines) + "\n")
+        self.nodes = [self.enter_context(coord.Node(**self.arguments(name))) for name in "ab"]
+        # Starting a member takes too long to do it for each test, so its coordinator is reused.
+        self._kept = None
+        self.callback(lambda: self._kept and self._kept.stop())
+        if self.entry.runs_member:
+            self._kept = self._start_here()
+        elif self.entry.backend == "worker":
+            self._start_first_worker()
+        else:
+            self.enter_context(coord.Node(**self.arguments("c")))
+        until(self._elect, "a leader")
+
+    def arguments(self, name):
+        """Return the arguments of member `name`."""
+        place = {"bind": self.peers[name], "peers": self.peers, "data_dir": str(self.data_dir) if name == "c" else None}
+        return {"name": name, **place, "keys": self._keys(name), "options": OPTIONS, "registry": None}
+
+    def begin_test(self):
+        here = self._kept or self._start_here()
+        self._kept = here if self.entry.runs_member else None
+        config = self.nodes[0].config
+        while keys := config.keys(linearizable=True):
+            with config.transaction() as transaction:
+                for key in keys[:128]:
+                    transaction.delete(key)
+        assert here.wait_ready(PATIENCE)
+        assert here.config.keys(linearizable=True) == []
+        return here
+
+    def end_test(self, here, reusable):
+        if not (here is self._kept and reusable and self._is_idle(here)):
+            self._kept = None
+            here.stop()
+
+    def connect(self, name):
+        if self.entry.backend == "fork":  # it must work in the child too
+            return coord.open(**self.arguments("c"), process=name, on_fork="attach", timeout=PATIENCE)
+        return self._client(name, self.peers["a"]).start(PATIENCE)
+
+    def expire(self, session):
+        _expire(until(self._elect, "a leader"), session)
+
+    def _keys(self, name):
+        return coord.Keys.load(self.folder / f"{name}.key", self.folder / "allowed")
+
+    def _client(self, name, address, cache=()):
+        return coord.Client(address, name=name, keys=self._keys("client"), options=OPTIONS, cache=cache)
+
+    def _start_here(self):
+        backend = self.entry.backend
+        if backend in ("connect", "cache"):
+            return self._client("here", self.peers["c"], CACHED if backend == "cache" else ()).start(PATIENCE)
+        return create(backend, self.arguments("c")).start(PATIENCE)
+
+    def _start_first_worker(self):
+        arguments = {key: value for key, value in self.arguments("c").items() if key not in ("keys", "options")}
+        files = {"key": str(self.folder / "c.key"), "allowed": str(self.folder / "allowed")}
+        program = _RUN_MEMBER.format(arguments=arguments, options=OPTIONS, **files)
+        worker = subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        assert self.enter_context(worker).stdout.readline(), "the first worker did not start"
+
+    def _elect(self):
+        """Make a or b the leader, so that the restarts of c cause no elections."""
+        stand_now(self.nodes[0])
+        if self.nodes[0].cluster.leader() == "c":
+            with self._client("admin", self.peers["a"]) as client, suppress(coord.Unavailable):
+                client.cluster.transfer_leadership("a")
+        return next((node for node in self.nodes if node.status().role == "leader"), None)
+
+    def _is_idle(self, here):
+        """Return whether `here` still runs, and the test has left no lock, candidacy or ephemeral key behind."""
+        try:
+            here.config.get("k", linearizable=True)
+        except coord.ClosedError:
+            return False
+        with ControlClient(control_address(None, str(self.data_dir))) as client:
+            return not any(row["locks"] or row["waiting"] or row["keys"] for row in sessions(client))
+
+
+class EtcdServer(Deployment):
+    """One etcd, with a new group for each test."""
+
+    _groups = itertools.count()
+
+    def start(self):
+        # With room for the largest transaction of the API.
+        self.etcd = self.enter_context(Etcd(1, "--unsafe-no-fsync", "--max-txn-ops=257"))
+
+    def begin_test(self):
+        self.group = f"group-{next(self._groups)}"
+        return self.connect("here")
+
+    def connect(self, name):
+        return coord.connect(self.etcd.address, group=self.group, name=name, options=OPTIONS, timeout=PATIENCE)
+
+    def expire(self, session):
+        kv.revoke(self.etcd.gateway, session, soon())
+
+
+def deployment_for(entry: EntryPoint) -> Deployment:
+    kind = {"single": SingleMember, "etcd": EtcdServer}.get(entry.backend, ThreeMembers)
+    return kind(entry)
+
+
+def _expire(leader, session):
+    loop = caller_of(leader).running_loop()
+    core = loop.engine.core
+    entry = encode_entry(commands.expire_session(session, core.term))
+    assert loop.call(lambda: core.propose(loop.clock(), [entry]), PATIENCE), "the leader refused"

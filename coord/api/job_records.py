@@ -12,6 +12,7 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from coord.errors import ConfigurationError
+from coord.system.texts import plain
 
 #: What came of a call: `JobRun.outcome`.
 RAN, DONE, BUSY, RESTING, GIVEN_UP, NOT_NOW = "ran", "done", "busy", "resting", "given_up", "not_now"
@@ -72,6 +73,8 @@ def ended(record: dict[str, Any], state: str, error: str) -> dict[str, Any]:
 
 
 def check_key(key: object) -> str:
+    """Return the period key as a plain str. ConfigurationError if it is invalid."""
+    key = plain(key)
     if not isinstance(key, str) or not key or len(quote(key, safe="")) > _KEY_BYTES_MAX:
         raise ConfigurationError(
             f"key={key!r:.100}: expected a text that names the period, as '2026-12-20', of up to {_KEY_BYTES_MAX} bytes"

@@ -157,6 +157,23 @@ def test_who_is_cut_off_beyond_its_lease_can_note_nothing(group: Group) -> None:
     assert len(diary.runs) == 1
 
 
+def test_two_runs_in_one_process_have_their_own_state(group: Group) -> None:
+    """The first run loses its lock, and the same job object repeats the run before the first one has ended."""
+    node, holds = group.leader(), []
+
+    @node.once("report", key="monday")
+    def report(hold: coord.Hold) -> None:
+        holds.append(hold)
+        if len(holds) == 1:
+            group.lose_lock_now(node)
+            group.run(LOST)
+            assert report.run().outcome == "ran"
+
+    with pytest.raises(coord.LockLost):
+        report()
+    assert (state(node)["state"], state(node)["tries"]) == ("done", 2)
+
+
 def test_an_outage_at_the_end_is_waited_out(group: Group) -> None:
     node = group.leader()
     others = [other for other in group.running if other is not node]

@@ -1,0 +1,194 @@
+"""The steps of one call of a job, shared by `Coordinator.once` and `coord.aio`.
+
+A lock keeps a job's runs apart. The start and the end of a run are recorded in transactions that require the hold, so a
+worker that was paused beyond its lease cannot record anything. `coord.api.job_rules` decides what is recorded.
+"""
+
+from __future__ import annotations
+
+import threading
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from coord.api import job_rules
+from coord.api.config_map import ConfigMap
+from coord.api.hold import Hold, end_of, give_up
+from coord.api.job_records import BUSY, DONE, FAILED, LOCK, RAN, timestamp
+from coord.api.lock import Lock
+from coord.errors import (
+    ClosedError,
+    Conflict,
+    CoordError,
+    LockLost,
+    OutcomeUnknown,
+    QueueFull,
+    QuotaExceeded,
+    Unavailable,
+)
+from coord.system.logs import Log
+
+if TYPE_CHECKING:
+    from coord.api.caller import Caller, Jobs
+
+_log = Log("coord.jobs")
+
+#: Seconds that a new group may need before it grants locks.
+_READY_SECONDS = 1.0
+#: Seconds between attempts to record a success.
+_PAUSE_SECONDS = 1.0
+_TRANSIENT = (Unavailable, OutcomeUnknown, QueueFull, QuotaExceeded)
+
+
+class Run:
+    """One call of a job. The steps are: `is_done`; acquire the lock `lock_name`; `enter`; `begin`; the job's function;
+    `finish`. The caller does the two steps that may take arbitrarily long, on its thread or in its task.
+
+    Steps may run on different threads. Unless stated otherwise, they block until the group answers.
+    """
+
+    #: Both are set by `enter`. A restart of the coordinator replaces its `Jobs`, so the run keeps the one it is in.
+    _hold: Hold
+    _jobs: Jobs
+
+    def __init__(self, caller: Caller, period: job_rules.Period) -> None:
+        self.key = period.key
+        self.lock_name = LOCK + period.name
+        #: The value for `JobRun.outcome`, given the steps so far.
+        self.outcome = BUSY
+        self.caller = caller
+        self._period = period
+        self._config = ConfigMap(caller)
+        #: The record that `begin` has committed.
+        self._record: dict[str, Any] | None = None
+        #: A cancelled task calls `finish` while `begin` may be in flight on another thread.
+        self._beginning = threading.Lock()
+        #: The thread under which `stop` sees this run, from `enter` until `finish`.
+        self._thread: int | None = None
+
+    def is_done(self) -> bool:
+        """Return whether the period is known to be done, without taking the lock."""
+        done, update = job_rules.check_done(self._period, self._read)
+        if update is not None:
+            try:
+                self._commit(update, None)
+            except CoordError as error:
+                _log.info("Job %r, %r: its record is still set to expire: %s", self._period.name, self.key, error)
+        if done:
+            self.outcome = DONE
+        return done
+
+    def grace(self) -> float:
+        """After the lock was refused, return the seconds to wait for it nevertheless: a new group refuses even free
+        locks for a moment. 0 if the lock is in use."""
+        lock = Lock(self.caller, self.lock_name).describe()
+        return 0.0 if lock.holders or lock.waiting or lock.delay else _READY_SECONDS
+
+    def enter(self, hold: Hold) -> None:
+        """Take over `hold`, and make `stop` wait for this run. ClosedError if it is too late for that. Never blocks.
+        Call `finish` or `abandon` afterwards, even if this raises."""
+        self._hold, self._jobs = hold, self.caller.jobs
+        with self._jobs.condition:
+            if self._jobs.over:
+                raise ClosedError(f"Job {self._period.name!r} was not started, because the coordinator is stopping.")
+            self._thread = threading.get_ident()
+            self._jobs.threads.append(self._thread)
+
+    def move_to(self, thread: int | None) -> None:
+        """Record that the run now depends on `thread`, so that a `stop` on that thread does not wait for itself, and
+        one on any other thread waits. With None, `stop` no longer waits for the run. Never blocks."""
+        with self._jobs.condition:
+            if self._thread is None:
+                return
+            self._jobs.threads.remove(self._thread)
+            self._thread = thread
+            if thread is not None:
+                self._jobs.threads.append(thread)
+            self._jobs.condition.notify_all()
+
+    def begin(self) -> bool:
+        """Record the start of the run. Return False if the function must not be called."""
+        with self._beginning:
+            while True:
+                self._hold.check()
+                start = job_rules.begin(self._period, self._read, self.caller.name, timestamp())
+                if isinstance(start, str):
+                    self.outcome = start
+                    return False
+                with suppress(Conflict):
+                    self._commit(start.update, self._hold)
+                    self._record, self.outcome = start.record, RAN
+                    return True
+
+    def finish(self, error: BaseException | None) -> None:
+        """Record the end of the run if it has begun, and release the lock. `error` is the exception that ended it.
+
+        A failure gets one attempt to be recorded, and nothing is raised, because the caller is about to raise `error`.
+        A success is retried until the hold is lost, and then LockLost is raised.
+        """
+        with self._beginning:
+            try:
+                if self._record is not None and error is None:
+                    self._record_success(self._record)
+                elif self._record is not None:
+                    self._record_failure(self._record, repr(error))
+            finally:
+                self.move_to(None)
+                self._release()
+
+    def abandon(self) -> None:
+        """Release the lock in the background. The record stays "running", as after a crash. Never blocks."""
+        self.move_to(None)
+        give_up(self._hold)
+
+    def _record_success(self, record: dict[str, Any]) -> None:
+        now = timestamp()
+        while True:
+            try:
+                self._record_end(record, None, now)
+                return
+            except _TRANSIENT as problem:
+                _log.warning("Job %r, %r: its success is not recorded yet: %s", self._period.name, self.key, problem)
+            except LockLost:
+                # A lease that has run out becomes valid again if the session survives.
+                if end_of(self._hold):
+                    raise
+            self._hold.lost.wait(_PAUSE_SECONDS)
+
+    def _record_failure(self, record: dict[str, Any], error: str) -> None:
+        count(self.caller, FAILED)
+        try:
+            self._record_end(record, error, timestamp())
+        except CoordError as problem:
+            _log.warning("Job %r, %r: its failure could not be recorded: %s", self._period.name, self.key, problem)
+
+    def _record_end(self, record: dict[str, Any], error: str | None, now: float) -> None:
+        self._hold.check()
+        self._commit(job_rules.end(self._period, self._read, record, error, now), self._hold)
+
+    def _release(self) -> None:
+        try:
+            self._hold.release()
+        except CoordError as error:
+            _log.info("Job %r: the release of its lock is not confirmed: %s", self._period.name, error)
+            give_up(self._hold)
+
+    def _read(self, path: str, linearizable: bool) -> tuple[Any, int]:
+        entry = self._config.entry(path, linearizable=linearizable)
+        return (None, 0) if entry is None else (entry.value, entry.revision)
+
+    def _commit(self, update: job_rules.Update, hold: Hold | None) -> None:
+        with self._config.transaction() as transaction:
+            if hold is not None:
+                transaction.require(hold)
+            for path, revision in update.revisions.items():
+                transaction.require_revision(path, revision)
+            for put in update.puts:
+                transaction.put(put.key, put.value, ttl=put.ttl)
+
+
+def count(caller: Caller, outcome: str) -> None:
+    """Count a call of a job in the metrics."""
+    loop = caller.loop
+    if loop is not None:
+        loop.post(partial(loop.engine.counters.job_called, outcome))

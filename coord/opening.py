@@ -1,7 +1,4 @@
-"""`coord.open`: for hosts of several processes, which share one member of the group. Each has the whole interface.
-
-What must not live here: what it returns (`coord.runtime.shared`).
-"""
+"""`coord.open`: for hosts of several processes, which share one member of the group. Each has the whole interface."""
 
 from __future__ import annotations
 
@@ -9,17 +6,17 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal
 
-from coord.loading import await_parts, load_parts
+from coord.api.coordinator import Coordinator
+from coord.client import Client
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Unset
+from coord.options import Options
+from coord.peer_list import DnsName
+from coord.runtime.member_config import ALONE, MemberConfig
+from coord.runtime.shared import SharedBackend, Starter
+from coord.security.keys import Keys
+from coord.system import shutdown
 
-if TYPE_CHECKING:  # and at run time from `load_parts` on
-    from coord.client import Client
-    from coord.options import Options
-    from coord.peer_list import DnsName
-    from coord.runtime.shared import Opened
-    from coord.security.keys import Keys
-
-if TYPE_CHECKING:  # and never at run time: it loads prometheus_client
+if TYPE_CHECKING:  # it loads prometheus_client
     from coord.metrics.collector import Registry
 
 
@@ -68,13 +65,60 @@ def open(
 
     Raises the errors of a `Node`; Unavailable if no process of this host serves the member within `timeout` seconds.
     """
-    load_parts()
-    member: dict[str, Any] = {"bind": bind, "advertise": advertise, "peers": peers, "group": group, "keys": keys}
-    member |= {"seeds": seeds, "expect": expect, "join": join, "leave_on_stop": leave_on_stop, "mode": mode}
-    member |= {"options": options, "registry": registry, "metrics": metrics, "insecure": insecure}
-    own: dict[str, Any] = {"healthcheck": healthcheck, "cache": cache, "on_fork": on_fork, "process": process}
-    opened = Opened(name, data_dir=data_dir, stop_on_sigterm=stop_on_sigterm, **own, **member)
-    return opened.start_later() if lazy else opened.start(timeout)
+    opened = Opened(
+        name,
+        data_dir=data_dir,
+        bind=bind,
+        advertise=advertise,
+        peers=peers,
+        group=group,
+        options=options,
+        keys=keys,
+        registry=registry,
+        metrics=metrics,
+        insecure=insecure,
+        healthcheck=healthcheck,
+        expect=expect,
+        join=join,
+        seeds=seeds,
+        leave_on_stop=leave_on_stop,
+        cache=cache,
+        on_fork=on_fork,
+        mode=mode,
+        lazy=lazy,
+        stop_on_sigterm=stop_on_sigterm,
+        process=process,
+    )
+    return opened if lazy else opened.start(timeout)
 
 
-await_parts(globals())
+class Opened(Client):
+    """The client that `open` returns. The constructor starts nothing."""
+
+    def __init__(
+        self,
+        name: str | None = None,
+        *,
+        options: Options | None = None,
+        healthcheck: Callable[[], object] | None = None,
+        cache: Sequence[str] = (),
+        on_fork: Literal["raise", "attach"] = "raise",
+        mode: Literal["auto", "thread", "process"] = "auto",
+        lazy: bool = False,
+        stop_on_sigterm: bool = False,
+        process: str | None = None,
+        **member: Any,
+    ) -> None:
+        """The arguments are those of `open`, except `timeout`."""
+        config = MemberConfig(name=name, options=options or Options(), **member)
+        shutdown.exit_on_sigterm(stop_on_sigterm)
+        Coordinator.__init__(self, Starter("", config.group, config.options, self.status))
+        self._backend = backend = SharedBackend(
+            self, config, mode=mode, healthcheck=healthcheck, cache=cache, on_fork=on_fork, process=process
+        )
+        self._config = backend.config
+        if lazy:
+            backend.start_later()
+
+    def __repr__(self) -> str:
+        return f"coord.open({self._config.name or ALONE!r}, data_dir={self._config.data_dir!r}, group={self.group!r})"

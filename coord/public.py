@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-# `coord.loading` knows it as a text only, and tools that freeze a program look for statements.
-import coord.parts  # noqa: F401
 from coord.api.config_map import ABSENT, ConfigMap, Transaction
 from coord.api.config_writes import Entry
 from coord.api.coordinator import Coordinator

@@ -1,12 +1,13 @@
 """Shows a node's metrics and health where its settings say, if anywhere.
 
-What must not live here: the metrics themselves (`coord.metrics.collector`). The modules for them are imported only when
-metrics are wanted, so that other processes do not pay for them.
+prometheus_client is imported only when metrics are wanted. It reads `PROMETHEUS_MULTIPROC_DIR` and loads `ssl` at
+import, so the application must be able to set that variable, or apply gevent's patches, after `import coord`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cache
 from typing import TYPE_CHECKING
 
 from coord.errors import ConfigurationError
@@ -41,14 +42,33 @@ def parse_site(metrics: int | str | None) -> Address | None:
         ) from None
 
 
-def load(registry: Registry | Unset | None, site: Address | None) -> None:
-    """Import what `expose` needs for the same arguments. For processes that may call it much later: by then a
-    deployment may have replaced the package."""
-    with _importing.lock:
-        if registry is not None or site is not None:
+def load(registry: Registry | Unset | None, site: Address | None) -> bool:
+    """Import what `expose` needs for the same arguments, and return whether there will be metrics. A process that may
+    call `expose` much later calls this first, because a deployment may have replaced the package by then.
+
+    Raises ConfigurationError if the application asked for metrics and the modules cannot be imported.
+    """
+    if registry is None and site is None:
+        return False
+    try:
+        with _importing.lock:
             from coord.metrics import collector, multiprocess  # noqa: F401
-        if site is not None:
-            from coord.metrics import http  # noqa: F401
+
+            if site is not None:
+                from coord.metrics import http  # noqa: F401
+    except (ImportError, OSError) as error:
+        failure = f"Cannot load the metrics ({error})."
+        remedy = "Import coord.metrics.http and coord.metrics.multiprocess before the process loses access to them."
+        if site is not None or not isinstance(registry, Unset):
+            raise ConfigurationError(f"{failure} Nothing was started. {remedy}") from error
+        _warn_once(f"{failure} The member runs without metrics. {remedy}")
+        return False
+    return True
+
+
+@cache
+def _warn_once(message: str) -> None:
+    _log.warning("%s", message)
 
 
 def expose(
@@ -56,7 +76,7 @@ def expose(
 ) -> Callable[[], None]:
     """Show `source` in `registry` (None: in none) until the returned function is called. With a `site`, also serve
     `health` and everything in the registry there. Raises ConfigurationError if the address is taken."""
-    if registry is None and site is None:
+    if not load(registry, site):
         return _nothing
     from coord.metrics import collector, multiprocess
 

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 import zmq
+from zmq.utils import z85
 
 from coord.errors import ConfigurationError
 from coord.transports.base import NAMELESS, Arrival
@@ -59,16 +60,12 @@ class Keyring(Protocol):
 
 def new_secret() -> bytes:
     """The secret half of a new key pair."""
-    from zmq.utils import z85
-
     _require_curve()
     return z85.decode(zmq.curve_keypair()[1])
 
 
 def public_of(secret: bytes) -> bytes:
     """The public half that goes with this secret."""
-    from zmq.utils import z85
-
     _require_curve()
     return z85.decode(zmq.curve_public(z85.encode(secret)))
 

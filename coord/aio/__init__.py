@@ -54,7 +54,7 @@ from coord.machine import commands
 from coord.machine.replies import intent_in
 from coord.machine.values import Value
 from coord.member.replica import member_of
-from coord.runtime.shared import Opened
+from coord.opening import Opened
 from coord.system.event_loops import Interruption, Landing, this_task
 from coord.system.threads import fresh
 
@@ -121,18 +121,18 @@ class Coordinator:
 
     async def start(self, timeout: float = 30.0) -> Coordinator:
         """As `coord.Node.start`."""
-        starting = asyncio.ensure_future(self.call(self.sync.start, timeout))  # type: ignore[attr-defined]
+        starting = asyncio.ensure_future(self.call(self.sync.start, timeout))
         try:
             await asyncio.shield(starting)
         except asyncio.CancelledError:
             # The start may still succeed, so stop it when it is done.
-            starting.add_done_callback(lambda done: self._threads.submit(self.sync.stop))  # type: ignore[attr-defined]
+            starting.add_done_callback(lambda done: self._threads.submit(self.sync.stop))
             raise
         return self
 
     async def stop(self, timeout: float = 5.0) -> None:
         """As `coord.Node.stop`, which goes on even if this is cancelled."""
-        await asyncio.shield(self.call(self.sync.stop, timeout))  # type: ignore[attr-defined]
+        await asyncio.shield(self.call(self.sync.stop, timeout))
         self._threads.shutdown(wait=False)
 
     async def __aenter__(self) -> Coordinator:

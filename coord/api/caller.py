@@ -8,10 +8,10 @@ from __future__ import annotations
 import itertools
 import os
 import threading
-from collections.abc import Callable, MutableSet
+from collections.abc import Callable, Mapping, MutableSet
 from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import Any, NoReturn, Protocol
+from typing import Any, Literal, NoReturn, Protocol
 
 from coord.api.config_writes import check_revision
 from coord.api.status import Status
@@ -20,12 +20,14 @@ from coord.engine.loop import Loop
 from coord.engine.proposals import EXPIRED, WITHDRAWN, Maker, Proposal
 from coord.engine.reads import Read
 from coord.engine.view import Reader, View
-from coord.errors import ClosedError, CoordError, ForkedError, OutcomeUnknown, QueueFull, Unavailable
+from coord.errors import ClosedError, CoordError, ForkedError, OutcomeUnknown, QueueFull, Unavailable, Unsupported
 from coord.machine.commands import WINDOW
 from coord.machine.replies import DENIED, intent_in
 from coord.options import Options
 from coord.system import forks
 from coord.system.threads import fresh
+
+Feature = Literal["cluster", "registers", "transactions"]
 
 
 class Completable(Protocol):
@@ -63,6 +65,8 @@ class Caller:
         self.options = options
         self.default_timeout = options.default_timeout
         self.status = status
+        #: Features that the backend lacks, each with the message of its error.
+        self.unsupported: Mapping[Feature, str] = {}
         self.rename(name, owner if owner is not None else name)
         self._at_each_start: list[Callable[[Loop], None]] = []
         self.reset()
@@ -144,6 +148,11 @@ class Caller:
             "has no background thread; nothing was sent. Have coord.open(..., on_fork='attach') do it, or start one in "
             "each child: gunicorn has the hook post_fork for that, Celery worker_process_init"
         )
+
+    def require(self, feature: Feature) -> None:
+        """Raise Unsupported if the backend lacks `feature`."""
+        if feature in self.unsupported:
+            raise Unsupported(self.unsupported[feature])
 
     def deadline(self, loop: Loop, timeout: float | None) -> float:
         return loop.clock() + self._seconds(timeout)

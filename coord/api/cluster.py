@@ -34,6 +34,7 @@ class Cluster:
 
     def members(self) -> list[Member]:
         """All members, by name."""
+        self._caller.require("cluster")
         return list(self._caller.status().members)
 
     def leader(self) -> str | None:
@@ -99,6 +100,7 @@ class Cluster:
         `session`: as in `lock.describe().holders`. Blocks until the group knows of it. A client needs the right
         `admin`. Errors as for `config.put`, but a full config map does not refuse it.
         """
+        self._caller.require("cluster")
         ConfigMap(self._caller).put(ending_key(session), True, ttl=_ENDING_SECONDS, timeout=timeout)
 
     # -- who leads
@@ -125,6 +127,7 @@ class Cluster:
 
     def _view(self) -> View:
         """The view to ask through. ClosedError or ForkedError if this coordinator does not run."""
+        self._caller.require("cluster")
         self._caller.running_loop().check()
         return self._caller.view
 

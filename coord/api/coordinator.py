@@ -1,44 +1,40 @@
-"""The coordinator: a user's handle on a group, which makes all other handles.
-
-What must not live here: how a member runs (`coord.node`, `coord.engine.loop`), how a call waits (`coord.api.caller`),
-what one kind of handle offers (`coord.api.config_map`, `coord.api.cluster`).
-"""
+"""The coordinator: a user's handle on a group, which makes all other handles."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from types import TracebackType
+from typing import Any, Literal, TypeVar, overload
 
+from coord.api import election as elections
+from coord.api import lock as locks
+from coord.api import once as jobs
+from coord.api import register as registers
+from coord.api.backend import Backend
+from coord.api.caller import Caller
+from coord.api.checks import patience
+from coord.api.cluster import Cluster
+from coord.api.config_map import ConfigMap
+from coord.api.election import Election
+from coord.api.lock import Lock
+from coord.api.once import Job
+from coord.api.recipes.barrier import Barrier, DoubleBarrier
+from coord.api.recipes.counter import Counter
+from coord.api.recipes.party import Party
+from coord.api.register import Decisions, Register
+from coord.api.session import Session
+from coord.api.status import Status
+from coord.api.transactions.registry import Transactions
+from coord.api.transactions.three_phase import ThreePhaseTransaction
+from coord.api.transactions.transaction import DistributedTransaction
 from coord.errors import ClosedError, ConfigurationError
-from coord.loading import await_parts, load_parts
-
-if TYPE_CHECKING:  # and at run time from `load_parts` on
-    from coord.api import election as elections
-    from coord.api import lock as locks
-    from coord.api import once as jobs
-    from coord.api import register as registers
-    from coord.api.caller import Caller
-    from coord.api.checks import patience
-    from coord.api.cluster import Cluster
-    from coord.api.config_map import ConfigMap
-    from coord.api.election import Election
-    from coord.api.lock import Lock
-    from coord.api.once import Job
-    from coord.api.recipes.barrier import Barrier, DoubleBarrier
-    from coord.api.recipes.counter import Counter
-    from coord.api.recipes.party import Party
-    from coord.api.register import Decisions, Register
-    from coord.api.session import Session
-    from coord.api.status import Status
-    from coord.api.transactions.registry import Transactions
-    from coord.api.transactions.three_phase import ThreePhaseTransaction
-    from coord.api.transactions.transaction import DistributedTransaction
-    from coord.health import Health
-    from coord.options import Options
-
+from coord.health import Health
+from coord.options import Options
+from coord.system import forks
 
 T = TypeVar("T")
+CoordinatorT = TypeVar("CoordinatorT", bound="Coordinator")
 
 
 class Coordinator:
@@ -50,10 +46,11 @@ class Coordinator:
 
     def __init__(self, caller: Caller | None = None) -> None:
         """A `Node` or a `Client` gives its caller. Without one, this is a coordinator that is never started."""
-        load_parts()
+        forks.set_hooks()
         if caller is None:
             caller = Caller("", "coord", Options(), self.status)
         self._caller = caller
+        self._backend: Backend | None = None
         self.config = ConfigMap(caller)
         self.cluster = Cluster(caller)
         self.session = Session(caller)
@@ -82,14 +79,52 @@ class Coordinator:
     def default_timeout(self, seconds: float) -> None:
         self._caller.default_timeout = seconds
 
+    def start(self: CoordinatorT, timeout: float = 30.0) -> CoordinatorT:
+        """Start the background thread and return this coordinator. Raises Unavailable after `timeout` seconds.
+
+        A `Node` opens its data directory, recovers and listens. It does not wait for other members: each later call
+        does, within its own timeout. A group of one is ready on return. Raises ConfigurationError, IdentityError or
+        StorageError.
+
+        A `Client` attaches to a member. Its Unavailable lists the addresses tried and why each one failed. Raises
+        IdentityError if the members belong to another group, and AuthenticationError if either side rejects the other's
+        key. The client of `coord.open` also raises the errors of a `Node`.
+        """
+        backend_of(self).start(timeout)
+        return self
+
+    def stop(self, timeout: float = 5.0) -> None:
+        """Resign from elections, end the session and close all connections. A member that runs in this process hands
+        over its leadership and stops; with `coord.open`, another process of the host takes the member over.
+
+        Idempotent. Returns within about `timeout` seconds. Waiting calls raise an error, and later calls raise
+        `ClosedError`. Locks that are still held are released, so first stop the work that they protect.
+        """
+        backend_of(self).stop(timeout)
+
+    def __enter__(self: CoordinatorT) -> CoordinatorT:
+        if self._caller.loop is None:
+            self.start()
+        self._caller.running_loop().check()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.stop()
+
     def status(self) -> Status:
-        """What this coordinator knows of itself and its group now. May block for a turn of the background thread;
-        Unavailable after `default_timeout`."""
-        raise AssertionError("a coordinator says how")
+        """Return the state of this coordinator and its group. Raises Unavailable after `default_timeout`.
+
+        A member reports its own state. A client reports the state of the member that it is attached to, with its own
+        `name`, `loop_lag` and `started_at` and the role "client". With `coord.open`, the process that runs the member
+        reports the member's role. On etcd, the indexes are etcd's revision, and there is no leader or member list.
+        """
+        return backend_of(self).status()
 
     def health(self) -> Health:
         """Checks for probes: `alive()`, `ready()` and `leads()` return "" or why not, within about a second."""
-        raise AssertionError("a coordinator says how")
+        return backend_of(self).health()
 
     def wait_ready(self, timeout: float | None = None) -> bool:
         """Wait until this coordinator can use the group: a leader is known, plain reads are up to date, and the group
@@ -134,6 +169,8 @@ class Coordinator:
             the config map takes no part. ConfigurationError if they cannot.
         timeout: seconds for which its first `enlist`, and its commit, wait for the group; None: `default_timeout`.
         """
+        if protocol != "2pc" or participants:
+            self._caller.require("transactions")
         if protocol == "3pc":
             return ThreePhaseTransaction(self._caller, self.transactions, participants, timeout)
         if protocol != "2pc" or participants:
@@ -144,11 +181,13 @@ class Coordinator:
 
     def register(self, name: str) -> Register:
         """A handle on one value that can be read and written while the group has no leader. Sends nothing yet."""
+        self._caller.require("registers")
         return Register(self._caller, name)
 
     def registers(self, prefix: str = "", *, decisions: bool = False, timeout: float | None = None) -> list[str]:
         """The names of the registers, or of the `decisions`, with `prefix`, in order. Asks a majority page by page, so
         writes under way may show or not."""
+        self._caller.require("registers")
         return registers.names(self._caller, prefix, decisions, timeout)
 
     def decide(self, name: str, value: Any, *, ttl: float | None = None, timeout: float | None = None) -> Any:
@@ -158,15 +197,18 @@ class Coordinator:
         ttl: if this proposal wins, the decision is removed after this many seconds, at least 0.1, and never earlier.
             With None, it stays until `forget`, and each process caches a value of up to 4 KiB for a minute.
         """
+        self._caller.require("registers")
         return self._decisions.decide(name, value, timeout, ttl)
 
     def decided(self, name: str, default: Any = None, *, timeout: float | None = None) -> Any:
         """The value that is decided for `name`, or `default`. Proposes nothing."""
+        self._caller.require("registers")
         return self._decisions.decided(name, default, timeout)
 
     def forget(self, name: str, *, timeout: float | None = None) -> bool:
         """Remove a decision; True if there was one. Other processes may go on answering with it for a minute, so do not
         use the name again before that."""
+        self._caller.require("registers")
         return self._decisions.forget(name, timeout)
 
     # -- locks and elections
@@ -363,4 +405,13 @@ class Coordinator:
         return Counter(self._caller, name, default)
 
 
-await_parts(globals())
+def backend_of(coordinator: Coordinator) -> Backend:
+    """Return the coordinator's backend. Raises ClosedError for a bare `Coordinator()`, which has none."""
+    if coordinator._backend is None:
+        raise ClosedError("This coordinator has no group. Create one with coord.open, coord.connect or coord.Node.")
+    return coordinator._backend
+
+
+def set_backend(coordinator: Coordinator, backend: Backend) -> None:
+    """Give a coordinator that is not running its backend."""
+    coordinator._backend = backend

@@ -18,9 +18,9 @@ from coord.cli.control import add_node_arguments, add_timeout, client_of, second
 from coord.cli.output import complain, print_json, printable
 from coord.control.errors import OK, TIMEOUT, USAGE, CommandError, exit_code
 from coord.errors import CoordError
-from coord.loading import load_etcd
 from coord.machine.commands import CLOSED, HANDED_OVER, OPEN
 from coord.machine.move import Progress
+from coord.runtime.extras import loading_etcd
 from coord.system.clock import clock
 
 if TYPE_CHECKING:
@@ -179,8 +179,8 @@ class _Mover:
 
     def _target(self) -> Target:
         # Only now: it needs an extra, and completion imports every command.
-        load_etcd()
-        from coord.cli.move_target import Target
+        with loading_etcd():
+            from coord.cli.move_target import Target
 
         return Target(self._args.to or self._seen.to, self.group, self._args.timeout)
 

@@ -20,7 +20,8 @@ from coord.contrib import systemd
 from coord.control.client import control_address
 from coord.control.errors import FAILED, OK
 from coord.errors import CoordError
-from coord.node import Node, take_commands_at
+from coord.node import Node
+from coord.runtime.member import take_commands_at
 from coord.security.keys import Keys
 from coord.transports.address import Address
 

@@ -10,6 +10,7 @@ import shutil
 import tempfile
 from contextlib import ExitStack
 
+from coord.api.coordinator import set_backend
 from coord.client import Client
 from coord.control.client import ControlClient
 from coord.control.listener import Listener, address_in
@@ -17,6 +18,7 @@ from coord.control.server import ControlServer
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError
 from coord.remote.engine import Remote
+from coord.runtime.client import ClientBackend
 from coord.security.keys import Keys
 from coord.system.texts import split_list
 
@@ -24,7 +26,7 @@ from coord.system.texts import split_list
 _START_SECONDS, _END_SECONDS = 10.0, 1.0
 
 
-class _UnwatchedClient(Client):
+class _UnwatchedBackend(ClientBackend):
     """A client whose death no member can see: its locks end with its lease, and by then what it runs has been killed.
     Seen dead, it would lose them at once, while its programs may still run."""
 
@@ -45,7 +47,10 @@ class Attached(ControlClient):
             directory = tempfile.mkdtemp(prefix="coord-")
             stack.callback(shutil.rmtree, directory, ignore_errors=True)
             keys = None if key is None else Keys.load(key, allowed)
-            client = _UnwatchedClient(split_list(endpoints), group=group or "coord", keys=keys).start(_START_SECONDS)
+            addresses = split_list(endpoints)
+            client = Client(addresses, group=group or "coord", keys=keys)
+            set_backend(client, _UnwatchedBackend(client, addresses, name=None, keys=keys))
+            client.start(_START_SECONDS)
             stack.callback(client.stop)
             server = ControlServer(client, Listener(address_in(directory)))
             stack.callback(server.close, _END_SECONDS)

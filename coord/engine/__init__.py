@@ -2,5 +2,5 @@
 
 from coord.system.platforms import check_platform
 
-# `coord.aio`, `coord.contrib` and `coord.testing` import the engine directly, without `coord.loading`.
+# On Windows `import coord` skips the engine, but `coord.aio`, `coord.contrib` and `coord.testing` import it.
 check_platform()

@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 from urllib.parse import unquote
 from weakref import WeakKeyDictionary
 
-from coord.api.caller import Caller
+from coord.api.caller import Caller, Feature
 from coord.api.config_writes import Entry, entry_of
 from coord.api.remote_view import is_possible
 from coord.engine.loop import Loop
@@ -37,26 +37,32 @@ _NANOSECONDS = 1_000_000_000
 _LOOK_SECONDS = 0.1
 
 
-def refuse(what: str, instead: str) -> Callable[..., NoReturn]:
-    """A function, or a method, that raises Unsupported."""
+#: The features that etcd lacks, each with the message of its error.
+UNSUPPORTED: dict[Feature, str] = {
+    "cluster": "on etcd there is no `cluster`; nothing was done; manage etcd's members with etcdctl",
+    "registers": (
+        "on etcd there is no register or decision; nothing was done; use config.compare_and_set or config.setdefault"
+    ),
+    "transactions": (
+        "on etcd there is no transaction with participants; nothing was done; config.transaction() changes the config "
+        "map alone"
+    ),
+}
 
-    def call(*arguments: Any, **keywords: Any) -> NoReturn:
-        raise Unsupported(f"on etcd there is no {what}; nothing was done; {instead}")
 
-    return call
+def _refusal(feature: Feature) -> Callable[..., NoReturn]:
+    def refuse(*arguments: Any, **keywords: Any) -> NoReturn:
+        raise Unsupported(UNSUPPORTED[feature])
 
-
-NO_CLUSTER = refuse("`cluster`", "manage etcd's members with etcdctl")
-NO_REGISTERS = refuse("register or decision", "use config.compare_and_set or config.setdefault")
-NO_COMMITS = refuse("transaction with participants", "config.transaction() changes the config map alone")
+    return refuse
 
 
 class EtcdView:
     """Implements `coord.engine.view.View`."""
 
-    history = transfer = change = NO_CLUSTER
-    stem = transaction = transactions = await_decision = NO_COMMITS
-    operate = NO_REGISTERS
+    history = transfer = change = _refusal("cluster")
+    stem = transaction = transactions = await_decision = _refusal("transactions")
+    operate = _refusal("registers")
 
     def __init__(self, caller: Caller, loop: Loop, gateway: Gateway, layout: Layout) -> None:
         self._caller, self._loop = caller, loop

@@ -16,7 +16,7 @@ import threading
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, fields
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import Any, BinaryIO
 
 import msgpack
 
@@ -24,17 +24,15 @@ import coord.errors as errors
 from coord.api.status import Member, Status
 from coord.engine.counters import Counters, Durations
 from coord.errors import ClosedError, ConfigurationError, CoordError, Unavailable
-from coord.metrics.default_registry import GLOBAL_REGISTRY
 from coord.metrics.register import expose
 from coord.options import Options
 from coord.peer_list import DnsName
+from coord.runtime.member import Source
+from coord.runtime.member_config import MemberConfig
 from coord.security.keys import Keys
 from coord.system import forks
 from coord.system.processes import this_process
 from coord.system.threads import Event
-
-if TYPE_CHECKING:
-    from coord.node import Source
 
 #: Seconds that the process may take to stop beyond the timeout it was given.
 _SLACK = 2.0
@@ -45,8 +43,6 @@ START, STOP, REPORT = "start", "stop", "report"
 LOADED, READY, FAILED, ENDED, LOG, REPORTED = "loaded", "ready", "failed", "ended", "log", "reported"
 #: What that process runs: it looks for modules where the host does, in the same order.
 _START = "import sys; sys.path[:] = sys.argv[1:]; from coord.runtime.helper_main import main; sys.exit(main())"
-#: Arguments of `coord.Node` that stay in the host's process.
-_KEPT = ("registry", "healthcheck")
 
 
 def _interpreter() -> str:
@@ -96,29 +92,26 @@ def rebuild(kind: str, text: str, number: int, name: str) -> CoordError:
     return error
 
 
-def to_row(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """The arguments of `coord.Node`, as msgpack can carry them."""
-    row = {name: value for name, value in arguments.items() if value is not None and name not in _KEPT}
-    if "options" in row:
-        row["options"] = asdict(row["options"])
-    if "keys" in row:
-        row["keys"] = row["keys"].to_row()
-    if isinstance(row.get("peers"), DnsName):
-        row["peers"] = asdict(row["peers"])
+def to_row(config: MemberConfig) -> dict[str, Any]:
+    """Encode `config` for msgpack, without the registry, which stays in the application's process."""
+    row = {field.name: getattr(config, field.name) for field in fields(config) if field.name != "registry"}
+    row["options"] = asdict(config.options)
+    if config.keys is not None:
+        row["keys"] = config.keys.to_row()
+    if isinstance(config.peers, DnsName):
+        row["peers"] = asdict(config.peers)
         row["dns"] = True
     return row
 
 
-def from_row(row: dict[str, Any]) -> dict[str, Any]:
-    """The reverse of `to_row`."""
-    arguments = dict(row)
-    if "options" in row:
-        arguments["options"] = Options(**row["options"])
-    if "keys" in row:
+def from_row(row: dict[str, Any]) -> MemberConfig:
+    """Decode the result of `to_row`."""
+    arguments: dict[str, Any] = {**row, "options": Options(**row["options"]), "registry": None}
+    if row["keys"] is not None:
         arguments["keys"] = Keys.from_row(row["keys"])
     if arguments.pop("dns", False):
         arguments["peers"] = DnsName(**row["peers"])
-    return arguments
+    return MemberConfig(**arguments)
 
 
 def report(source: Source) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -148,13 +141,13 @@ def read_report(status: dict[str, Any], counted: dict[str, Any]) -> tuple[Status
 class Helper:
     """The member's process, for the process that starts it; `coord.runtime.host` uses it like a `HostMember`."""
 
-    def __init__(self, name: str, attach: str, arguments: Mapping[str, Any]) -> None:
+    def __init__(self, name: str, attach: str, config: MemberConfig) -> None:
         """The arguments are those of a `HostMember`, already checked."""
         self.name = name
-        self.group = arguments.get("group", "coord")
-        self._registry = arguments.get("registry", GLOBAL_REGISTRY)
+        self.group = config.group
+        self._registry = config.registry
         self._unexpose: Callable[[], None] | None = None
-        self._row = {"attach": attach, **to_row(arguments)}
+        self._row = attach, to_row(config)
         self._process: subprocess.Popen[bytes] | None = None
         self._loaded, self._answered, self._over = Event(), Event(), Event()
         self._error: CoordError | None = None
@@ -181,7 +174,7 @@ class Helper:
         """As `coord.Node.start`, and with its errors."""
         if self._process is None:
             self._begin()
-        self._tell(START, tuple(this_process() or ()), timeout, self._row)
+        self._tell(START, tuple(this_process() or ()), timeout, *self._row)
         if not self._answered.wait(timeout):
             self.stop(0.0)
             raise Unavailable(f"the process of member {self.name!r} was not ready within {timeout:g} s")

@@ -71,9 +71,9 @@ def main() -> int:
     order = following()
     if order is None or order[0] == STOP:
         return 0
-    _, parent, timeout, row = order
+    _, parent, timeout, attach, row = order
     try:
-        member = HostMember(**from_row(row), registry=None)
+        member = HostMember(attach, from_row(row))
         member.start(timeout)
     except Exception as error:
         speaker.say(FAILED, *describe(error))

@@ -15,16 +15,18 @@ import os
 import random
 import threading
 from collections.abc import Callable
-from typing import Any
 
+from coord.api.caller import Caller
+from coord.api.coordinator import Coordinator, set_backend
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError, IdentityError, Unavailable
 from coord.member.replica import Replica
 from coord.member.worker_versions import WorkerVersions
 from coord.metrics.register import load
-from coord.node import Node, Source
 from coord.remote.member_selector import REST_MAX, REST_MIN, MemberSelector
 from coord.runtime.helper import Helper
+from coord.runtime.member import MemberBackend, Source
+from coord.runtime.member_config import ALONE, MemberConfig
 from coord.storage.directory import (
     LOCK,
     DamagedIdentity,
@@ -71,17 +73,18 @@ _MOVE_SECONDS = 2.0
 _START_SECONDS = 60.0
 
 
-class HostMember(Node):
+class HostMember(MemberBackend):
     """The member, in the process that runs it. It also serves the other processes of its host."""
 
-    def __init__(self, attach: str, **arguments: Any) -> None:
-        """attach: ipc address for those processes. The other arguments are those of `Node`."""
-        super().__init__(**arguments)
+    def __init__(self, attach: str, config: MemberConfig) -> None:
+        """attach: ipc address for those processes."""
+        super().__init__(Coordinator(Caller(config.name or ALONE, config.group, config.options, self.status)), config)
+        set_backend(self.coordinator, self)
         self._attach = attach
         self._directory: DataDirectory | None = None
 
     def _transport(self) -> Transport:
-        return ZeroMQTransport(self._bind, attach=self._attach, **self._transport_settings())
+        return ZeroMQTransport(self.config.bind, attach=self._attach, **self._transport_settings())
 
     def _build(self, loop: Loop, rng: random.Random, directory: DataDirectory | None) -> Replica:
         replica = super()._build(loop, rng, directory)
@@ -106,7 +109,7 @@ class HostMember(Node):
 
     def prepare(self) -> None:
         """Import what is still missing for `start`, which another thread may call at any time from now on."""
-        load(self._registry, self._site)
+        load(self.config.registry, self._site)
 
     @property
     def begun(self) -> bool:
@@ -211,9 +214,10 @@ class Host:
         member = self.member
         if not isinstance(member, HostMember) or timeout <= 0:
             return  # a member in a process of its own does so when it stops
+        cluster = member.coordinator.cluster
         try:
-            if len(member.cluster.members()) > 1 and member.cluster.leader() == member.name:
-                member.cluster.transfer_leadership(timeout=timeout)
+            if len(cluster.members()) > 1 and cluster.leader() == member.name:
+                cluster.transfer_leadership(timeout=timeout)
         except CoordError as error:
             _log.info("%s: %s", member.name, error)
 

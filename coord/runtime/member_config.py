@@ -1,21 +1,27 @@
-"""The arguments of `coord.Node`: what is refused, and what is doubtful about the place where a member is to run.
-
-What must not live here: what follows from them (`coord.node`), keys and options, which check themselves.
-"""
+"""The settings of a member: invalid ones are rejected, and doubtful ones logged."""
 
 from __future__ import annotations
 
+import os
 import resource
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from coord.errors import ConfigurationError
 from coord.member.seeking import Seeds
+from coord.metrics.default_registry import GLOBAL_REGISTRY, Unset
+from coord.options import Options
 from coord.peer_list import MEMBERS_MAX, DnsName
 from coord.raft.membership import is_long, is_name, membership_of
 from coord.raft.membership_changes import fits
+from coord.security.keys import Keys
 from coord.system.logs import Log
 from coord.system.texts import split_list
 from coord.transports.address import is_lent, is_local, leads_to, parse_bind, parse_peer
+
+if TYPE_CHECKING:  # it loads prometheus_client
+    from coord.metrics.collector import Registry
 
 _log = Log("coord.host")
 
@@ -23,6 +29,32 @@ _log = Log("coord.host")
 ALONE = "node"
 #: Descriptors beside one for each client: for the member itself, and for the rest of its process.
 DESCRIPTORS = 100
+
+
+@dataclass(frozen=True, kw_only=True)
+class MemberConfig:
+    """The arguments of `coord.Node` that describe the member, as given. `MemberBackend` checks them."""
+
+    name: str | None = None
+    bind: str | None = None
+    advertise: str | None = None
+    peers: Mapping[str, str] | DnsName | str | None = None
+    data_dir: str | os.PathLike[str] | None = None
+    group: str = "coord"
+    options: Options = field(default_factory=Options)
+    keys: Keys | None = None
+    registry: Registry | Unset | None = GLOBAL_REGISTRY
+    metrics: int | str | None = None
+    insecure: bool = False
+    expect: int | None = None
+    join: bool = False
+    seeds: Sequence[str] | str | None = None
+    leave_on_stop: bool = False
+
+
+def check_group(group: str) -> None:
+    if not isinstance(group, str) or not group or len(group.encode(errors="replace")) > 255:
+        raise ConfigurationError(f"group={group!r}: expected a name of 1 to 255 bytes")
 
 
 def sort_peers(peers: Mapping[str, str] | DnsName | None) -> tuple[DnsName | None, Mapping[str, str] | None]:
@@ -34,8 +66,7 @@ def check_members(
     name: str | None, bind: str | None, advertise: str | None, group: str, peers: Mapping[str, str] | None
 ) -> dict[str, str]:
     """Check these arguments; returns all members' addresses by name, this member's as the others dial it."""
-    if not isinstance(group, str) or not group or len(group.encode(errors="replace")) > 255:
-        raise ConfigurationError(f"group={group!r}: expected a name of 1 to 255 bytes")
+    check_group(group)
     own = name if name is not None else ALONE
     if not isinstance(own, str) or not is_name(own):
         raise ConfigurationError(f"name={name!r}: expected 1 to 253 visible ASCII characters without space, as 'a'")

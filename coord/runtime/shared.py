@@ -1,8 +1,4 @@
-"""What `coord.open` returns, in each of the processes that share one member of the group.
-
-What must not live here: `open` itself (`coord.opening`), the choice of the process that runs the member
-(`coord.runtime.host`), what every client does (`coord.client`).
-"""
+"""The backend of `coord.open`: a client of the member that the processes of one host share."""
 
 from __future__ import annotations
 
@@ -11,25 +7,25 @@ import random
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, Literal
+from typing import Literal
 
 from coord.api.caller import Caller
+from coord.api.coordinator import Coordinator
 from coord.api.election import stand_again
 from coord.api.healthcheck import watch_health
 from coord.api.status import Status
-from coord.client import Client, check_name
 from coord.engine.loop import Loop
 from coord.engine.view import Reader
 from coord.errors import ConfigurationError, CoordError
-from coord.node import runs_apart
 from coord.options import Options, for_member
 from coord.raft.membership import NAME_BYTES_MAX
 from coord.remote.engine import Remote
+from coord.runtime.client import ClientBackend
 from coord.runtime.helper import Helper
 from coord.runtime.host import Host, HostMember, HostSelector, attach_address
-from coord.security.keys import Keys
+from coord.runtime.member_config import MemberConfig
 from coord.storage.lives import LifeLock
-from coord.system import forks, shutdown
+from coord.system import forks
 from coord.system.clock import clock
 from coord.system.green_threads import instead_of_threads
 from coord.system.logs import Log
@@ -45,13 +41,14 @@ _START_SECONDS, _GIVE_UP_SECONDS = 30.0, 5.0
 _HANDED_OVER, _ENDED = 0.3, 0.8
 
 
-class _Starter(Caller):
+class Starter(Caller):
     """The caller of a coordinator that may wait for its first use, and starts then."""
 
-    def __init__(self, *arguments: Any, start: Callable[[], None]) -> None:
-        """start: starts the coordinator. Blocks until `started` was called, or raises what went wrong."""
-        super().__init__(*arguments)
-        self._start = start
+    #: Starts the coordinator; set by the backend. Blocks until `started` was called, or raises.
+    start: Callable[[], None]
+
+    def __init__(self, name: str, group: str, options: Options, status: Callable[[], Status]) -> None:
+        super().__init__(name, group, options, status)
         self.waits = False
         #: A thread is starting the coordinator now.
         self.starting = False
@@ -67,7 +64,7 @@ class _Starter(Caller):
                 if self.waits and not self.starting:
                     self.starting = True
                     try:
-                        self._start()
+                        self.start()
                     finally:
                         self.starting = False
 
@@ -96,27 +93,24 @@ class _Starter(Caller):
         self.starting = False
 
 
-class Opened(Client):
-    """A client of this host's member, which runs in this process or in another one."""
+class SharedBackend(ClientBackend):
+    """Implements `coord.api.backend.Backend`. The host's member runs in this process or in another one."""
 
-    _caller: _Starter
+    _caller: Starter
 
     def __init__(
         self,
-        name: str | None = None,
+        coordinator: Coordinator,
+        config: MemberConfig,
         *,
-        data_dir: str | os.PathLike[str],
-        healthcheck: Callable[[], object] | None = None,
-        cache: Sequence[str] = (),
+        mode: Literal["auto", "thread", "process"],
+        healthcheck: Callable[[], object] | None,
+        cache: Sequence[str],
         on_fork: Literal["raise", "attach"] = "raise",
-        mode: Literal["auto", "thread", "process"] = "auto",
-        keys: Keys | None = None,
-        stop_on_sigterm: bool = False,
         process: str | None = None,
-        **member: Any,
     ) -> None:
-        """As `open`, but not started. member: the other arguments of `coord.Node`."""
-        shutdown.exit_on_sigterm(stop_on_sigterm)
+        """The arguments are those of `coord.open`. The caller of `coordinator` must be a `Starter`."""
+        name, data_dir = config.name, config.data_dir
         if on_fork not in ("raise", "attach"):
             raise ConfigurationError(f'on_fork={on_fork!r}: expected "raise" or "attach"')
         if mode not in ("auto", "thread", "process"):
@@ -130,25 +124,19 @@ class Opened(Client):
         # Other processes may have another working directory.
         self._data_dir = os.path.realpath(expand_path(path))
         self._attach = attach_address(self._data_dir)
-        options = member.pop("options", None) or Options()
-        arguments = {"name": name, "data_dir": self._data_dir, "keys": keys, "options": for_member(options), **member}
-        made = self._wanted = HostMember(self._attach, **arguments)
+        self.config = member = replace(config, data_dir=self._data_dir, options=for_member(config.options))
+        made = self._wanted = HostMember(self._attach, member)
 
         def make_apart() -> Helper:
-            return Helper(made.name, self._attach, arguments)
+            return Helper(made.name, self._attach, member)
 
         def make_member() -> HostMember | Helper:
-            return make_apart() if mode == "process" or instead_of_threads() else HostMember(self._attach, **arguments)
+            return make_apart() if mode == "process" or instead_of_threads() else HostMember(self._attach, member)
 
         self._make_member, self._make_apart = make_member, make_apart if mode == "auto" else None
-        super().__init__(
-            self._attach,
-            group=made.group,
-            name=_client_name(name) if process is None else process,
-            options=options,
-            cache=cache,
-            keys=keys,
-        )
+        own = _client_name(name) if process is None else process
+        super().__init__(coordinator, (self._attach,), name=own, cache=cache, keys=config.keys)
+        self._caller.start, self._session = self._begin_at_first_use, coordinator.session
         self._unlocked = self._attach
         self._member_name = made.name
         #: What the names of forked children begin with; None: their default name.
@@ -160,34 +148,29 @@ class Opened(Client):
         #: Another thread has called `stop` during the start.
         self._unwanted = False
 
-    def start(self, timeout: float = 30.0) -> Client:
-        """As `open`, whose errors it raises."""
+    def start(self, timeout: float) -> None:
         caller = self._caller
         if caller.waits:
             caller.running_loop().check()
-            return self
+            return
         if caller.loop is not None or self._host is not None:
             caller.running_loop().check()
-            raise ConfigurationError(f"{self.name!r} is started already; call coord.open once more for another one")
+            raise ConfigurationError(
+                f"{self._caller.name!r} is started already; call coord.open once more for another one"
+            )
         self._begin(timeout)
-        return self
 
     def take_name_of_member(self) -> None:
         """Give the client the member's name; for a process that has its data directory to itself."""
         room = NAME_BYTES_MAX - len(owner_of("", self._instance))
         self._caller.rename(self._member_name, owner_of(self._member_name[:room], self._instance))
 
-    def start_later(self) -> Client:
+    def start_later(self) -> None:
         """Start at the first use."""
         self._caller.waits = True
         forks.mind(self)
-        return self
 
     def stop(self, timeout: float = 5.0) -> None:
-        """If the member runs here, hand its leadership over. Resign from elections, end the session, stop the member,
-        so that another process takes over, and close everything. Idempotent; always returns, within about `timeout`
-        seconds. Waiting calls raise an error; later ones raise `ClosedError`. Locks that are still held are released,
-        so first stop the work that they protect."""
         if self._caller.starting:
             self._unwanted = True  # the thread that starts it will stop it
             return
@@ -195,18 +178,15 @@ class Opened(Client):
         self._end(timeout)
 
     def status(self) -> Status:
-        """In the process that runs the member: the member's status, under this process's name. In the other processes:
-        the status of their home, with the role "client". Blocks until there is an answer; Unavailable if no member
-        answers."""
         self._caller.running_loop().check()
         assert self._host is not None, "it was started"
         member = self._host.running
         if member is not None:
             try:
-                return replace(member.status(), name=self.name)
+                return replace(member.status(), name=self._caller.name)
             except CoordError as error:
                 # The member has just ended; the status of another one will do.
-                _log.info("%s: its member does not answer: %s", self.name, error)
+                _log.info("%s: its member does not answer: %s", self._caller.name, error)
         apart = self._host.member
         status = super().status()
         return replace(status, role=apart.status().role) if isinstance(apart, Helper) else status
@@ -224,7 +204,7 @@ class Opened(Client):
             self._life = LifeLock(self._data_dir, self._caller.owner.rpartition("~")[2], NEWEST)
             super().start(max(0.0, deadline - clock()))
             if self._healthcheck is not None:
-                watch_health(self.session, self._caller.running_loop(), self._healthcheck)
+                watch_health(self._session, self._caller.running_loop(), self._healthcheck)
         except BaseException:
             self._end(_GIVE_UP_SECONDS)
             raise
@@ -257,9 +237,7 @@ class Opened(Client):
         """In a forked child: become a new client, which holds nothing, and stand for the parent's elections."""
         caller = self._caller
         elections = [election for handles in caller.elections.values() for election in handles]
-        self._instance = random.SystemRandom().getrandbits(32)
-        name = check_name(_client_name(self._stem))
-        caller.rename(name, owner_of(name, self._instance))
+        self._take_name(_client_name(self._stem))
         caller.reset()
         caller.inherited = False
         stand_again(elections)
@@ -288,29 +266,11 @@ class Opened(Client):
             self._caller.waits = self._caller.inherited = True
             forks.mind(self)
 
-    # -- within
-
-    def _make_caller(self, name: str, group: str, options: Options) -> Caller:
-        owner = owner_of(name, self._instance)
-        return _Starter(name, group, options, self.status, owner, start=self._begin_at_first_use)
-
-    def __repr__(self) -> str:
-        return f"coord.open({self._member_name!r}, data_dir={self._data_dir!r}, group={self.group!r})"
-
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
         assert self._host is not None, "it was started"
         remote = super()._build(loop, rng)
         remote.selector = HostSelector(self._attach, rng, self._host)
         return remote
-
-
-@runs_apart
-def _make_apart(name: str | None, **settings: Any) -> Client:
-    """The client behind a `coord.Node` whose member runs in another process. It takes the node's arguments, and keeps a
-    copy of the whole config map."""
-    opened = Opened(name, cache=[""], **settings)
-    opened.take_name_of_member()
-    return opened
 
 
 def _client_name(stem: str | None) -> str | None:

@@ -8,9 +8,13 @@ from importlib.util import find_spec
 from coord.errors import Unsupported
 
 
+def is_supported() -> bool:
+    return sys.platform != "win32" and find_spec("fcntl") is not None
+
+
 def check_platform() -> None:
     """Raise Unsupported on a system that is not POSIX. Call it before importing a module that needs POSIX."""
-    if sys.platform == "win32" or find_spec("fcntl") is None:
+    if not is_supported():
         raise Unsupported(
             "coord does not run on Windows. It needs POSIX file locks and Unix sockets. Run it in WSL (Windows "
             "Subsystem for Linux) or in a Linux container."

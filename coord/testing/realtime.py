@@ -11,9 +11,12 @@ import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 from coord.api.caller import caller_of
+from coord.api.coordinator import set_backend
 from coord.errors import ClosedError, CoordError
 from coord.node import Node
 from coord.options import Options
+from coord.runtime.member import MemberBackend
+from coord.runtime.member_config import MemberConfig
 from coord.storage.directory import DataDirectory, open_directory
 from coord.storage.memory import MemoryDisk
 from coord.system.clock import clock
@@ -158,12 +161,15 @@ class GroupTransport(MemoryTransport):
         self.resume()
 
 
-class RealNode(Node):
-    """A node in memory: no socket, no file."""
+class RealBackend(MemberBackend):
+    """A member in memory: no socket, no file."""
 
-    def __init__(self, world: RealWorld, name: str) -> None:
+    def __init__(self, node: Node, world: RealWorld) -> None:
         peers = addresses(world.names)
-        super().__init__(name, bind=peers[name], peers=peers, group=GROUP, options=world.options[name], registry=None)
+        config = MemberConfig(
+            name=node.name, bind=peers[node.name], peers=peers, group=GROUP, options=node.options, registry=None
+        )
+        super().__init__(node, config)
         self._world = world
         self.network: GroupTransport | None = None
 
@@ -192,7 +198,7 @@ class RealWorld:
         self.options = options
         self.network = MemoryNetwork(seed)
         self.disks = {name: Disk() for name in names}
-        self._nodes: dict[str, RealNode] = {}
+        self._members: dict[str, RealBackend] = {}
         self._began = clock()
         self._changed = threading.Condition()
         #: Turns that members have taken while a caller was in `wait`.
@@ -203,17 +209,18 @@ class RealWorld:
         return clock() - self._began
 
     def start(self, name: str) -> Node:
-        self._nodes[name] = node = RealNode(self, name)
-        node.start()
-        return node
+        node = Node(name, group=GROUP, options=self.options[name])
+        self._members[name] = backend = RealBackend(node, self)
+        set_backend(node, backend)
+        return node.start()
 
     def kill(self, name: str) -> None:
         self._end(name, ClosedError(f"member {name!r} was killed by the test"))
 
     def _end(self, name: str, error: ClosedError) -> None:
         """End the member now. Other members and the next process on its disk see nothing that its thread still does."""
-        node = self._nodes[name]
-        loop, transport = caller_of(node).running_loop(), node.network
+        member = self._members[name]
+        loop, transport = caller_of(member.coordinator).running_loop(), member.network
         assert transport is not None
         with self.network.lock:
             if self.network.attached(name) is transport:
@@ -229,16 +236,16 @@ class RealWorld:
         except CoordError:
             # The member has just ended, or its thread hangs: the next process finds what was written so far.
             self.disks[name] = self.disks[name].image()
-        node.stop(_PATIENCE)
+        member.stop(_PATIENCE)
 
     def pause(self, name: str) -> bool:
-        transport = self._nodes[name].network
+        transport = self._members[name].network
         assert transport is not None
         self.network.stop(name)
         return transport.pause()
 
     def resume(self, name: str) -> None:
-        transport = self._nodes[name].network
+        transport = self._members[name].network
         assert transport is not None
         self.network.go_on(name)
         transport.resume()
@@ -286,7 +293,7 @@ class RealWorld:
     def close(self) -> None:
         """End all members at the same time, without handing anything over: no member is left to take it."""
         threads = []
-        for name, node in self._nodes.items():
+        for name, node in self._members.items():
             if node.network is not None:
                 node.network.resume()
             loop = caller_of(node).loop

@@ -14,12 +14,15 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NoReturn
 
 from coord.api.caller import caller_of
+from coord.api.coordinator import set_backend
 from coord.engine.loop import Loop
 from coord.engine.proposals import Maker, Proposal
 from coord.engine.reads import Read
 from coord.errors import ClosedError, CoordError, Unavailable
 from coord.node import Node
 from coord.options import Options
+from coord.runtime.member import MemberBackend
+from coord.runtime.member_config import MemberConfig
 from coord.system.threads import Dispatcher, LoopFuture, Task, Waiter, Waits, attempt, fresh
 from coord.testing.chance import stream
 from coord.testing.hardware import Hardware
@@ -321,19 +324,15 @@ class _DiskWatcher(Watcher):
         assert not wrong, f"the disk of member {process.name!r} holds something else than was written: {wrong}"
 
 
-class VirtualNode(Node):
-    """A node whose member is simulated."""
+class VirtualBackend(MemberBackend):
+    """A simulated member."""
 
-    def __init__(self, world: VirtualWorld, name: str) -> None:
-        simulation = world.simulation
-        super().__init__(
-            name,
-            bind=simulation.addresses[name],
-            peers=simulation.addresses,
-            group=simulation.group,
-            options=simulation.options[name],
-            registry=None,
+    def __init__(self, node: Node, world: VirtualWorld) -> None:
+        peers = world.simulation.addresses
+        config = MemberConfig(
+            name=node.name, bind=peers[node.name], peers=peers, group=node.group, options=node.options, registry=None
         )
+        super().__init__(node, config)
         self._world = world
 
     def _make_loop(self, directory: object) -> VirtualLoop:
@@ -358,7 +357,7 @@ class VirtualWorld:
         )
         #: The newest process of each member.
         self.processes = self.simulation.processes
-        self._nodes: dict[str, VirtualNode] = {}
+        self._nodes: dict[str, Node] = {}
         self._thread = threading.get_ident()
         self._pauses: dict[str, Process] = {}
 
@@ -373,9 +372,9 @@ class VirtualWorld:
         return self.simulation.timeline.now
 
     def start(self, name: str) -> Node:
-        self._nodes[name] = node = VirtualNode(self, name)
-        node.start()
-        return node
+        self._nodes[name] = node = Node(name, group=self.simulation.group, options=self.simulation.options[name])
+        set_backend(node, VirtualBackend(node, self))
+        return node.start()
 
     def kill(self, name: str) -> None:
         loop = caller_of(self._nodes[name]).running_loop()

@@ -121,9 +121,10 @@ FORBIDDEN_CALLS = {"eval", "exec", "compile", "__import__"}
 #: No longer than this, in lines, but for what is named, which may only shrink.
 MODULE_LINES = 600
 LONGER_MODULES: dict[str, int] = {}
+#: Without the signature and the docstring, which grow with the number of public arguments.
 FUNCTION_LINES = 60
 #: Constructors that state, field by field, what binds it.
-LONGER_FUNCTIONS = {"coord.raft.state.__init__": 96, "coord.member.replica.__init__": 90}
+LONGER_FUNCTIONS = {"coord.raft.state.__init__": 91}
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -355,7 +356,8 @@ def test_no_function_grows_too_long() -> None:
         for node in nodes(path):
             if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
                 assert node.end_lineno is not None
-                length = node.end_lineno - node.lineno + 1
+                statements = node.body[1:] if ast.get_docstring(node) else node.body
+                length = node.end_lineno - statements[0].lineno + 1 if statements else 0
                 if length > FUNCTION_LINES:
                     long[f"{name}.{node.name}"] = length
     check_ratchet(long, LONGER_FUNCTIONS)

@@ -208,12 +208,12 @@ def test_host_names_are_what_the_reverse_records_say(monkeypatch: pytest.MonkeyP
 
 def test_a_node_is_told_by_a_text() -> None:
     node = coord.Node("a", bind="ipc:///tmp/never-bound", peers="a=ipc:///tmp/never-bound", registry=None)
-    assert node._addresses == {"a": "ipc:///tmp/never-bound"}
+    assert node._backend._addresses == {"a": "ipc:///tmp/never-bound"}
     pods = coord.Node("app-1", bind="ipc:///tmp/never-bound", peers="app-{0..2}.app:7400", registry=None)
-    assert pods._addresses == PODS
+    assert pods._backend._addresses == PODS
     found = read("app-{0..2}.app:7400")
     assert isinstance(found, Peers)
-    assert coord.Node("app-1", bind="ipc:///tmp/x", peers=found, registry=None)._addresses == PODS
+    assert coord.Node("app-1", bind="ipc:///tmp/x", peers=found, registry=None)._backend._addresses == PODS
     with pytest.raises(ConfigurationError, match="does not name this member, 'b'"):
         coord.Node("b", bind="ipc:///tmp/x", peers="app-{0..2}.app:7400", registry=None)
     with pytest.raises(ConfigurationError, match=r"^peers: 'x' is not NAME=ADDRESS"):

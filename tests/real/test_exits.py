@@ -87,7 +87,7 @@ def test_it_says_good_bye(tmp_path: Path, ending: str) -> None:
     assert ("Traceback" in done.stderr) is (ending == "an exception"), done.stderr
     for mode, session in zip(MODES, done.stdout.split(), strict=True):
         with open_after(tmp_path, mode) as here:
-            host = here._host
+            host = here._backend._host
             assert int(session) not in host.member._caller.loop.engine.machine.sessions, mode
             assert here.lock("l").acquire(blocking=False), mode
 

@@ -1,7 +1,4 @@
-"""What an import of `coord` loads, when the rest comes, and what happens if something is wrong by then.
-
-Modules are compared by name, never by time.
-"""
+"""`import coord` loads the whole library, so a process survives the replacement or removal of the package."""
 
 from __future__ import annotations
 
@@ -10,6 +7,8 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+
+import pytest
 
 import coord
 from checkout import search_path
@@ -31,28 +30,6 @@ def run(
     return done.stdout
 
 
-#: What a program names before it makes a member or client.
-TOUCH = """
-import sys
-before = set(sys.modules)
-import coord
-coord.open, coord.Node, coord.connect, coord.Client, coord.Coordinator, coord.CoordError, coord.LockLost
-loaded = sys.modules.keys() - before
-print(*sorted(name for name in loaded if name.split(".")[0] == "coord"))
-print(*sorted(loaded & {"asyncio", "dataclasses", "logging", "msgpack", "prometheus_client", "ssl", "zmq"}))
-"""
-#: Each of them is short, and imports none but these.
-LIGHT = """
-coord coord._version coord.api coord.api.coordinator coord.client coord.errors coord.loading coord.metrics
-coord.metrics.default_registry coord.node coord.opening coord.raft coord.raft.roles coord.system coord.system.forks
-coord.system.interpreter coord.system.platforms
-"""
-
-
-def test_the_names_with_which_a_program_begins_load_little() -> None:
-    assert run(TOUCH) == f"{' '.join(LIGHT.split())}\n\n"
-
-
 TAKE_OVER = """
 import subprocess, sys, coord
 FIRST = "import sys, coord\\nwith coord.open(data_dir=sys.argv[1]):\\n    print('runs', flush=True); sys.stdin.read()"
@@ -71,53 +48,57 @@ def test_a_process_has_all_that_it_needs_to_run_the_member_one_day(tmp_path: Pat
     assert run(TAKE_OVER, tmp_path / "data") == "\n"
 
 
-MAKE = """
-import sys, coord
-coord.Node()
-before = set(sys.modules)
-print(all(hasattr(coord, name) for name in coord.__all__), *sorted(sys.modules.keys() - before))
-"""
-
-
-def test_once_a_member_was_made_no_name_loads_anything() -> None:
-    assert run(MAKE) == "True\n"
-
-
 def installed(folder: Path) -> Path:
     """A copy of the package that a test may change."""
     return Path(shutil.copytree(Path(coord.__file__).parent, folder / "site" / "coord"))
 
 
+UNREADABLE = """
+import logging, shutil, sys, coord
+from pathlib import Path
+site = Path(sys.argv[1])
+assert site in Path(coord.__file__).parents
+sys.path[:] = [entry for entry in sys.path if "-packages" not in entry]
+shutil.rmtree(site)
+logging.basicConfig(format="%(levelname)s %(message)s")
+with coord.open("a", data_dir="data") as here, here.lock("l"):
+    here.config["k"] = 1
+    print(here.once("job", key="today")(lambda: "done")(), here.register("r").increment())
+try:
+    coord.Node(metrics=0).start()
+except coord.ConfigurationError as error:
+    print(error)
+"""
+
+
+def test_a_daemon_works_after_it_loses_access_to_the_package(tmp_path: Path) -> None:
+    """Dropping privileges has the same effect on imports as removing the files, and needs no root."""
+    site = installed(tmp_path).parent
+    warning, result, error = run(UNREADABLE, site, path=str(site), folder=tmp_path).splitlines()
+    assert warning.startswith("WARNING") and "without metrics" in warning
+    assert result == "done 1"
+    assert "Import coord.metrics.http" in error
+
+
 REPLACED = """
 import sys, coord
 from pathlib import Path
-coord.Node, coord.connect
 package, release = Path(sys.argv[1]), sys.argv[2]
 assert package.samefile(Path(coord.__file__).parent)
 if release:
     (package / "_version.py").write_text(f"__version__ = {release!r}")
 else:
     package.rename(package.parent / "old")
-for make in (coord.Node, coord.Coordinator, lambda: coord.connect("tcp://127.0.0.1:1")):
-    try:
-        make()
-    except ImportError as error:
-        print(error)
+coord.Client("etcd://127.0.0.1:1")
 """
 
 
-def test_no_member_is_made_of_two_releases(tmp_path: Path) -> None:
+def test_the_etcd_backend_is_not_loaded_from_another_release(tmp_path: Path) -> None:
+    pytest.importorskip("urllib3")
     package = installed(tmp_path)
-    for release, said in (("99.0.dev1", "release 99.0.dev1 is installed now"), ("", "can no longer read")):
-        lines = run(REPLACED, package, release, path=str(package.parent), folder=tmp_path).splitlines()
-        assert len(lines) == 3, lines
-        assert all(said in line for line in lines), lines
-
-
-def test_a_missing_library_is_told_at_the_first_name(tmp_path: Path) -> None:
-    """And not only once a member is made. Without `site` there are no libraries."""
-    said = run("import coord; coord.open", flags=("-S",), path=str(installed(tmp_path).parent), folder=tmp_path)
-    assert said.splitlines()[-1] == "ModuleNotFoundError: No module named 'msgpack', which coord needs"
+    for release, message in (("99.0.dev1", "release 99.0.dev1 is installed now"), ("", "can no longer read")):
+        last_line = run(REPLACED, package, release, path=str(package.parent), folder=tmp_path).splitlines()[-1]
+        assert last_line.startswith("ImportError") and message in last_line
 
 
 FORK = """
@@ -127,26 +108,27 @@ forks._PATIENCE = 60.0
 under_way, forking = threading.Event(), threading.Event()
 class Slow:
     def find_spec(name, path=None, target=None):
-        if name == "coord.engine.loop":
+        if name == "coord.etcd.engine":
             under_way.set()
             forking.wait(60)
 sys.meta_path.insert(0, Slow)
-thread = threading.Thread(target=coord.Node)
+thread = threading.Thread(target=coord.Client, args=["etcd://127.0.0.1:1"])
 thread.start()
 under_way.wait()
 os.register_at_fork(before=forking.set)  # the youngest is called first
 child = os.fork()
 if not child:
     signal.alarm(60)
-    coord.Node()
+    coord.Client("etcd://127.0.0.1:1")
     os._exit(0)
 print(os.waitpid(child, 0)[1])
 thread.join()
 """
 
 
-def test_a_fork_waits_until_all_is_loaded() -> None:
+def test_a_fork_waits_until_the_etcd_backend_is_loaded() -> None:
     """What its parent has half imported, a child could never import."""
+    pytest.importorskip("urllib3")
     assert run(FORK) == "0\n"
 
 

@@ -207,8 +207,6 @@ before = (
     os.listdir("/proc/self/fd") if os.path.isdir("/proc/self/fd") else [],
 )
 import coord
-assert "coord.node" not in sys.modules, "it waits until a name is used"
-coord.Node
 after = (
     threading.active_count(), gc.isenabled(), gc.get_threshold(), sys.getswitchinterval(), list(logging.root.handlers),
     [signal.getsignal(number) for number in signal.valid_signals()], sys.excepthook, threading.excepthook,

@@ -52,6 +52,7 @@ class Transactions:
         work: for three-phase commit, on a `coord.Node`: `work(connection, argument)` does what another member has asked
             for by `call`, on one of four more threads. An exception is a vote against the transaction.
         """
+        self._caller.require("transactions")
         check_name(name)
         check_mode(mode)
         if not callable(connect) or hasattr(connect, "cursor"):
@@ -74,16 +75,19 @@ class Transactions:
     def in_doubt(self, *, timeout: float | None = None) -> list[TransactionStatus]:
         """The intents, and the commits with a branch that is not acknowledged, oldest first. Those under way are among
         them, for a fraction of a second. Branches that are prepared and undecided are known to their database alone."""
+        self._caller.require("transactions")
         records = self._records(timeout)
         return sorted([*records.unfinished(), *self._at_site()], key=lambda status: -status.age)
 
     def blocked(self) -> list[TransactionStatus]:
         """The three-phase commits for which this member reaches no majority of the participants. Never blocks."""
+        self._caller.require("transactions")
         return [status for status in self._at_site() if status.state == BLOCKED]
 
     def status(self, id: str, *, timeout: float | None = None) -> TransactionStatus:
         """What the group knows of a transaction now. ValueError if `id` is none. Of a three-phase commit only its
         participants know, and each answers by itself."""
+        self._caller.require("transactions")
         if fits(id, ID):
             loop = self._caller.running_loop()
             return status_at(loop, id) if isinstance(loop.engine, Replica) else TransactionStatus(id, FORGOTTEN)
@@ -108,6 +112,7 @@ class Transactions:
         outcome: what the row of an intent's database says, which no worker can reach.
         finished: names of the resources whose prepared branches you have committed, or given up.
         """
+        self._caller.require("transactions")
         if outcome not in (None, COMMITTED, ABORTED):
             raise ValueError(f'outcome={outcome!r}: expected "committed", "aborted" or None')
         if isinstance(finished, str):

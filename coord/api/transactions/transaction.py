@@ -53,6 +53,7 @@ class DistributedTransaction(Transaction):
         mode: "prepare"; "marker", for one resource at most; "best effort", for anything with `commit()` and
             `rollback()`. None: "prepare" if the kind of resource has it, else "marker".
         """
+        self._caller.require("transactions")
         self._check_open()
         self._check_process()
         check_name(name)

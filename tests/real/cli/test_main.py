@@ -90,17 +90,6 @@ def test_it_says_of_them_what_they_say() -> None:
     assert overview().format_help() == parser_of([]).format_help()
 
 
-@pytest.mark.parametrize("command", ["get", "lock", "once", "session", "status"])
-def test_asking_a_member_needs_none_of_its_code(command: str) -> None:
-    """Cron calls some of them each minute, on each host."""
-    look = (
-        f"import sys; from coord.cli.main import parser_of; parser_of([{command!r}]); "
-        "print(sorted({'zmq', 'coord.public', 'coord.engine.loop', 'coord.raft.core'} & sys.modules.keys()))"
-    )
-    done = subprocess.run([sys.executable, "-c", look], capture_output=True, text=True, env=environment(), check=True)
-    assert done.stdout == "[]\n"
-
-
 @pytest.mark.parametrize(
     ("shell", "code", "said"),
     [

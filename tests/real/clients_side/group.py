@@ -9,6 +9,7 @@ import threading
 from typing import Any
 
 import coord
+from coord.runtime.client import ClientBackend, check_addresses
 from coord.system.clock import clock
 from coord.transports.base import Arrival
 from coord.transports.dialer import Dialer
@@ -33,14 +34,22 @@ class CuttableDialer(Dialer):
         return [] if self.deaf else arrived
 
 
+class CuttableClient(ClientBackend):
+    def _transport(self) -> CuttableDialer:
+        self.network = CuttableDialer(max_frame_bytes=self._caller.options.max_frame_bytes, clock=clock)
+        return self.network
+
+
 class LabClient(coord.Client):
     """A client one can cut off."""
 
-    network: CuttableDialer
+    def __init__(self, addresses, *, group="coord", name=None, options=None, **settings):
+        super().__init__(addresses, group=group, name=name, options=options, **settings)
+        self._backend = CuttableClient(self, check_addresses(addresses), name=name, **settings)
 
-    def _transport(self) -> CuttableDialer:
-        self.network = CuttableDialer(max_frame_bytes=self.options.max_frame_bytes, clock=clock)
-        return self.network
+    @property
+    def network(self) -> CuttableDialer:
+        return self._backend.network
 
     def cut_off(self) -> None:
         self.network.deaf = self.network.mute = True
@@ -53,7 +62,7 @@ class LabClient(coord.Client):
         """Have it look for another, soon."""
 
         def leave() -> None:
-            remote = self._view.remote
+            remote = self._caller.view.remote
             if remote.selector.home is not None:
                 remote._lose_home("the test wants another")
 

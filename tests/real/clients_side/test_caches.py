@@ -36,7 +36,7 @@ def client(node, directory, request):
 @pytest.fixture
 def hears(client, monkeypatch):
     """The cache gets the home's messages only once this is set."""
-    hearing, subscriptions = threading.Event(), client._view.remote.subscriptions
+    hearing, subscriptions = threading.Event(), client._caller.view.remote.subscriptions
     (number,), on_changes = subscriptions._streams, subscriptions.on_changes
 
     def filtered(message):
@@ -48,7 +48,7 @@ def hears(client, monkeypatch):
 
 
 def is_cached(client):
-    return client._view.caches.copy_of("db/", 0) is not None
+    return client._caller.view.caches.copy_of("db/", 0) is not None
 
 
 def conflict(config):
@@ -135,7 +135,7 @@ def test_it_does_not_read_a_key_that_it_knows_is_deleted(node, client, hears, ca
     DELETED[call](client.config)
     assert "db/k" not in client.config
     # Nor once the home has said at which revision that was.
-    caches = client._view.caches
+    caches = client._caller.view.caches
     until(lambda: caches._dated_to >= caches._answered_at.value, "the revision")
     assert not is_cached(client)
     hears.set()

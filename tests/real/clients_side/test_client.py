@@ -286,14 +286,14 @@ def test_keys_come_without_their_values(three: ClientGroup, monkeypatch: pytest.
     for number in range(8):
         leader.config[f"large/{number}"] = "x" * 60_000
     client, pages = three.client(), list[Any]()
-    ask = type(client._view).ask
+    ask = type(client._caller.view).ask
 
     def look(view: Any, question: str, *arguments: Any, **options: Any) -> Any:
         answer = ask(view, question, *arguments, **options)
         pages.extend(row[1] for row in answer.value[2]) if question == "range" else None
         return answer
 
-    monkeypatch.setattr(type(client._view), "ask", look)
+    monkeypatch.setattr(type(client._caller.view), "ask", look)
     assert client.config.keys("large/", linearizable=True) == [f"large/{number}" for number in range(8)]
     assert pages == [b""] * 8
     assert [len(value) for value in client.config.values("large/")] == [60_000] * 8
@@ -304,11 +304,11 @@ def test_what_is_cached_is_read_here_and_is_not_behind_what_was_written(three: C
     leader.config["db/url"] = "one"
     leader.config["other"] = 1
     client = three.client(cache=["db/"])
-    until(lambda: client._view.caches.copy_of("db/url", 0) and client.config.get("db/url") == "one", "the copy")
-    asked = client._view.remote.counters.frames_sent
+    until(lambda: client._caller.view.caches.copy_of("db/url", 0) and client.config.get("db/url") == "one", "the copy")
+    asked = client._caller.view.remote.counters.frames_sent
     for _ in range(1000):
         assert client.config["db/url"] == "one"
-    assert client._view.remote.counters.frames_sent - asked < 100, "it asked for what it has"
+    assert client._caller.view.remote.counters.frames_sent - asked < 100, "it asked for what it has"
     for number in range(100):
         client.config["db/n"] = number
         assert client.config["db/n"] == number, "it does not see what it wrote itself"
@@ -359,7 +359,7 @@ def test_it_goes_back_to_its_first_home(three: ClientGroup) -> None:
     client = three.client()
     own = client.home
     assert own is not None
-    client._view.remote.selector.back = 0.2, 2.0
+    client._caller.view.remote.selector.back = 0.2, 2.0
     hold = client.lock("lock").acquire()
     assert hold is not None
     three.stop(own)
@@ -373,7 +373,7 @@ def test_it_goes_back_to_its_first_home(three: ClientGroup) -> None:
 
     until(returned, "it goes back")
     assert hold.held() and client.config["elsewhere"] == 1
-    assert client._view.remote.selector.settled
+    assert client._caller.view.remote.selector.settled
 
 
 def test_who_waits_for_a_lock_keeps_its_place_over_a_change_of_home(three: ClientGroup) -> None:

@@ -80,7 +80,7 @@ def test_an_answer_of_many_pieces(client, monkeypatch):
 def test_it_reads_its_own_write_past_its_cache(three, client):
     cached = three.client("cached", cache=["k"])
     cached.config.put("k", 1)
-    until(lambda: cached._view.caches.copy_of("k", 0) is not None, "the cache has it")
+    until(lambda: cached._caller.view.caches.copy_of("k", 0) is not None, "the cache has it")
     with held_up(cached):
         cached.config.put("k", 2, **LONG)
         assert cached.config.get("k", **LONG) == 2

@@ -15,7 +15,7 @@ from typing import Any
 
 import coord
 from coord.member.joining import Joining, others
-from coord.node import _mint
+from coord.runtime.member import MemberBackend, _mint
 from coord.storage.directory import DataDirectory, open_directory
 from faults.clients import Clients
 from faults.disk import FaultyDisk
@@ -23,15 +23,10 @@ from faults.record import Recorder
 from processes.member import Served, say, serve
 
 
-class FaultyNode(coord.Node):
-    """A node on a faulty disk. `lies`: it answers linearizable reads from its own copy, to see whether that is found
-    out."""
-
-    def __init__(self, *arguments: Any, disk: FaultyDisk, lies: bool, **settings: Any) -> None:
-        super().__init__(*arguments, **settings)
+class FaultyMember(MemberBackend):
+    def __init__(self, node, config, disk):
+        super().__init__(node, config)
         self._disk = disk
-        if lies:
-            self._caller.confirm_reads = lambda timeout: None
 
     def _open_directory(self) -> DataDirectory | None:
         assert self._data_dir is not None
@@ -43,6 +38,17 @@ class FaultyNode(coord.Node):
             mint=_mint,
             files=self._disk,
         )
+
+
+class FaultyNode(coord.Node):
+    """A node on a faulty disk. `lies`: it answers linearizable reads from its own copy, to see whether that is found
+    out."""
+
+    def __init__(self, *arguments: Any, disk: FaultyDisk, lies: bool, **settings: Any) -> None:
+        super().__init__(*arguments, **settings)
+        self._backend = FaultyMember(self, self._backend.config, disk)
+        if lies:
+            self._caller.confirm_reads = lambda timeout: None
 
 
 def keep_to_proxies() -> None:

@@ -12,7 +12,7 @@ from dataclasses import replace
 import gevent
 
 import coord
-from coord.runtime.shared import Opened
+from coord.runtime.shared import SharedBackend
 from node.group import QUICK, until
 
 #: Seconds for which one greenlet computes, and nobody else runs.
@@ -46,7 +46,7 @@ def main(directory: str) -> None:
     options = replace(QUICK, session_ttl=300.0, default_timeout=60.0)
     node = coord.Node(data_dir=directory, options=options, registry=None)
     with node:
-        assert isinstance(node._apart, Opened)
+        assert isinstance(node._backend, SharedBackend)
         say("while it started, others ran", ticks.go_on())
         for number in range(20):
             node.config["k"] = number

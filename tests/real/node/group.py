@@ -13,6 +13,7 @@ from typing import Any
 
 import coord
 from coord.raft.election import HURRIED_ROUNDS
+from coord.runtime.member import MemberBackend
 from coord.system.clock import clock
 from coord.transports.zeromq import ZeroMQTransport
 from safety import check_states
@@ -60,14 +61,22 @@ class CuttableTransport(ZeroMQTransport):
         return [] if self.deaf else frames
 
 
+class CuttableMember(MemberBackend):
+    def _transport(self) -> CuttableTransport:
+        self.network = CuttableTransport(self.config.bind, max_frame_bytes=self.options.max_frame_bytes, clock=clock)
+        return self.network
+
+
 class LabNode(coord.Node):
     """A node one can cut off."""
 
-    network: CuttableTransport
+    def __init__(self, *arguments, **settings):
+        super().__init__(*arguments, **settings)
+        self._backend = CuttableMember(self, self._backend.config, settings.get("healthcheck"))
 
-    def _transport(self) -> CuttableTransport:
-        self.network = CuttableTransport(self._bind, max_frame_bytes=self.options.max_frame_bytes, clock=clock)
-        return self.network
+    @property
+    def network(self) -> CuttableTransport:
+        return self._backend.network
 
     def cut_off(self) -> None:
         self.network.deaf = self.network.mute = True

@@ -37,7 +37,7 @@ def pairs(etcd, prefix):
 
 def around_a_write(client, monkeypatch, act):
     """Have `act(send, request)` do the client's next write in its place."""
-    send, done = client._gateway.send, []
+    send, done = client._backend._gateway.send, []
 
     def intercept(path, request, *arguments, **more):
         if "leaving" not in more or done:
@@ -45,7 +45,7 @@ def around_a_write(client, monkeypatch, act):
         done.append(request)
         return act(lambda: send(path, request, *arguments, **more), request)
 
-    monkeypatch.setattr(client._gateway, "send", intercept)
+    monkeypatch.setattr(client._backend._gateway, "send", intercept)
     return done
 
 
@@ -111,8 +111,8 @@ def test_an_empty_write_that_is_tried_again_asks_nothing_that_a_server_answers_a
         raise coord.OutcomeUnknown("timed out")
 
     client = etcd.connect()
-    exchange = client._gateway._exchange
-    monkeypatch.setattr(client._gateway, "_exchange", lagging)
+    exchange = client._backend._gateway._exchange
+    monkeypatch.setattr(client._backend._gateway, "_exchange", lagging)
     lost = around_a_write(client, monkeypatch, lose)
     with client.config.transaction():
         pass
@@ -216,14 +216,14 @@ def test_a_job_whose_lock_is_lost_notes_nothing_and_is_taken_over(etcd):
 
 def test_a_job_notes_its_end_though_a_read_gets_no_answer_just_then(etcd, monkeypatch):
     client, outages = etcd.connect(), []
-    ask, newest = client._gateway.ask, kv.one(LAYOUT.key(NEWEST + "report"))
+    ask, newest = client._backend._gateway.ask, kv.one(LAYOUT.key(NEWEST + "report"))
 
     def failing(path, request, deadline):
         if outages and request == newest:
             raise outages.pop()
         return ask(path, request, deadline)
 
-    monkeypatch.setattr(client._gateway, "ask", failing)
+    monkeypatch.setattr(client._backend._gateway, "ask", failing)
     report = client.once("report", key="monday")(lambda: outages.append(coord.Unavailable("timed out")))
     assert [report.run().outcome for _ in range(2)] == ["ran", "done"] and not outages
 
@@ -256,7 +256,7 @@ def test_a_stop_frees_locks_without_a_delay(etcd):
 def test_renewals_of_a_deposed_leader_do_not_count(etcd, monkeypatch):
     """etcd 15247. A disk that hangs cannot be had here, so this answers as that leader does: yes, in its old term."""
     client = etcd.connect(options=QUICK)
-    hold, ask = take(client), client._gateway.ask
+    hold, ask = take(client), client._backend._gateway.ask
 
     def stale(path, request, deadline):
         answer = ask(path, request, deadline)
@@ -264,7 +264,7 @@ def test_renewals_of_a_deposed_leader_do_not_count(etcd, monkeypatch):
             answer["header"]["raft_term"] = kv.term_of(answer) - 1
         return answer
 
-    monkeypatch.setattr(client._gateway, "ask", stale)
+    monkeypatch.setattr(client._backend._gateway, "ask", stale)
     until(lambda: not hold.held(), "the end of the lease")
 
 
@@ -349,7 +349,7 @@ def test_leaders_are_killed_frozen_and_cut_off_under_contenders():
     with Etcd(3) as etcd, ThreadPoolExecutor() as pool:
         clients = [etcd.connect() for _ in etcd.servers]
         for client, server in zip(clients, etcd.servers, strict=True):
-            client._gateway._server = "127.0.0.1", server.port
+            client._backend._gateway._server = "127.0.0.1", server.port
         kept = [take(client, "kept", shared=True) for client in clients]
         watches = [client.config.watch("n", conflate=False, timeout=PATIENCE) for client in clients]
         running = [pool.submit(contend, client) for client in clients]

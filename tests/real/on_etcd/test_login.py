@@ -99,11 +99,11 @@ def test_a_watch_that_etcd_cancels_goes_on_or_says_why_not(guarded):
     relay, root = guarded.relay(), guarded.connect(login(guarded.address, "root:secret"))
     watch = guarded.connect(login(relay.address, "app:secret")).config.watch(conflate=False, timeout=PATIENCE)
     # This ends the user's logins.
-    root._gateway.ask("auth/user/changepw", {"name": "app", "password": "secret"}, soon())
+    root._backend._gateway.ask("auth/user/changepw", {"name": "app", "password": "secret"}, soon())
     relay.reset()
     root.config["k"] = 1
     assert next(watch).value == 1
-    root._gateway.ask("auth/user/revoke", {"name": "app", "role": "app"}, soon())
+    root._backend._gateway.ask("auth/user/revoke", {"name": "app", "role": "app"}, soon())
     relay.reset()
     with pytest.raises(coord.AuthenticationError):
         next(watch)

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord.runtime.shared import Opened
+from coord.opening import Opened
 
 #: A small log: a member that takes over reads all of its newest segment, also what is not written yet. Sessions outlast
 #: any test: a busy machine ends none, and whoever waits for the end of one is found.

@@ -109,8 +109,8 @@ def test_also_if_it_had_said_good_bye(tmp_path: Path) -> None:
 
 
 FAR = """
-import sys, coord, coord.client
-coord.client.this_process = lambda: None
+import sys, coord, coord.runtime.client
+coord.runtime.client.this_process = lambda: None
 client = coord.connect(sys.argv[1], options=coord.Options(session_ttl=0.8))
 client.lock("far", fenced=True).acquire()
 print("ready", flush=True)

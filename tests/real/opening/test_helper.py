@@ -8,6 +8,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,7 @@ from coord.runtime import helper as member_process
 from coord.runtime import host as host_member
 from coord.runtime.helper import Helper, from_row, to_row
 from coord.runtime.host import HostMember
+from coord.runtime.member_config import MemberConfig
 from coord.security.keys import Keys
 from coord.system.processes import open_process, this_process
 from opening.conftest import Opener
@@ -26,7 +28,7 @@ from opening.lab import SMALL, ManyProcesses, until
 
 def helper_of(one: coord.Client) -> int:
     """The process in which the member runs."""
-    member = one._host.member
+    member = one._backend._host.member
     assert isinstance(member, Helper) and member._process is not None
     return member._process.pid
 
@@ -71,7 +73,7 @@ def test_it_is_started_again_when_it_dies(opened: Opener) -> None:
     one.config["k"] = 2
     assert hold.held(), "what the host holds is the host's"
     # It serves a moment before its host knows that it runs.
-    until(lambda: one._host.member is not None, "another helper")
+    until(lambda: one._backend._host.member is not None, "another helper")
     assert helper_of(one) != pid
 
 
@@ -95,12 +97,12 @@ def computing() -> Iterator[None]:
 def test_the_member_moves_out_of_a_busy_host(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host_member, "_LOOK_SECONDS", 0.05)
     one, other = opened("a"), opened("a")
-    assert isinstance(one._host.member, HostMember), "it begins on a thread"
+    assert isinstance(one._backend._host.member, HostMember), "it begins on a thread"
     hold = one.lock("l").acquire()
     assert hold is not None
     one.config["k"] = 1
     with computing():
-        until(lambda: any(isinstance(each._host.member, Helper) for each in (one, other)), "it has moved")
+        until(lambda: any(isinstance(each._backend._host.member, Helper) for each in (one, other)), "it has moved")
         other.config["k"] = 2
         assert one.config.get("k", linearizable=True) == 2
         assert hold.held(), "what was held stays held"
@@ -118,12 +120,12 @@ def test_it_stays_where_it_is_if_there_can_be_no_process(
     with computing():
         until(lambda: "keep the interpreter busy" in caplog.text, "it has tried")
         one.config["k"] = 1
-    assert isinstance(one._host.member, HostMember)
+    assert isinstance(one._backend._host.member, HostMember)
 
 
 def test_a_process_that_gets_no_member_ends(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
     """The data directory is lost while the member moves."""
-    host = opened("a")._host
+    host = opened("a")._backend._host
     helper = host._apart()
     helper.load(60.0)
     monkeypatch.setattr(host, "_tell_if_lost", lambda: True)
@@ -211,9 +213,10 @@ def test_arguments_as_bytes(tmp_path: Path) -> None:
         "bind": None,
         "registry": object(),
     }
-    row = from_row(to_row(arguments))
-    assert row.pop("keys").to_row() == keys.to_row()
-    assert row == {name: arguments[name] for name in ("name", "peers", "options")}
+    config = MemberConfig(**arguments)
+    decoded = from_row(to_row(config))
+    assert decoded.keys.to_row() == keys.to_row()
+    assert replace(decoded, keys=keys) == replace(config, registry=None)
 
 
 def test_this_process_lives() -> None:

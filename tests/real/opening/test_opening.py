@@ -21,10 +21,10 @@ import pytest
 import coord
 from cli.lab import output
 from coord.engine.loop import Loop
+from coord.opening import Opened
 from coord.runtime import host as host_member
 from coord.runtime.helper import Helper
 from coord.runtime.host import ATTACH, HostMember, attach_address
-from coord.runtime.shared import Opened
 from coord.system.clock import clock
 from coord.transports import places
 from node.group import PATIENCE, until
@@ -35,8 +35,8 @@ LIVES = int(os.environ.get("COORD_LIVES", "20"))
 
 
 def runs(one: Opened) -> bool:
-    assert one._host is not None
-    return one._host.member is not None
+    assert one._backend._host is not None
+    return one._backend._host.member is not None
 
 
 # -- what it is
@@ -108,7 +108,7 @@ def test_a_lazy_one_that_was_stopped_does_not_start(opened: Opener, directory: P
 
 def test_a_lazy_one_stopped_while_it_starts_leaves_nothing_running(opened: Opener) -> None:
     lazy = opened("a", lazy=True)
-    make = lazy._make_member
+    make = lazy._backend._make_member
 
     def stopped_meanwhile() -> HostMember | Helper:
         thread = threading.Thread(target=lazy.stop)
@@ -116,7 +116,7 @@ def test_a_lazy_one_stopped_while_it_starts_leaves_nothing_running(opened: Opene
         thread.join()
         return make()
 
-    lazy._make_member = stopped_meanwhile
+    lazy._backend._make_member = stopped_meanwhile
     with pytest.raises(coord.ClosedError):
         lazy.config["k"] = 1
     assert runs(opened("a")), "nobody else has the directory"
@@ -190,7 +190,9 @@ def test_a_cache_and_a_health_check(opened: Opener) -> None:
     first = opened("a", cache=["db/"], healthcheck=lambda: healthy)
     first.config["db/url"] = "there"
     assert first.config["db/url"] == "there"
-    until(lambda: first._view.remote.own.beat_by < float("inf"), "the health check to guard this process's session")
+    until(
+        lambda: first._caller.view.remote.own.beat_by < float("inf"), "the health check to guard this process's session"
+    )
 
 
 def test_the_members_metrics_are_those_of_the_process_that_runs_it(opened: Opener) -> None:
@@ -377,7 +379,7 @@ def test_a_broken_disk_is_not_tried_over_and_over(opened: Opener, monkeypatch: p
     monkeypatch.setattr(HostMember, "_open_directory", open_directory)
     monkeypatch.setattr(host_member, "_REST_MIN", 0.2)
     first.stop()
-    until(lambda: all(one._host and one._host.problem for one in (second, third)), "both to try")
+    until(lambda: all(one._backend._host and one._backend._host.problem for one in (second, third)), "both to try")
     with pytest.raises(coord.Unavailable, match="this process could not run the member: the disk is broken") as caught:
         second.config.get("x", linearizable=True, timeout=1.0)
     assert "nobody listens there" in str(caught.value)
@@ -393,7 +395,7 @@ def test_a_broken_disk_is_not_tried_over_and_over(opened: Opener, monkeypatch: p
 def test_a_member_that_ends_by_itself_is_run_again(opened: Opener) -> None:
     first, second = opened("a"), opened("a")
     hold = first.lock("l").acquire(timeout=5)
-    host = first._host
+    host = first._backend._host
     assert hold is not None and host is not None
     member = host.member
     assert isinstance(member, HostMember) and member._caller.loop is not None

@@ -15,7 +15,7 @@ import time
 from typing import Any
 
 import coord
-from coord.runtime.shared import Opened
+from coord.opening import Opened
 from processes.member import Served, say, serve
 
 #: However a test ends, what it forked does not live longer.
@@ -35,12 +35,12 @@ class Worker(Served):
 
     def runs(self) -> bool:
         """Whether the member runs in this process."""
-        assert self._opened._host is not None
-        return self._opened._host.member is not None
+        assert self._opened._backend._host is not None
+        return self._opened._backend._host.member is not None
 
     def home(self) -> str | None:
         """The address it is attached to."""
-        return self._opened._view.remote.selector.home
+        return self._opened._caller.view.remote.selector.home
 
     def who(self) -> list[str]:
         status = self._opened.status()

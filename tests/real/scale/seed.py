@@ -106,7 +106,7 @@ class Past:
     def write(self, name: str, directory: Path, addresses: Mapping[str, str], options: coord.Options) -> None:
         """Make the data directory of one member that has all of it on disk."""
         node = make_node(name, directory, addresses, options)
-        opened = node._open_directory()
+        opened = node._backend._open_directory()
         assert opened is not None
         storage = DiskStorage(opened, mint=lambda: random.getrandbits(64) | 1, fsync="inline")
         storage.recover()

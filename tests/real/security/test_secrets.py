@@ -14,7 +14,7 @@ import prometheus_client
 import pytest
 
 import coord
-from coord.runtime.shared import Opened
+from coord.opening import Opened
 from coord.transports.curve import new_secret, public_of
 from security.locked import Locked
 
@@ -89,8 +89,8 @@ def test_no_secret_is_given_to_a_process_where_others_see_it(folder: Path) -> No
     keys = coord.Keys(secret.hex(), members={"a": public_of(secret).hex()})
     here: Any = coord.open("a", data_dir=folder / "d", keys=keys, mode="process", registry=None)
     with here:
-        assert isinstance(here, Opened) and here._host is not None
-        process = here._host.member._process
+        assert isinstance(here, Opened) and here._backend._host is not None
+        process = here._backend._host.member._process
         assert process is not None
         for name in ("cmdline", "environ"):
             text = Path(f"/proc/{process.pid}/{name}").read_bytes()

@@ -77,7 +77,7 @@ def write(process: subprocess.Popen[str]) -> None:
 
 
 def replica_of(opened: Any) -> Any:
-    return until(lambda: opened._host.member, "this process runs the member")._caller.loop.engine
+    return until(lambda: opened._backend._host.member, "this process runs the member")._caller.loop.engine
 
 
 def test_the_version_rises_only_after_the_last_old_worker(

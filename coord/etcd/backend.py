@@ -1,16 +1,15 @@
-"""What `coord.connect` and `coord.Client` give for the address of an etcd cluster."""
+"""The backend of `coord.connect` and `coord.Client` for the address of an etcd cluster."""
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
-from typing import Any, NoReturn, cast
+from collections.abc import Sequence
+from typing import Literal, NoReturn, cast
 
 from coord.api.config_map import ConfigMap
 from coord.api.config_writes import Entry
+from coord.api.coordinator import Coordinator
 from coord.api.status import Status
-from coord.api.transactions.transaction import DistributedTransaction
-from coord.client import Client
 from coord.engine.loop import Loop
 from coord.engine.view import View
 from coord.errors import Unsupported
@@ -19,37 +18,38 @@ from coord.etcd.address import parse
 from coord.etcd.engine import EtcdEngine
 from coord.etcd.gateway import Gateway
 from coord.etcd.layout import Layout
-from coord.etcd.view import NO_CLUSTER, NO_COMMITS, NO_REGISTERS, EtcdReader, EtcdView, refuse
+from coord.etcd.view import UNSUPPORTED, EtcdReader, EtcdView
 from coord.etcd.workers import Wakeups
 from coord.health import Health
+from coord.runtime.client import ClientBackend
+from coord.security.keys import Keys
 from coord.transports.base import Transport
 
 
-class EtcdClient(Client):
-    """A coordinator whose group is kept in etcd."""
+class EtcdBackend(ClientBackend):
+    """Implements `coord.api.backend.Backend` for a group that is stored in etcd."""
 
-    register = registers = decide = decided = forget = NO_REGISTERS
-
-    def _aim_at(self, addresses: object) -> None:
-        if self._keys is not None or self._cache or self._home != "any":
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        address: str,
+        *,
+        name: str | None,
+        cache: Sequence[str],
+        keys: Keys | None,
+        home: Literal["any", "leader"],
+    ) -> None:
+        super().__init__(coordinator, (), name=name, cache=cache, keys=keys, home=home)
+        if keys is not None or cache or home != "any":
             raise Unsupported(
                 "on etcd there is no keys=, cache= or home=; nothing was started; give a login and certificates in the "
                 "address, and keep a copy by config.watch"
             )
+        self._options = self._caller.options
         # Some servers must be tried in vain, and the next one answer, before the session is in jeopardy.
-        self._gateway = Gateway(parse(str(addresses)), patience=min(2.0, max(0.5, self.options.session_ttl / 5)))
-        self._layout = Layout(self.group)
-        self.config = _EtcdConfig(self._caller)
-        _disable(self.cluster, NO_CLUSTER)
-        _disable(self.transactions, NO_COMMITS)
-
-    def transaction(
-        self, *, protocol: str = "2pc", participants: Sequence[str] = (), timeout: float | None = None
-    ) -> Any:
-        """Only for the config map: `participants` and `enlist` raise Unsupported."""
-        if protocol != "2pc" or participants:
-            NO_COMMITS()
-        return _WithoutParticipants(self._caller, self.config, self.transactions, timeout)
+        self._gateway = Gateway(parse(address), patience=min(2.0, max(0.5, self._options.session_ttl / 5)))
+        self._layout = Layout(self._caller.group)
+        self._caller.unsupported = UNSUPPORTED
 
     def status(self) -> Status:
         """etcd's term, and its revision for the indexes; no leader and no members. Unavailable without a quorum."""
@@ -58,8 +58,8 @@ class EtcdClient(Client):
             answer = view.probe(deadline)
         revision = kv.revision_of(answer)
         return Status(
-            name=self.name,
-            group=self.group,
+            name=self._caller.name,
+            group=self._caller.group,
             cluster_id=loop.engine.identity.cluster_id,
             role="client",
             term=kv.term_of(answer),
@@ -82,13 +82,13 @@ class EtcdClient(Client):
         return None if self._gateway.all_failed else self._gateway.server
 
     def health(self) -> Health:
-        return _EtcdHealth(self._caller, self.group)
+        return _EtcdHealth(self._caller, self._caller.group)
 
     def _make_loop(self) -> Loop:
         def build(loop: Loop, rng: random.Random) -> EtcdEngine:
-            return EtcdEngine(loop, self._gateway, self._layout, self.options, self._caller.owner)
+            return EtcdEngine(loop, self._gateway, self._layout, self._options, self._caller.owner)
 
-        return Loop(self.name, cast(Transport, Wakeups(self._gateway)), build, beat=self.options.keepalive)
+        return Loop(self._caller.name, cast(Transport, Wakeups(self._gateway)), build, beat=self._options.keepalive)
 
     def _make_view(self, loop: Loop) -> View:
         return EtcdView(self._caller, loop, self._gateway, self._layout)
@@ -97,17 +97,14 @@ class EtcdClient(Client):
         return bool(loop.when(lambda: loop.engine.own.is_open or None, deadline))
 
 
-class _EtcdConfig(ConfigMap):
+class EtcdConfigMap(ConfigMap):
     def entries(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[Entry]:
         return cast(EtcdReader, self._caller.config_as_of(linearizable, timeout)).entries(prefix)
 
 
-class _WithoutParticipants(DistributedTransaction):
-    enlist = NO_COMMITS
-
-
 class _EtcdHealth(Health):
-    _make_report = refuse("report of the members", "ask etcd for its metrics")
+    def _make_report(self, loop: Loop) -> NoReturn:
+        raise Unsupported("on etcd there is no report of the members; nothing was done; ask etcd for its metrics")
 
     def _why_not_ready(self, loop: Loop) -> str:
         view = cast(EtcdView, self._caller.view)
@@ -115,10 +112,3 @@ class _EtcdHealth(Health):
 
     def _why_not_leader(self, loop: Loop) -> str:
         return "a server of etcd leads"
-
-
-def _disable(handle: object, refusal: Callable[..., NoReturn]) -> None:
-    """Replace all public methods of `handle`."""
-    for name in dir(type(handle)):
-        if not name.startswith("_"):
-            setattr(handle, name, refusal)

@@ -1,0 +1,23 @@
+"""The interface between a coordinator and the code that connects it to a group. Implemented in `coord.runtime`."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from coord.api.status import Status
+from coord.health import Health
+
+
+class Backend(Protocol):
+    """Gives a coordinator's `Caller` a running loop and a view. Each method implements the public one of its name."""
+
+    @property
+    def home(self) -> str | None: ...
+
+    def start(self, timeout: float) -> None: ...
+
+    def stop(self, timeout: float) -> None: ...
+
+    def status(self) -> Status: ...
+
+    def health(self) -> Health: ...

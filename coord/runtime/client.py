@@ -1,0 +1,249 @@
+"""The backend of a client, which attaches to one member at a time."""
+
+from __future__ import annotations
+
+import os
+import random
+import socket
+import warnings
+import weakref
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal
+
+from coord.api.caller import caller_of
+from coord.api.coordinator import Coordinator
+from coord.api.once import end_work
+from coord.api.remote_view import RemoteView
+from coord.api.status import Member, Status
+from coord.engine.loop import Loop
+from coord.errors import ConfigurationError
+from coord.health import ClientHealth, Health
+from coord.options import KEY_BYTES_MAX
+from coord.raft.membership import is_name
+from coord.remote.engine import Remote
+from coord.remote.member_selector import MemberSelector
+from coord.runtime.member_config import check_group
+from coord.security.keys import Keys, check_keys
+from coord.system import forks, shutdown
+from coord.system.clock import clock
+from coord.system.processes import this_process
+from coord.transports.address import parse_peer
+from coord.transports.base import Transport
+from coord.transports.dialer import Dialer
+from coord.wire.client_messages import CLIENT_NAME_BYTES_MAX, owner_of
+from coord.wire.frame import Identity, sender_name
+
+#: Seconds that a client has to end its session if nobody refers to it any more.
+_FORGOTTEN_SECONDS = 5.0
+
+
+class ClientBackend:
+    """Implements `coord.api.backend.Backend`."""
+
+    #: The address that this client dials without a key, if any: the socket of a member on its own host.
+    _unlocked = ""
+    #: Name of the member that the processes of this host share, if they do: see `coord.open`.
+    _member_name = ""
+    #: Whether all work of elected leaders had ended when this client was stopped.
+    _work_over = True
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        addresses: Sequence[str],
+        *,
+        name: str | None,
+        cache: Sequence[str] = (),
+        keys: Keys | None = None,
+        home: Literal["any", "leader"] = "any",
+    ) -> None:
+        """`addresses` comes from `check_addresses`. The other arguments are those of `coord.Client`."""
+        self._caller = caller_of(coordinator)
+        self._take_name(name)
+        check_group(self._caller.group)
+        self._keys = check_keys(keys, None)
+        if home not in ("any", "leader"):
+            raise ConfigurationError(f'home={home!r}: expected "any" or "leader"')
+        self._addresses, self._cache, self._preferred_home = tuple(addresses), _check_cache(cache), home
+
+    def _take_name(self, name: str | None) -> None:
+        """Name the client, with a new instance number that distinguishes it from other clients of the same name."""
+        own = check_name(name)
+        self._instance = random.SystemRandom().getrandbits(32)
+        self._caller.rename(own, owner_of(own, self._instance))
+
+    def start(self, timeout: float) -> None:
+        if self._caller.loop is not None:
+            self._caller.running_loop().check()
+            raise ConfigurationError(
+                f"client {self._caller.name!r} is started already; a second one takes a second Client"
+            )
+        self._caller.pid = os.getpid()
+        loop = self._make_loop()
+        self._caller.view = self._make_view(loop)
+        self._caller.loop = loop
+        forks.mind(self)
+        shutdown.mind(self)
+        deadline = loop.clock() + timeout
+        try:
+            loop.start(timeout)
+            if not self._await_home(loop, deadline):
+                raise self._caller.no_answer(True, timeout)
+            self._caller.started()
+        except BaseException:
+            self.stop()
+            raise
+        weakref.finalize(self._caller, _stop_forgotten, loop).atexit = False
+
+    def stop(self, timeout: float = 5.0) -> None:
+        loop = self._caller.loop
+        if os.getpid() != self._caller.pid or loop is None:
+            return
+        deadline = loop.clock() + timeout
+        stopped = self._work_over = end_work(self._caller, timeout)
+        # Work that still runs keeps its lock until the session expires, so that nobody else begins.
+        loop.stop(max(0.0, deadline - loop.clock()), end_session=stopped)
+        forks.forget(self)
+        shutdown.forget(self)
+
+    def status(self) -> Status:
+        loop = self._caller.running_loop()
+        home = self._view.ask("status").value
+        _, _, term, leader, commit, applied, last, first, state_hash, quorum_ok = home[:10]
+        identity = self._view.remote.identity
+        return Status(
+            name=self._caller.name,
+            group=self._caller.group,
+            cluster_id=identity.cluster_id,
+            role="client",
+            term=term,
+            leader=leader or None,
+            commit_index=commit,
+            applied_index=applied,
+            last_index=last,
+            first_index=first,
+            state_hash=state_hash if isinstance(state_hash, str) else f"{state_hash:016x}",
+            members=tuple(_member(*row) for row in self._view.ask("members").value),
+            quorum_ok=quorum_ok,
+            loop_lag=loop.lag,
+            started_at=loop.started_at,
+        )
+
+    @property
+    def home(self) -> str | None:
+        self._caller.running_loop().check()
+        remote = self._view.remote
+        return remote.home_name if remote.selector.home is not None else None
+
+    def _make_view(self, loop: Loop) -> Any:
+        return RemoteView(self._caller, loop, self._cache)
+
+    def _await_home(self, loop: Loop, deadline: float) -> bool:
+        view = self._view
+        loop.post(view.begin)
+        return bool(loop.when(lambda: view.remote.core.leader or ("" if view.is_hopeless else None), deadline))
+
+    @property
+    def _view(self) -> RemoteView:
+        view = self._caller.view
+        assert isinstance(view, RemoteView)
+        return view
+
+    def _let_go_in_child(self) -> None:
+        self._caller.let_go_in_child()
+
+    def health(self) -> Health:
+        return ClientHealth(self._caller, self._caller.group, lambda: self._view, self._member_name)
+
+    def _make_loop(self) -> Loop:
+        # The loop drives a client's `Remote` as it drives a member's `Replica`.
+        # A process may have hundreds of clients, so none wakes more often than its session needs.
+        return Loop(self._caller.name, self._transport(), self._build, beat=self._caller.options.keepalive)
+
+    def _transport(self) -> Transport:
+        return Dialer(
+            unlocked=self._unlocked,
+            keys=self._keys,
+            name_of=sender_name,
+            max_frame_bytes=self._caller.options.max_frame_bytes,
+            clock=clock,
+        )
+
+    def _build(self, loop: Loop, rng: random.Random) -> Remote:
+        selector = MemberSelector(self._addresses, rng, prefer_leader=self._preferred_home == "leader")
+        remote = Remote(
+            Identity(self._caller.owner, rng.getrandbits(64) or 1, 0),
+            self._caller.group,
+            selector,
+            self._caller.options,
+            send=loop.transport.send,
+            set_peers=loop.transport.set_peers,
+            rng=rng,
+            now=loop.clock(),
+        )
+        remote.process = this_process()
+        return remote
+
+
+def _stop_forgotten(loop: Loop) -> None:
+    """Nobody refers to a client any more, or to anything that it has made, and its session holds nothing."""
+    if loop.running:
+        loop.stop_soon(_FORGOTTEN_SECONDS)  # first, because the warning may be raised as an error
+        warnings.warn(
+            f"client {loop.name!r} was never stopped; use it in a with statement", ResourceWarning, stacklevel=2
+        )
+
+
+def _member(
+    name: str, address: str, voter: bool, alive: bool, match: int, lag: int, contact: int, incarnation: int
+) -> Member:
+    return Member(
+        name=name,
+        address=address,
+        voter=voter,
+        alive=alive,
+        match_index=match,
+        lag=lag,
+        last_contact=float("inf") if contact < 0 else contact / 1_000_000_000,
+        incarnation=incarnation,
+    )
+
+
+def check_name(name: str | None) -> str:
+    if name is None:
+        host = "".join(
+            letter for letter in socket.gethostname() if (letter.isascii() and letter.isalnum()) or letter in "-."
+        )
+        return f"{host[:40] or 'client'}-{os.getpid()}"
+    if not isinstance(name, str) or not is_name(name) or "~" in name or len(name) > CLIENT_NAME_BYTES_MAX:
+        raise ConfigurationError(
+            f"name={name!r}: expected 1 to {CLIENT_NAME_BYTES_MAX} visible ASCII characters without space or '~', as "
+            "'worker-17'"
+        )
+    return name
+
+
+def check_addresses(addresses: object) -> tuple[str, ...]:
+    if isinstance(addresses, str):
+        addresses = (addresses,)
+    elif isinstance(addresses, Mapping):
+        addresses = tuple(addresses.values())
+    if not isinstance(addresses, Sequence) or not addresses:
+        raise ConfigurationError(f"addresses={addresses!r}: expected addresses of members, as ['tcp://10.0.0.1:7400']")
+    for number, address in enumerate(addresses):
+        if isinstance(address, str) and address.startswith(("etcd://", "etcds://")):
+            # Not quoted: it may have a password.
+            raise ConfigurationError(f"addresses[{number}]: name the servers of etcd in one text, as 'etcd://a,b,c'")
+        parse_peer(address, f"addresses[{number}]")
+    return tuple(addresses)
+
+
+def _check_cache(cache: object) -> tuple[str, ...]:
+    if isinstance(cache, str) or not isinstance(cache, Sequence):
+        raise ConfigurationError(f"cache={cache!r}: expected prefixes, as ['db/']")
+    for prefix in cache:
+        if not isinstance(prefix, str) or len(prefix.encode(errors="replace")) > KEY_BYTES_MAX:
+            raise ConfigurationError(
+                f"cache: {prefix!r} is no prefix of a key: expected a str of up to {KEY_BYTES_MAX} bytes"
+            )
+    return tuple(cache)

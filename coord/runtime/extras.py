@@ -1,0 +1,51 @@
+"""Guards the late import of the etcd backend, which needs the optional urllib3."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib import import_module
+from importlib.util import find_spec, module_from_spec
+
+import coord._version as version
+from coord.errors import ConfigurationError
+from coord.system import forks
+
+#: A fork waits for the import, because a child cannot finish importing a module that its parent has started.
+_importing = forks.Guard()
+_checked = False
+
+
+@contextmanager
+def loading_etcd() -> Iterator[None]:
+    """Wrap an import from `coord.etcd`. Raises ConfigurationError without the extra, and ImportError if the installed
+    release is not the one that this process has imported."""
+    global _checked
+    forks.set_hooks()
+    with _importing.lock:
+        if not _checked:
+            _check_urllib3()
+            _check_release()
+            _checked = True
+        yield
+
+
+def _check_urllib3() -> None:
+    if find_spec("urllib3") is None or not hasattr(import_module("urllib3").HTTPResponse, "read1"):
+        raise ConfigurationError("a group in etcd needs urllib3 2.2 or later: pip install 'coord[etcd]'")
+
+
+def _check_release() -> None:
+    spec = version.__spec__
+    assert spec is not None and spec.loader is not None, "it was imported"
+    installed = module_from_spec(spec)
+    failure = f"Cannot load the etcd backend. This process imported release {version.__version__} of coord"
+    try:
+        spec.loader.exec_module(installed)
+    except OSError as error:
+        raise ImportError(
+            f"{failure} and can no longer read it ({error}). Create the first etcd client before the package is "
+            "replaced or becomes unreadable."
+        ) from error
+    if installed.__version__ != version.__version__:
+        raise ImportError(f"{failure}, but release {installed.__version__} is installed now. Restart the process.")

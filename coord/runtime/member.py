@@ -1,0 +1,455 @@
+"""The backend of a member that runs on a thread of this process."""
+
+from __future__ import annotations
+
+import os
+import random
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import coord.peer_list as peer_list
+from coord.api.caller import caller_of
+from coord.api.coordinator import Coordinator, backend_of
+from coord.api.healthcheck import watch_health
+from coord.api.local_view import LocalView
+from coord.api.once import end_work
+from coord.api.status import Member, Status
+from coord.control.on_demand import Control
+from coord.engine.counters import Counters
+from coord.engine.loop import Loop
+from coord.errors import ClosedError, ConfigurationError, CoordError, IdentityError, Unavailable
+from coord.health import Health, MemberHealth
+from coord.member.conflict_file import read_conflict, record_conflict
+from coord.member.epoch import founding_epoch
+from coord.member.figures import figures_of, round_trips_of
+from coord.member.promised_leases import promised
+from coord.member.replica import Replica, member_of
+from coord.metrics.register import expose, parse_site
+from coord.options import check_member
+from coord.raft.membership import MemberRecord
+from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
+from coord.runtime.member_config import (
+    ALONE,
+    MemberConfig,
+    check_expect,
+    check_exposure,
+    check_members,
+    check_seeds,
+    sort_peers,
+    warn_of_even,
+    warn_of_place,
+)
+from coord.security.keys import Keys, check_keys
+from coord.security.permissions import Rights
+from coord.storage.base import Storage
+from coord.storage.directory import DataDirectory, boot_id, directory_lost, open_directory
+from coord.storage.disk import DiskStorage
+from coord.storage.files import OsFiles
+from coord.storage.lives import LifeLock, begin_member
+from coord.storage.volatile import VolatileStorage
+from coord.system import forgotten, forks, shutdown
+from coord.system.clock import clock
+from coord.system.paths import expand_path
+from coord.system.processes import Deaths
+from coord.transports.address import Address
+from coord.transports.base import Transport
+from coord.transports.zeromq import ZeroMQTransport
+from coord.wire.frame import Identity, fingerprint, sender_name
+
+_ROLES = {FOLLOWER: "follower", PRE_CANDIDATE: "candidate", CANDIDATE: "candidate", LEADER: "leader"}
+#: The part of its remaining time in which `stop` tries to give up the vote.
+_LEAVING = 0.6
+
+
+class MemberBackend:
+    """Implements `coord.api.backend.Backend`. Subclasses replace the transport, the data directory or the loop."""
+
+    _control: Control
+
+    def __init__(
+        self, coordinator: Coordinator, config: MemberConfig, healthcheck: Callable[[], object] | None = None
+    ) -> None:
+        """Check `config`, and start nothing. `coordinator` also serves the `coord` commands that reach the member."""
+        self.coordinator, self.config, self._healthcheck = coordinator, config, healthcheck
+        self.name, self.group, self.options = config.name or ALONE, config.group, check_member(config.options)
+        self._caller = caller_of(coordinator)
+        self._data_dir = expand_path(config.data_dir) if config.data_dir is not None else None
+        self._site = parse_site(config.metrics)
+        peers = peer_list.read(config.peers) if isinstance(config.peers, str) else config.peers
+        self._unresolved, named = sort_peers(peers)
+        self._check = partial(check_members, config.name, config.bind, config.advertise, self.group)
+        self._addresses, self._keys = self._check(named), check_keys(config.keys, self.name)
+        self._exposed = check_exposure(config.bind, config.insecure or config.keys is not None) and config.keys is None
+        self._expect, self._seeds = config.expect, None
+        if config.seeds is None:
+            check_expect(config.expect, None if self._unresolved else len(self._addresses))
+        elif config.peers or config.name is None or config.bind is None:
+            raise ConfigurationError("seeds: expected name and bind with them, and no peers")
+        else:
+            self._expect = None
+            self._seeds = check_seeds(config.seeds, self._addresses[config.name], config.expect, config.join)
+        self._control_address: Address | None = None
+        self._unexpose: Callable[[], None] | None = None
+        self._release_storage: Callable[[], None] | None = None
+        #: Held for as long as this process may continue work that its member has started.
+        self._life: LifeLock | None = None
+
+    def start(self, timeout: float) -> None:
+        if self._caller.loop is not None:
+            # Raises if the node was stopped, or if it was started by the parent of this forked child.
+            self._caller.running_loop().check()
+            raise ConfigurationError(f"node {self.name!r} is started already; a second member takes a second Node")
+        # A node may be made before a fork, and started in the child.
+        self._caller.pid = os.getpid()
+        if self._unresolved is not None:
+            self._addresses = self._check(peer_list.resolve(self._unresolved, timeout))
+        if self.config.bind is not None:
+            dialled = self._addresses[self.name] if self.config.advertise is None else self.config.bind
+            warn_of_place(self.name, self.config.bind, dialled, self.options.max_clients, insecure=self._exposed)
+        directory = self._open_directory()
+        loop = self._make_loop(directory)
+        # Before the loop, for `stop`, which a signal handler may call in the middle of this.
+        self._control = Control(
+            self.coordinator,
+            loop,
+            self._control_address,
+            self._data_dir,
+            bind=self.config.bind,
+            encrypted=self._keys is not None,
+        )
+        self._caller.view, self._caller.loop = LocalView(self._caller, loop), loop
+        forks.mind(self)
+        shutdown.mind(self)
+        try:
+            loop.start(timeout)
+        except BaseException:
+            self._control.close(0.0)
+            self._caller.loop = None
+            self._give_back(directory)
+            raise
+        try:
+            # If the log is damaged, the member has stopped by now, whatever the rest of the group does.
+            loop.check()
+            if member_of(loop).core.lone and not loop.when(
+                lambda: member_of(loop).session_open or None, loop.clock() + timeout
+            ):
+                raise Unavailable(f"member {self.name!r} was not ready within {timeout:g} s: it has not written yet")
+            member_of(loop).counters.insecure = self._exposed
+            self._unexpose = expose(Source(self, loop), self.config.registry, self._site, self.health())
+            if self._healthcheck is not None:
+                watch_health(self.coordinator.session, loop, self._healthcheck)
+            self._caller.started()
+        except BaseException:
+            self.stop()
+            raise
+        if directory is None:
+            loop.keeps = self
+        else:
+            forgotten.keep(
+                self, self._place(), partial(_stop_forgotten, loop, self._control, self._unexpose, self._life)
+            )
+
+    def stop(self, timeout: float = 5.0) -> None:
+        loop = self._caller.loop
+        if os.getpid() != self._caller.pid or loop is None:
+            return
+        deadline = loop.clock() + timeout
+        self._control.wind_up()
+        stopped = end_work(self._caller, timeout)
+        if self._unexpose is not None:
+            self._unexpose()
+        # Work that still runs keeps its lock until the session expires, so that nobody else begins.
+        if not stopped:
+            _left_at_work.add(self._place())
+        # So do programs of `coord lock run`. The wait for them leaves time to hand leadership over.
+        left = deadline - min(1.0, timeout / 5) - loop.clock()
+        stopped = self._control.gave_back(left) and stopped
+        if self.config.leave_on_stop:
+            _give_up_vote(loop, (deadline - loop.clock()) * _LEAVING)
+        loop.stop(max(0.0, deadline - loop.clock()), end_session=stopped)
+        if stopped and self._life is not None:
+            self._life.release()
+        self._control.close(max(0.0, deadline - loop.clock()))
+        forks.forget(self)
+        shutdown.forget(self)
+        forgotten.let_go(self, self._place())
+
+    def health(self) -> Health:
+        return MemberHealth(self._caller, self.group)
+
+    def _let_go_in_child(self) -> None:
+        self._caller.let_go_in_child()
+        if self._release_storage is not None:
+            self._release_storage()
+        if self._life is not None:
+            self._life.release_in_child()
+
+    @property
+    def home(self) -> str:
+        return self.name
+
+    def status(self) -> Status:
+        loop = self._caller.running_loop()
+        loop.check()
+        status: Status = loop.call(
+            lambda: self._status(loop, member_of(loop).machine.state_hash), self._caller.default_timeout
+        )
+        return status
+
+    def _status(self, loop: Loop, state_hash: int) -> Status:
+        replica = member_of(loop)
+        core, identity = replica.core, replica.identity
+        return Status(
+            name=self.name,
+            group=self.group,
+            cluster_id=identity.cluster_id,
+            role="learner" if self.name not in core.membership.electorate() else _ROLES[core.role],
+            term=core.term,
+            leader=core.leader,
+            commit_index=core.commit,
+            applied_index=replica.machine.applied_index,
+            last_index=core.log.last_index,
+            first_index=core.log.first_index,
+            state_hash=f"{state_hash:016x}",
+            members=tuple(self._member(replica, name, record) for name, record in core.membership.members.items()),
+            quorum_ok=replica.quorum_ok(),
+            loop_lag=loop.lag,
+            started_at=loop.started_at,
+        )
+
+    def _member(self, replica: Replica, name: str, record: MemberRecord) -> Member:
+        core = replica.core
+        progress = core.progress.get(name)
+        own = name == self.name
+        last_index = core.log.last_index
+        if own:
+            match = core.log.persisted if core.role == LEADER else 0
+        else:
+            match = progress.match if progress is not None else 0
+        silence = 0.0 if own else replica.silence(name)
+        return Member(
+            name=name,
+            address=replica.joining.address_of(name, record),
+            voter=record.voter,
+            alive=silence <= self.options.election_timeout[1],
+            match_index=match,
+            lag=last_index - match if core.role == LEADER else 0,
+            last_contact=silence,
+            incarnation=record.incarnation,
+        )
+
+    # -- starting
+
+    def _open_directory(self) -> DataDirectory | None:
+        if self._data_dir is None:
+            return None
+        lock = partial(
+            open_directory, self._data_dir, group=self.group, name=self.name, fingerprint=self._fingerprint, mint=_mint
+        )
+        try:
+            return lock()
+        except IdentityError as error:
+            if not isinstance(error.__cause__, BlockingIOError) or not forgotten.make_room(self._place()):
+                raise
+            return lock()
+
+    @property
+    def _fingerprint(self) -> int:
+        return fingerprint(self.group, [] if self._seeds else list(self._addresses))
+
+    def _make_loop(self, directory: DataDirectory | None) -> Loop:
+        try:
+            return Loop(self.name, self._transport(), lambda loop, rng: self._build(loop, rng, directory))
+        except BaseException:
+            self._give_back(directory)
+            raise
+
+    def _give_back(self, directory: DataDirectory | None) -> None:
+        """The start has failed."""
+        if self._life is not None:
+            self._life.release()
+        if directory is not None:
+            directory.close()
+
+    def _transport(self) -> Transport:
+        return ZeroMQTransport(self.config.bind, **self._transport_settings())
+
+    def _transport_settings(self) -> dict[str, Any]:
+        return {
+            "keys": self._keys,
+            "name_of": sender_name,
+            "max_frame_bytes": self.options.max_frame_bytes,
+            "clock": clock,
+        }
+
+    def _build(self, loop: Loop, rng: random.Random, directory: DataDirectory | None) -> Replica:
+        options = self.options
+        storage: Storage
+        if directory is None:
+            storage = volatile = VolatileStorage()
+            self._release_storage = volatile.release_in_child
+            identity = Identity(self.name, _mint(), self._fingerprint)
+            keep: Callable[[int, int], None] = _forget
+        else:
+            storage = disk = DiskStorage(
+                directory, mint=_mint, fsync=options.fsync, segment_bytes=options.wal_segment_bytes
+            )
+            self._release_storage = disk.release_in_child
+            storage.on_progress(loop.disk_progressed)
+            known = directory.identity
+            if not known.group_number and not self.config.join and len(self._addresses) % 2 == 0:
+                warn_of_even(self.name, len(self._addresses))
+            identity = Identity(self.name, known.incarnation, known.fingerprint, known.group_number)
+            keep = directory.set_group_number
+        try:
+            replica = Replica(
+                identity,
+                self._addresses,
+                options,
+                storage,
+                send=loop.transport.send,
+                set_peers=loop.transport.set_peers,
+                keep_group_number=keep,
+                background=loop.background,
+                rng=rng,
+                now=clock(),
+                epoch=founding_epoch(directory is None),
+                alone=self._is_alone(directory),
+                group=self.group,
+                expect=self._expect or 0,
+                join=self.config.join,
+                volatile=directory is None,
+                seeds=self._seeds.kept_in(directory) if self._seeds and directory else self._seeds,
+            )
+        except BaseException:
+            storage.close()
+            raise
+        replica.service.reply = loop.transport.reply
+        replica.peer_news.doubt = loop.transport.doubt
+        if directory is not None:
+            replica.own.wait_until(promised(directory.path).undelayed)
+            conflict = read_conflict(directory.files, directory.path)
+            replica.seeking.rivals.remember(conflict, partial(record_conflict, directory))
+        loop.chores.append(partial(_check_files, replica, directory, loop.transport))
+        if isinstance(storage, DiskStorage):
+            storage.timed = replica.counters.fsync.add
+        if self._keys is not None:
+            replica.service.rights_of = partial(_rights_of, self._keys, loop.transport)
+        self._watch_deaths(loop, replica, directory)
+        return replica
+
+    def _watch_deaths(self, loop: Loop, replica: Replica, directory: DataDirectory | None) -> None:
+        def session() -> int:
+            return replica.lease.session if replica.session_open else 0
+
+        def bury(process: Any) -> None:
+            replica.asked = True
+            owners.bury(process)
+
+        owners = replica.service.dead_owners
+        deaths = Deaths(loop.transport.watch, loop.transport.forget, bury)
+        loop.at_end.append(deaths.close)
+        path = os.path.abspath(directory.path) if directory is not None else None
+        owners.watch(deaths, loop.background, path, session)
+
+    def _is_alone(self, directory: DataDirectory | None) -> bool:
+        """Whether nothing can still run that relies on what an earlier process of this member held. Its lock in the
+        directory proves that process dead, if the directory was last used since this machine's last start. But a
+        leader's work may still run after its node was stopped, and programs of `coord lock run` may outlive the
+        member."""
+        if directory is None:
+            return False
+        try:
+            same_machine = directory.note_boot(boot_id())
+        except OSError as error:
+            raise ConfigurationError(
+                f"data_dir {directory.path!r} cannot be written ({error}); nothing was started; fix its mount or space"
+            ) from error
+        lives_on = self._place() in _left_at_work
+        if isinstance(directory.files, OsFiles):
+            self._life, another = begin_member(directory.path)
+            lives_on = lives_on or another
+        return same_machine and not lives_on and not promised(directory.path).until
+
+    def _place(self) -> str:
+        return os.path.realpath(self._data_dir) if self._data_dir is not None else ""
+
+
+def take_commands_at(node: Coordinator, address: Address) -> None:
+    """Make a `Node` listen for `coord` commands at `address` instead of in its data directory. Call it before `start`,
+    which fails if the node cannot listen there."""
+    backend = backend_of(node)
+    assert isinstance(backend, MemberBackend)
+    backend._control_address = address
+
+
+#: Data directories of nodes that were stopped in this process while a leader's work still ran.
+_left_at_work: set[str] = set()
+
+
+class Source:
+    """A node as the metrics see it. It answers at once, even if the loop is stuck, because it reads what the loop last
+    wrote; so two figures of one scrape may be a moment apart."""
+
+    def __init__(self, member: MemberBackend, loop: Loop) -> None:
+        self._member = weakref.ref(member)
+        self._loop = loop
+        self.name = member.name
+        self.group = member.group
+
+    @property
+    def counters(self) -> Counters:
+        counters = member_of(self._loop).counters
+        counters.figures, counters.round_trips = figures_of(self._loop), round_trips_of(self._loop)
+        counters.proposals_given_up = member_of(self._loop).numbering.given_up
+        return counters
+
+    def status(self) -> Status:
+        member = self._member()
+        if member is None:
+            raise ClosedError(f"member {self.name!r} has been stopped")
+        return member._status(self._loop, 0)
+
+
+def _give_up_vote(loop: Loop, timeout: float) -> None:
+    """A member that cannot do so in time, or has ended already, stops as a voter."""
+    deadline = loop.clock() + timeout
+    with suppress(CoordError):
+        loop.call(lambda: member_of(loop).absence.leave(), max(0.0, timeout))
+        replica = member_of(loop)
+        loop.when(lambda: not (replica.absence.busy and replica.may_decide()) or None, deadline)
+
+
+def _stop_forgotten(loop: Loop, control: Control, unexpose: Callable[[], None] | None, life: LifeLock | None) -> None:
+    """`Node.stop` for a node that is there no more: no work of a leader can be under way."""
+    control.wind_up()
+    if unexpose is not None:
+        unexpose()
+    loop.stop(5.0, end_session=control.gave_back(5.0))
+    control.close(0.0)
+    if life is not None:
+        life.release()
+
+
+def _check_files(replica: Replica, directory: DataDirectory | None, transport: Transport) -> None:
+    """Stop the member if its directory was deleted or moved, because the lock there no longer excludes other processes.
+    Otherwise create deleted socket files again."""
+    if directory is not None and directory.lost():
+        replica.fail(directory_lost(directory.path))
+    else:
+        transport.rebind()
+
+
+def _mint() -> int:
+    return random.SystemRandom().getrandbits(64) or 1
+
+
+def _forget(number: int, fingerprint: int) -> None:
+    """A volatile member forgets its group with everything else."""
+
+
+def _rights_of(keys: Keys, transport: Transport, route: bytes, name: str) -> Rights | None:
+    return keys.rights(transport.key_of(route), name)

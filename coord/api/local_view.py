@@ -12,14 +12,24 @@ from typing import TYPE_CHECKING, TypeVar
 
 from coord.api.caller import Caller
 from coord.engine.engine import Submission
-from coord.engine.view import Answered, Following, HoldName, Later, LockFacts, Reader, Sighting, late, too_stale
+from coord.engine.view import (
+    Answered,
+    Following,
+    HoldName,
+    Later,
+    LockFacts,
+    Reader,
+    Sighting,
+    late,
+    sighting_of,
+    too_stale,
+)
 from coord.engine.watches import Event, Watch
 from coord.errors import Compacted, CoordError, IdentityError, MembershipError, OutcomeUnknown, Unavailable
 from coord.machine import transaction_rows
 from coord.machine.history import Present
 from coord.machine.records import PUT, Change
-from coord.machine.transaction_commands import decision_of
-from coord.machine.transaction_table import INTENT
+from coord.member import queries
 from coord.member.membership_requests import Wish
 from coord.member.replica import member_of
 from coord.member.status import FIRST_COPY_SECONDS
@@ -27,7 +37,6 @@ from coord.paxos.operations import UNSENT, Call
 from coord.system.interpreter import breathe
 from coord.system.logs import Log
 from coord.system.threads import fresh, is_awaited
-from coord.wire.owner_names import shown
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
@@ -37,7 +46,6 @@ _log = Log("coord.config")
 
 T = TypeVar("T")
 
-_NANOSECONDS = 1_000_000_000
 #: A watch that begins with more keys than this has them prepared in its caller's thread; so often, if snapshots replace
 #: the state meanwhile.
 _MANY, _PRESENT_TRIES = 2000, 3
@@ -169,13 +177,13 @@ class LocalView:
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:
         loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
         self._await_data(deadline)
-        facts: LockFacts = loop.call(lambda: lock_facts(self._replica, name), deadline - loop.clock())
+        facts: LockFacts = loop.call(lambda: queries.lock(self._replica, name), deadline - loop.clock())
         return facts
 
     def sighting(self, name: str) -> Sighting | None:
         self._await_data()
-        found: Sighting | None = self._loop.call(lambda: sight(self._replica, name), self._caller.default_timeout)
-        return found
+        find = partial(queries.election_leader, self._replica, name)
+        return sighting_of(self._loop.call(find, self._caller.default_timeout))
 
     def observe(
         self, name: str, news: Callable[[Sighting | None], None], ended: Callable[[CoordError], None]
@@ -186,7 +194,7 @@ class LocalView:
             if replica.failure is not None:
                 ended(replica.failure)
             elif not replica.is_loading(loop.clock()):
-                news(sight(replica, name))
+                news(sighting_of(queries.election_leader(replica, name)))
 
         def look_first() -> None:
             if is_open and replica.failure is None and replica.is_loading(loop.clock()):
@@ -213,22 +221,19 @@ class LocalView:
             self._await_data(self._caller.deadline(self._loop, timeout))
         if hold.cluster[16:] != f"{replica.identity.group_number:016x}":
             return False
-        found = replica.machine.locks.hold(hold.session, hold.request)
-        return found is not None and (found.name, found.token, found.shared) == (hold.name, hold.token, hold.shared)
+        return queries.is_held(replica, hold.name, hold.session, hold.request, hold.token, hold.shared)
 
     def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
         return self._replica.machine.locks.pins(name)
 
     def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
-        machine = self._replica.machine
-        return transaction_rows.stem_of(machine, session, self._replica.identity.group_number), machine.protocol
+        return queries.transaction_stem(self._replica, session)
 
     def transaction(self, id: str, timeout: float) -> transaction_rows.Row:
-        return self._confirmed(lambda: transaction_rows.row_of(self._replica.machine, id, self.group_time()), timeout)
+        return self._confirmed(lambda: queries.transaction(self._replica, id), timeout)
 
     def transactions(self, after: str, timeout: float) -> Sequence[transaction_rows.Row]:
-        machine = self._replica.machine
-        return self._confirmed(lambda: transaction_rows.unfinished(machine, after, self.group_time()), timeout)
+        return self._confirmed(lambda: queries.unfinished_transactions(self._replica, after), timeout)
 
     def _confirmed(self, read: Callable[[], T], timeout: float) -> T:
         deadline = self._loop.clock() + timeout
@@ -237,7 +242,7 @@ class LocalView:
         return found
 
     def await_decision(self, id: str, deadline: float) -> bool:
-        return bool(self._loop.when(lambda: decision_of(self._replica.machine, id).state != INTENT or None, deadline))
+        return bool(self._loop.when(lambda: queries.is_decided(self._replica, id) or None, deadline))
 
     def operate(self, kind: int, key: str, value: bytes, number: int, deadline: float) -> tuple[Answered | None, Later]:
         loop = self._loop
@@ -312,8 +317,6 @@ class LocalView:
             why = f"leader {leader!r} has not answered"
         return late(unsent, seconds, why, leader)
 
-    # -- what only members have
-
     def lock_names(self, prefix: str) -> list[str]:
         self._await_data()
         machine = self._replica.machine
@@ -322,9 +325,17 @@ class LocalView:
 
     def locks(self, names: Sequence[str]) -> list[tuple[str, LockFacts]]:
         found: list[tuple[str, LockFacts]] = self._loop.call(
-            lambda: [(name, lock_facts(self._replica, name)) for name in names], self._caller.default_timeout
+            lambda: [(name, queries.lock(self._replica, name)) for name in names], self._caller.default_timeout
         )
         return found
+
+    # -- only on a member
+
+    def sessions(self, timeout: float) -> list[queries.SessionRow]:
+        loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
+        self._await_data(deadline)
+        rows: list[queries.SessionRow] = loop.call(lambda: queries.sessions(self._replica), deadline - loop.clock())
+        return rows
 
 
 def _absent(replica: Replica) -> str:
@@ -385,29 +396,6 @@ class _LocalFollowing:
         else:
             # Not at once: the state is still in the middle of a step.
             self._loop.post(self._changed)
-
-
-def lock_facts(replica: Replica, name: str) -> LockFacts:
-    """On the loop's thread."""
-    machine, locks = replica.machine, replica.machine.locks
-    return LockFacts(
-        replica.group_time(),
-        machine.epoch != 0,
-        locks.permits(name),
-        locks.holders(name),
-        locks.queue(name),
-        locks.delayed(name),
-    )
-
-
-def sight(replica: Replica, name: str) -> Sighting | None:
-    """The leader of an election, by the local state: the holder of the lock `name`. On the loop's thread."""
-    holders = replica.machine.locks.holders(name)
-    if not holders:
-        return None
-    now = replica.group_time()
-    hold = holders[0]
-    return Sighting(shown(hold.owner), hold.token, hold.value, max(0, now - hold.granted_at) / _NANOSECONDS)
 
 
 def _begin_with(replica: Replica, watch: Watch, present: Present) -> bool:

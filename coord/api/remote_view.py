@@ -20,7 +20,18 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from coord.api.caller import Caller
 from coord.api.side_caller import side_call, side_write
-from coord.engine.view import Answered, Following, HoldName, Later, LockFacts, Reader, Sighting, late, too_stale
+from coord.engine.view import (
+    Answered,
+    Following,
+    HoldName,
+    Later,
+    LockFacts,
+    Reader,
+    Sighting,
+    late,
+    sighting_of,
+    too_stale,
+)
 from coord.engine.watches import Watch
 from coord.errors import (
     AuthenticationError,
@@ -45,7 +56,6 @@ from coord.remote.subscriptions import BEGINNING, Mirror, WatchSink
 from coord.security.permissions import not_allowed
 from coord.system.threads import fresh
 from coord.wire.client_messages import COMPACTED, DENIED, LATE, LIMITS, NOT_LEADER, OK, REFUSED, Answer, KeyRow
-from coord.wire.owner_names import shown
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
@@ -256,7 +266,7 @@ class RemoteView:
     # -- locks
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:
-        time, ready, permits, holders, queue, delays, _, _ = self.ask("lock", name, timeout=timeout).value
+        time, ready, permits, holders, queue, delays, _, waiting = self.ask("lock", name, timeout=timeout).value
         return LockFacts(
             time,
             ready,
@@ -264,6 +274,7 @@ class RemoteView:
             [Hold(*row) for row in holders],
             [Waiting(*row) for row in queue],
             {slot: (not_before, shared, owner) for slot, not_before, shared, owner in delays},
+            waiting - len(queue),
         )
 
     def lock_names(self, prefix: str) -> list[str]:
@@ -278,11 +289,7 @@ class RemoteView:
         return [(name, self.lock(name)) for name in names]
 
     def sighting(self, name: str) -> Sighting | None:
-        found = self.ask("leader", name).value
-        if found is None:
-            return None
-        owner, token, value, since = found
-        return Sighting(shown(owner), token, value, since / _NANOSECONDS)
+        return sighting_of(self.ask("leader", name).value)
 
     def stands(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
         if not is_possible(hold.name):

@@ -234,8 +234,13 @@ class _Held:
         waiting = f", and {info['waiting']} wait" if info["waiting"] else ""
         if holders:
             return CommandError(f"{what} was not granted in time: held by {holders}{waiting}", TIMEOUT)
-        delayed = f"kept back for {info['delayed_s']:.1f} s more, as its holder was lost" if info["delayed_s"] else ""
-        return CommandError(f"{what} was not granted in time: {delayed or 'others are first'}{waiting}", TIMEOUT)
+        if pins := self._caller.view.pins(self._hold.name):
+            why = f"kept back until transaction {pins[0][0]} is finished"
+        elif info["delayed_s"]:
+            why = f"kept back for {info['delayed_s']:.1f} s more, as its holder was lost"
+        else:
+            why = "others are first"
+        return CommandError(f"{what} was not granted in time: {why}{waiting}", TIMEOUT)
 
     # -- while it is held
 

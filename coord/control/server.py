@@ -417,7 +417,7 @@ class ControlServer:
             send_frame(connection, [ITEM, locks])
 
     def _sessions(self, connection: socket.socket, timeout: float) -> None:
-        found = self._caller.running_loop().call(partial(list_sessions, self._caller), timeout)
+        found = list_sessions(self._caller, timeout)
         for start in range(0, len(found), _SESSIONS_PER_ITEM):
             send_frame(connection, [ITEM, found[start : start + _SESSIONS_PER_ITEM]])
 

@@ -24,23 +24,21 @@ def has_quorum(caller: Caller) -> bool:
     return member_of(loop).quorum_ok() if isinstance(caller.view, LocalView) else loop.engine.may_decide()
 
 
-def list_sessions(caller: Caller) -> list[dict[str, Any]]:
-    """All open sessions, by owner. Call it on the loop's thread."""
-    machine = member_of(caller.running_loop()).machine
-    found = []
-    for session in machine.sessions.values():
-        held = [name for request, name in session.requests.items() if machine.locks.hold(session.id, request)]
-        found.append(
-            {
-                "owner": shown(session.owner),
-                "session": f"{session.id:016x}",
-                "ttl": session.ttl / _NANOSECONDS,
-                "locks": sorted(held),
-                "waiting": len(session.requests) - len(held),
-                "keys": len(session.keys),
-            }
-        )
-    return sorted(found, key=lambda row: (row["owner"], row["session"]))
+def list_sessions(caller: Caller, timeout: float) -> list[dict[str, Any]]:
+    """Return all open sessions, sorted by owner. Only a member can list them."""
+    caller.running_loop()
+    assert isinstance(caller.view, LocalView)
+    return [
+        {
+            "owner": session.owner,
+            "session": f"{session.id:016x}",
+            "ttl": session.ttl,
+            "locks": session.locks,
+            "waiting": session.waiting,
+            "keys": session.keys,
+        }
+        for session in sorted(caller.view.sessions(timeout), key=lambda session: (session.owner, session.id))
+    ]
 
 
 def list_locks(caller: Caller, prefix: str, count: int) -> Iterator[list[dict[str, Any]]]:
@@ -64,8 +62,8 @@ def describe(name: str, facts: LockFacts) -> dict[str, Any] | None:
         "mode": "semaphore" if facts.permits > 1 else "shared" if shared else "exclusive",
         "permits": facts.permits,
         "holders": [_describe(holder, now) for holder in holders],
-        "waiting": len(facts.queue),
-        "delayed_s": max((max(0, times[0] - now) for times in facts.delays.values()), default=0) / _NANOSECONDS,
+        "waiting": len(facts.queue) + facts.unlisted,
+        "delayed_s": min(facts.delays_left(shared=False).values(), default=0.0),
     }
 
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from coord.engine.watches import Watch
 from coord.errors import CoordError, OutcomeUnknown, TooStale, Unavailable
 from coord.machine.records import Record
+from coord.wire.owner_names import shown
 
 if TYPE_CHECKING:
     from coord.machine.lock_table import Delay, Hold, Waiting
@@ -24,6 +25,10 @@ if TYPE_CHECKING:
 #: The answer to a `coord.paxos.operations.Call`; and what waits for it, until a deadline. None: it has not come.
 Answered = tuple[int, int, Any, int]
 Later = Callable[[float], Answered | None]
+#: The leader of an election, as members send it: (owner, token, encoded value, nanoseconds since it was elected).
+LeaderRow = tuple[str, int, bytes, int]
+
+_NANOSECONDS = 1_000_000_000
 
 
 class Reader(Protocol):
@@ -66,6 +71,15 @@ class LockFacts(NamedTuple):
     queue: Sequence[Waiting]
     #: By slot; some of these delays may have passed.
     delays: Mapping[int, Delay]
+    #: Number of waiters that `queue` omits, because they did not fit into the member's message.
+    unlisted: int = 0
+
+    def delays_left(self, shared: bool) -> dict[int, float]:
+        """Return the seconds of lock-delay that remain for a shared or exclusive request, for each free slot that is
+        still delayed."""
+        taken = {hold.slot for hold in self.holders}
+        ends = {slot: delay[1] if shared else delay[0] for slot, delay in self.delays.items() if slot not in taken}
+        return {slot: (end - self.time) / _NANOSECONDS for slot, end in ends.items() if end > self.time}
 
 
 class Sighting(NamedTuple):
@@ -77,6 +91,14 @@ class Sighting(NamedTuple):
     value: bytes
     #: Seconds since it was elected.
     since: float
+
+
+def sighting_of(row: LeaderRow | None) -> Sighting | None:
+    """Decode a member's answer about the leader of an election."""
+    if row is None:
+        return None
+    owner, token, value, since = row
+    return Sighting(shown(owner), token, value, since / _NANOSECONDS)
 
 
 class Following(Protocol):

@@ -10,13 +10,12 @@ from typing import Any, Protocol
 
 from coord.machine.lock_table import LockRecord
 from coord.machine.transaction_table import INTENT, Decision
-from coord.member.context import MemberContext
+from coord.member import queries
 from coord.member.leader_history import LeaderHistory
 from coord.member.registers import Registers
 from coord.paxos.engine import Paxos
 from coord.paxos.operations import DECISION
 from coord.raft.quorum import majority
-from coord.raft.roles import LEADER
 from coord.security.permissions import ELECTION
 from coord.wire.owner_names import shown
 
@@ -27,16 +26,12 @@ _LOCKS_MAX = 10_000
 _NANOSECONDS = 1_000_000_000
 
 
-class Reported(MemberContext, Protocol):
+class Reported(queries.QueriedMember, Protocol):
     @property
     def leaders(self) -> LeaderHistory: ...
 
     @property
     def registers(self) -> Registers: ...
-
-    def peers(self) -> dict[str, str]:
-        """The other members' names, and the addresses at which this one reaches them."""
-        ...
 
 
 def report_of(replica: Reported) -> dict[str, Any]:
@@ -49,10 +44,9 @@ def report_of(replica: Reported) -> dict[str, Any]:
     now = replica.group_time()
     in_doubt, paxos = machine.transactions.unfinished(), replica.registers.paxos
     at_sites = [] if paxos is None else _at_sites(paxos)
-    sessions = islice(machine.sessions.values(), _ROWS_MAX)
     return {
         "node": core.name,
-        "role": core.role,
+        "role": queries.role(replica),
         "term": core.term,
         "leader": core.leader,
         "quorum_ok": replica.quorum_ok(),
@@ -62,7 +56,7 @@ def report_of(replica: Reported) -> dict[str, Any]:
         "turns": counters.turns,
         "lag_bounds": counters.loop_lag.bounds,
         "lag_counts": list(counters.loop_lag.buckets),
-        "members": [_member(*row) for row in member_rows(replica)],
+        "members": [_member(member) for member in queries.members(replica)],
         "history": [
             {"ago": ago, "term": term, "leader": leader, "reason": reason}
             for ago, term, leader, reason in reversed(replica.leaders.ago())
@@ -70,15 +64,7 @@ def report_of(replica: Reported) -> dict[str, Any]:
         "elections": [_lock(lock, now) for lock in elections[:_ROWS_MAX]],
         "locks": [_lock(lock, now) for lock in plain[:_ROWS_MAX]],
         "lock_count": len(every) - len(elections),
-        "sessions": [
-            {
-                "owner": shown(session.owner),
-                "ttl": session.ttl / _NANOSECONDS,
-                "requests": len(session.requests),
-                "keys": len(session.keys),
-            }
-            for session in sessions
-        ],
+        "sessions": [_session(session) for session in queries.sessions(replica, _ROWS_MAX)],
         "session_count": len(machine.sessions),
         "transactions": [*at_sites[:_ROWS_MAX], *(_transaction(record, now) for record in in_doubt[:_ROWS_MAX])],
         "transaction_count": len(in_doubt) + len(at_sites),
@@ -90,31 +76,20 @@ def report_of(replica: Reported) -> dict[str, Any]:
     }
 
 
-def member_rows(replica: Reported) -> list[tuple[str, str, bool, bool, int, int, int, int]]:
-    """(name, address, voter, alive, match index, lag, nanoseconds since it was heard or -1, incarnation) of each
-    member; only the leader knows match indexes and lags."""
-    core, last = replica.core, replica.core.log.last_index
-    addresses = replica.peers()
-    patience = replica.options.election_timeout[1]
-    rows = []
-    for name, record in core.membership.members.items():
-        progress = core.progress.get(name)
-        match = progress.match if progress is not None else 0
-        silence = replica.silence(name)
-        if name == core.name:
-            match, silence = (core.log.persisted if core.role == LEADER else 0), 0.0
-        lag = last - match if core.role == LEADER else 0
-        contact = -1 if silence == float("inf") else int(silence * _NANOSECONDS)
-        address = addresses.get(name, record.address)
-        rows.append((name, address, record.voter, silence <= patience, match, max(0, lag), contact, record.incarnation))
-    return rows
+def _member(member: queries.MemberRow) -> dict[str, Any]:
+    return {
+        "name": member.name,
+        "address": member.address,
+        "voter": member.voter,
+        "alive": member.alive,
+        "lag": member.lag,
+        "silence": None if member.last_contact == float("inf") else member.last_contact,
+    }
 
 
-def _member(
-    name: str, address: str, voter: bool, alive: bool, _match: int, lag: int, silence: int, _incarnation: int
-) -> dict[str, Any]:
-    heard = None if silence < 0 else silence / _NANOSECONDS
-    return {"name": name, "address": address, "voter": voter, "alive": alive, "lag": lag, "silence": heard}
+def _session(session: queries.SessionRow) -> dict[str, Any]:
+    requests = len(session.locks) + session.waiting
+    return {"owner": session.owner, "ttl": session.ttl, "requests": requests, "keys": session.keys}
 
 
 def _registers(paxos: Paxos) -> list[dict[str, Any]]:

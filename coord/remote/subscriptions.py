@@ -16,7 +16,7 @@ from itertools import count
 from typing import Any, Protocol
 
 from coord.engine.prefixes import PrefixIndex
-from coord.engine.view import Sighting
+from coord.engine.view import Sighting, sighting_of
 from coord.engine.watches import DELETE, PUT, Watch
 from coord.errors import Compacted, CoordError, QueueFull
 from coord.machine.config_store import ConfigStore
@@ -36,9 +36,7 @@ from coord.wire.client_messages import (
     Unwatch,
 )
 from coord.wire.client_messages import Watch as WatchFrom
-from coord.wire.owner_names import shown
 
-_NANOSECONDS = 1_000_000_000
 #: The place of a new subscription that is first told all present keys.
 BEGINNING: Place = (0, "", True)
 
@@ -388,12 +386,8 @@ class Subscriptions:
             return
         observed.ready, observed.index = True, message.index
         self._note(message.index)
-        sighting = None
-        if message.holder is not None:
-            owner, token, value, since = message.holder
-            sighting = Sighting(shown(owner), token, value, since / _NANOSECONDS)
         # After the granted callers were told: an observer that sees this process lead must find that it does.
-        defer(observed.news, sighting)
+        defer(observed.news, sighting_of(message.holder))
 
     def shed(self, message: Busy, now: float) -> None:
         """The home refused a subscription: this client may not have it, or has as many as the home allows."""

@@ -10,24 +10,23 @@ from __future__ import annotations
 import heapq
 import json
 from bisect import bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Protocol
 
 from coord.engine.reads import Read, Reads
 from coord.errors import CoordError
-from coord.machine import commands, transaction_rows
+from coord.machine import commands
 from coord.machine.lock_table import Hold, Waiting
 from coord.machine.records import Row, Write
-from coord.machine.transaction_commands import decision_of
-from coord.machine.transaction_table import INTENT
+from coord.member import queries
 from coord.member.clients.context import ClientService
 from coord.member.clients.register_calls import RegisterCalls, is_allowed, readable_by
 from coord.member.context import MemberContext
 from coord.member.leader_tasks import LeaderTasks
-from coord.member.membership_requests import MembershipRequests, Wish
-from coord.member.report import Reported, member_rows, report_of
+from coord.member.membership_requests import FORCE, LEARNER, MembershipRequests, Wish
+from coord.member.report import Reported, report_of
 from coord.member.snapshots import Snapshots
 from coord.paxos.operations import Call
 from coord.raft.membership import CHANGES
@@ -58,8 +57,6 @@ _NANOSECONDS = 1_000_000_000
 ROW_BYTES = 64
 #: The share of its time after which a call on a register is given up, so that its client still hears "no effect".
 _IN_TIME = 0.8
-#: Flags of a change of members.
-LEARNER, FORCE = 1, 2
 #: Queries that read the copy, and wait while the member is loading its first data.
 _READS = frozenset(("revision", "get", "count", "range", "lock", "locks", "leader", "hold", "pins"))
 
@@ -102,6 +99,10 @@ class Asked(Reported, Protocol):
     @property
     def leader_tasks(self) -> LeaderTasks | None:
         """What a leader does; None: this member does not lead."""
+        ...
+
+    def peers(self) -> dict[str, str]:
+        """The other members' names, and the addresses at which this one reaches them."""
         ...
 
     def transfer(self, to: str | None) -> str: ...
@@ -277,16 +278,12 @@ class QueryService:
     # Locks.
 
     def _lock(self, pending: _Pending, name: object) -> Reply:
-        machine = self._replica.machine
-        locks = machine.locks
-        holders, queue = locks.holders(_text(name)), locks.queue(_text(name))
-        delays = [(slot, *delay) for slot, delay in locks.delayed(_text(name)).items()]
+        facts = queries.lock(self._replica, _text(name))
+        delays = [(slot, *delay) for slot, delay in facts.delays.items()]
         return OK, (
-            *(self._replica.group_time(), machine.epoch != 0, locks.permits(_text(name))),
-            tuple([tuple(hold._replace(value=b"")) for hold in _fitting(holders)]),
-            tuple([tuple(waiting._replace(value=b"")) for waiting in _fitting(queue)]),
-            tuple(delays[:ROWS_MAX]),
-            *(len(holders), len(queue)),
+            *(facts.time, facts.ready, facts.permits),
+            *(_lock_rows(facts.holders), _lock_rows(facts.queue), tuple(delays[:ROWS_MAX])),
+            *(len(facts.holders), len(facts.queue)),
         )
 
     def _locks(self, pending: _Pending, prefix: object, after: object) -> Reply:
@@ -295,22 +292,12 @@ class QueryService:
         return OK, (tuple(names[: ROWS_MAX // 2]), len(names) > ROWS_MAX // 2)
 
     def _leader(self, pending: _Pending, name: object) -> Reply:
-        return OK, self.holder(_text(name))
-
-    def holder(self, name: str) -> tuple[str, int, bytes, int] | None:
-        """The leader of the election with the lock `name`: (owner, token, value, nanoseconds since the grant)."""
-        holders = self._replica.machine.locks.holders(name)
-        if not holders:
-            return None
-        hold = holders[0]
-        return hold.owner, hold.token, hold.value, max(0, self._replica.group_time() - hold.granted_at)
+        return OK, queries.election_leader(self._replica, _text(name))
 
     def _hold(
         self, pending: _Pending, name: object, session: object, request: object, token: object, shared: object
     ) -> Reply:
-        hold = self._replica.machine.locks.hold(_number(session), _number(request))
-        found = hold is not None and (hold.name, hold.token, hold.shared) == (name, token, shared)
-        return OK, found
+        return OK, queries.is_held(self._replica, name, _number(session), _number(request), token, shared)
 
     # ----------------------------------------------------------------------------------------------------------------
     # Two-phase commit.
@@ -319,22 +306,20 @@ class QueryService:
         return OK, tuple(self._replica.machine.locks.pins(_text(name))[:ROWS_MAX])
 
     def _stem(self, pending: _Pending, session: object) -> Reply:
-        machine, group_number = self._replica.machine, self._replica.identity.group_number
-        return OK, (transaction_rows.stem_of(machine, _number(session), group_number), machine.protocol)
+        return OK, queries.transaction_stem(self._replica, _number(session))
 
     def _transaction(self, pending: _Pending, id: object) -> Reply:
-        return OK, transaction_rows.row_of(self._replica.machine, _id(id), self._replica.group_time())
+        return OK, queries.transaction(self._replica, _id(id))
 
     def _transactions(self, pending: _Pending, after: object) -> Reply:
-        return OK, transaction_rows.unfinished(self._replica.machine, _text(after), self._replica.group_time())
+        return OK, queries.unfinished_transactions(self._replica, _text(after))
 
     def _decided(self, pending: _Pending, id: object) -> Reply | None:
         """Answer when this transaction is no intent any more."""
-        machine = self._replica.machine
-        if decision_of(machine, _id(id)).state != INTENT:
+        if queries.is_decided(self._replica, _id(id)):
             return OK, None
         pending.waits = lambda: None
-        heapq.heappush(self._waiting, (machine.applied_index + 1, next(self._tickets), pending))
+        heapq.heappush(self._waiting, (self._replica.machine.applied_index + 1, next(self._tickets), pending))
         return None
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -370,7 +355,7 @@ class QueryService:
         )
 
     def _members(self, pending: _Pending) -> Reply:
-        return OK, tuple(member_rows(self._replica)[:ROWS_MAX])
+        return OK, tuple(map(_member_row, queries.members(self._replica)[:ROWS_MAX]))
 
     def _report(self, pending: _Pending) -> Reply:
         return OK, json.dumps(report_of(self._replica))
@@ -473,16 +458,26 @@ def _flag(argument: object) -> bool:
     return argument
 
 
-def _fitting(requests: list[Any]) -> list[Any]:
-    """As many holds or waiters as fit in a message: the longer their names, the fewer."""
-    fitting: list[Hold | Waiting] = []
+# ---------------------------------------------------------------------------------------------------------------------
+# Rows of answers.
+
+
+def _lock_rows(requests: Sequence[Hold] | Sequence[Waiting]) -> tuple[tuple[Any, ...], ...]:
+    """Encode as many holders or waiters as fit in a message, without their values."""
+    rows = []
     room = 4 * PAGE_BYTES
     for request in requests[:ROWS_MAX]:
         room -= 2 * ROW_BYTES + len(request.name) + len(request.owner)
         if room < 0:
             break
-        fitting.append(request)
-    return fitting
+        rows.append(tuple(request._replace(value=b"")))
+    return tuple(rows)
+
+
+def _member_row(member: queries.MemberRow) -> tuple[Any, ...]:
+    """Encode a member. The time since the last contact is sent in nanoseconds, or as -1 if there was none."""
+    contact = -1 if member.last_contact == float("inf") else int(member.last_contact * _NANOSECONDS)
+    return tuple(member._replace(last_contact=contact))
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -19,13 +19,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple
 
 from coord.engine.prefixes import PrefixIndex
 from coord.machine.lock_table import LockEvent
 from coord.machine.records import Change
 from coord.member.clients.context import ClientService
-from coord.member.clients.queries import ROW_BYTES, Asked, QueryService, key_row, page
+from coord.member.clients.queries import ROW_BYTES, Asked, key_row, page
+from coord.member.queries import election_leader
 from coord.wire.client_messages import (
     FORBIDDEN,
     PAGE_BYTES,
@@ -56,11 +57,6 @@ _PATIENCE, _PATIENCE_MAX = 4, 64
 _FOUND_MAX = 256
 #: Watches are advanced when this share of the history was replaced.
 _TURNOVER = 0.5
-
-
-class Answering(ClientService, Protocol):
-    @property
-    def queries(self) -> QueryService: ...
 
 
 class _Told(NamedTuple):
@@ -123,7 +119,7 @@ class _Lock(_Watching):
 class SubscriptionService:
     """All clients' watches at one member."""
 
-    def __init__(self, replica: Asked, serving: Answering) -> None:
+    def __init__(self, replica: Asked, serving: ClientService) -> None:
         self._replica = replica
         self._serving = serving
         self._watches: dict[tuple[bytes, int], _Keys] = {}
@@ -327,7 +323,7 @@ class SubscriptionService:
     # Locks.
 
     def _sight(self, lock: _Lock) -> None:
-        holder = self._serving.queries.holder(lock.name)
+        holder = election_leader(self._replica, lock.name)
         known = None if holder is None else holder[:3]
         if known == lock.holder:
             return

@@ -294,7 +294,7 @@ class Coordinator:
 
     def once(
         self,
-        name: str,
+        name: str | Callable[..., str],
         *,
         key: str | Callable[[], str | None],
         on_busy: Literal["skip", "wait"] = "skip",
@@ -303,24 +303,24 @@ class Coordinator:
         retry: float = 60.0,
         keep: float = 172_800.0,
     ) -> Callable[[Callable[..., T]], Job[T]]:
-        """Decorator: the function is a job that is done one time in each period, though every worker calls it, and more
-        often than once: a call runs it if it has not been done under the period's key. It is done again if a worker
-        dies after the work and before the group has noted that; so the work must bear to be repeated, or `attempts=1`
-        must be what you want.
+        """Decorator: make the function a job that runs once in each period, however many workers call it. A call runs
+        the function unless the job is done under the period's key. If a worker dies after the work and before the group
+        has recorded it, the job runs again: make it idempotent, or pass `attempts=1`.
 
-        Calls return what the function returned, or None where it did not run; `job.run(...)` returns a `JobRun`, which
-        also tells why. `job(key="...")` is for another period, to make up an old one. Parameters named `key` and `hold`
-        are given the period's key and the `Hold` of the job's lock.
+        A call returns the function's result, or None if it did not run. `job.run(...)` returns a `JobRun` with the
+        reason. `job(key="...")` runs another period, as for a backfill. Parameters named `key` and `hold` receive the
+        period's key and the `Hold` of the job's lock.
 
-        key: what names the present period, as "2026-12-20", or a function that returns it; None: not now.
-        on_busy: while another worker runs the job, "skip" the call, or "wait" up to `timeout` seconds (-1: for ever).
-        attempts: give a period up once the job was begun so often, also by workers that died. None: never; 1: rather
-            not at all than twice.
-        retry: seconds after a run that raised in which the job is not begun again. The caller gets the exception.
-        keep: seconds for which the group remembers older periods; the newest one stays.
+        name: the job's name, or a function of the call's arguments that returns it. A string is never formatted.
+        key: the current period, such as "2026-12-20", or a function that returns it, or None to skip the call.
+        on_busy: while another worker runs the job, "skip" the call, or "wait" up to `timeout` seconds (-1: forever).
+        attempts: give up a period after this many starts, including those of workers that died. None: no limit.
+        retry: seconds after a failed run before the job may start again. The caller gets the exception.
+        keep: seconds for which the records of older periods are kept. The newest record does not expire.
 
-        A call raises LockLost if this process was paused, or cut off, beyond its lease: the work is done, but another
-        worker repeats it. Unavailable, QuotaExceeded and the like, raised before the work, mean that it did not begin.
+        TypeError if the function or `key` is a coroutine or generator function, or returns an awaitable or a generator.
+        A call raises LockLost if this process was paused or partitioned beyond its lease: the work is done, but another
+        worker repeats it. Unavailable, QuotaExceeded and similar errors before the work mean that it did not start.
         """
         return jobs.once(
             self._caller,

@@ -11,6 +11,7 @@ from coord.options import Options
 from coord.runtime.client import ClientBackend, check_addresses
 from coord.runtime.extras import loading_etcd
 from coord.security.keys import Keys
+from coord.system.texts import plain
 
 
 def connect(
@@ -65,7 +66,8 @@ class Client(Coordinator):
 
         Raises ConfigurationError for an invalid argument.
         """
-        super().__init__(Caller("", group, options if options is not None else Options(), self.status))
+        name = plain(name)
+        super().__init__(Caller("", plain(group), options if options is not None else Options(), self.status))
         if isinstance(addresses, str) and addresses.startswith(("etcd://", "etcds://")):
             with loading_etcd():
                 from coord.etcd.backend import EtcdBackend, EtcdConfigMap

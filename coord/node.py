@@ -16,7 +16,9 @@ from coord.runtime.member_config import ALONE, MemberConfig
 from coord.runtime.shared import SharedBackend, Starter
 from coord.security.keys import Keys
 from coord.system import shutdown
+from coord.system.callbacks import check_sync
 from coord.system.green_threads import instead_of_threads
+from coord.system.texts import plain
 
 if TYPE_CHECKING:  # it loads prometheus_client
     from coord.metrics.collector import Registry
@@ -77,6 +79,9 @@ class Node(Coordinator):
         mode: "process": the member has its own process, as always with gevent; for busy hosts. Needs `data_dir`.
         stop_on_sigterm: for scripts: SIGTERM ends them as `sys.exit` does, unless they have a handler of their own.
         """
+        if healthcheck is not None:
+            check_sync(healthcheck, "healthcheck")
+        name, group = plain(name), plain(group)
         shutdown.exit_on_sigterm(stop_on_sigterm)
         config = MemberConfig(
             name=name,

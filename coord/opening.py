@@ -15,6 +15,8 @@ from coord.runtime.member_config import ALONE, MemberConfig
 from coord.runtime.shared import SharedBackend, Starter
 from coord.security.keys import Keys
 from coord.system import shutdown
+from coord.system.callbacks import check_sync
+from coord.system.texts import plain
 
 if TYPE_CHECKING:  # it loads prometheus_client
     from coord.metrics.collector import Registry
@@ -99,6 +101,7 @@ class Opened(Client):
         self,
         name: str | None = None,
         *,
+        group: str = "coord",
         options: Options | None = None,
         healthcheck: Callable[[], object] | None = None,
         cache: Sequence[str] = (),
@@ -110,11 +113,13 @@ class Opened(Client):
         **member: Any,
     ) -> None:
         """The arguments are those of `open`, except `timeout`."""
-        config = MemberConfig(name=name, options=options or Options(), **member)
+        if healthcheck is not None:
+            check_sync(healthcheck, "healthcheck")
+        config = MemberConfig(name=plain(name), group=plain(group), options=options or Options(), **member)
         shutdown.exit_on_sigterm(stop_on_sigterm)
         Coordinator.__init__(self, Starter("", config.group, config.options, self.status))
         self._backend = backend = SharedBackend(
-            self, config, mode=mode, healthcheck=healthcheck, cache=cache, on_fork=on_fork, process=process
+            self, config, mode=mode, healthcheck=healthcheck, cache=cache, on_fork=on_fork, process=plain(process)
         )
         self._config = backend.config
         if lazy:

@@ -9,13 +9,13 @@ gives its users (`coord.api.leadership`).
 
 from __future__ import annotations
 
-import threading
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from functools import partial, wraps
-from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
+from coord.api.callables import Decorated
 from coord.api.checks import check_name, check_number, check_ttl, patience
 from coord.api.election_term import (
     CLOSED,
@@ -30,7 +30,7 @@ from coord.api.election_term import (
 )
 from coord.api.hold import why_not_held
 from coord.api.leadership import Leader, Leadership, Observation, encode, read
-from coord.api.lock import ELECTION, check_delay, hide, wanted
+from coord.api.lock import ELECTION, check_delay
 from coord.errors import (
     AlreadyHeld,
     ClosedError,
@@ -42,7 +42,9 @@ from coord.errors import (
     NotHeld,
 )
 from coord.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_MAX
+from coord.system.callbacks import check_result, check_sync
 from coord.system.logs import Log
+from coord.system.scopes import Scope
 from coord.system.threads import fresh
 
 if TYPE_CHECKING:
@@ -65,6 +67,7 @@ class Election(Candidate):
     those for `on_revoked` when it has ended, each exactly once for each term. Both methods can be used as decorators. A
     hook may work for the whole term, as long as it stops soon after `leadership.stopping` is set. If a hook for
     `on_elected` raises, the term ends: another candidate may then lead, and this one stands again after `session_ttl`.
+    Coroutine and generator functions are rejected with TypeError. A hook that returns a coroutine or generator fails.
 
     When the lock is lost, the term ends at once, whatever its work does; if the work still runs `stop_timeout` seconds
     later, `on_stuck` says what happens. After a resignation, the candidate keeps the lock until its work has stopped,
@@ -84,7 +87,7 @@ class Election(Candidate):
         ttl: float | None = None,
     ) -> None:
         """See `Coordinator.election`."""
-        check_name(name, "election", LOCK_NAME_BYTES_MAX - len(ELECTION))
+        name = check_name(name, "election", LOCK_NAME_BYTES_MAX - len(ELECTION))
         check_number("priority", priority, -_PRIORITY_MAX, _PRIORITY_MAX)
         check_delay(lock_delay)
         check_ttl(ttl)
@@ -107,6 +110,7 @@ class Election(Candidate):
 
     def on_elected(self, fn: ElectedHook) -> ElectedHook:
         """Call `fn(leadership)` at the beginning of each term, from the next one on. Returns `fn`."""
+        check_sync(fn, "on_elected")
         self._elected_hooks.append(fn)
         return fn
 
@@ -117,12 +121,14 @@ class Election(Candidate):
         Reasons: "resigned"; "closed"; "failed": a hook raised; "suspended": the lease ran out; or a reason of
         `Hold.on_lost`.
         """
+        check_sync(fn, "on_revoked")
         self._revoked_hooks.append(fn)
         return fn
 
     def on_jeopardy(self, fn: ElectedHook) -> ElectedHook:
         """Call `fn(leadership)`, on another thread than the other hooks, when the group has acknowledged no renewal for
         some time. Nobody else can lead for another `leadership.remaining()` seconds. Returns `fn`."""
+        check_sync(fn, "on_jeopardy")
         self._jeopardy_hooks.append(fn)
         return fn
 
@@ -151,7 +157,7 @@ class Election(Candidate):
         this, it returns False at once, and the lock is released when the work has returned.
         """
         if to is not None:
-            check_name(to, "member", OWNER_BYTES_MAX)
+            to = check_name(to, "member", OWNER_BYTES_MAX)
         return self._give_up(RESIGNED, to or "", self._stop_timeout)
 
     def close(self) -> bool:
@@ -166,7 +172,9 @@ class Election(Candidate):
         Returns what `fn` returned, or None if another thread closes or resigns the election while this one waits.
         Raises what `fn` raised, Moved, or the error that stopped the member. This candidate has resigned by then.
         `fn` should return soon after `leadership.stopping` is set. Blocks for as long as all that takes.
+        TypeError if `fn` is a coroutine or generator function, or returns an awaitable or a generator.
         """
+        check_sync(fn, "Election.run")
         loop = self._occupy()
         try:
             while (term := self._await_term(loop, FOR_EVER)) is not None:
@@ -295,8 +303,7 @@ class Election(Candidate):
             if not self._wanted or term is None:
                 return None
             term.tasks += 1
-            term.body = threading.get_ident()
-            self._working.append(term.body)
+            term.body = Scope(sys._getframe(1))
             return term
 
     def _not_elected(self, seconds: float) -> CoordError:
@@ -312,7 +319,7 @@ class Election(Candidate):
         """Call `fn` as the leader. Returns whether to stand again, and what `fn` returned."""
         try:
             try:
-                result = fn(term.leadership, *args, **kwargs)
+                result = check_result(fn(term.leadership, *args, **kwargs), "Election.run")
             except Exception as error:
                 if not isinstance(error, LeadershipLost) and not self._ended_meanwhile(term):
                     self._finish_body(loop, term)
@@ -345,10 +352,9 @@ class Election(Candidate):
     def _leave_body(self, loop: Loop, term: Term) -> None:
         """Note that the body of `run` or `lead` has ended. Harmless to repeat."""
         with self._condition:
-            if not term.body:
+            if term.body is None:
                 return
-            self._working.remove(term.body)
-            term.body = 0
+            term.body = None
         loop.post(partial(self._decide, self._task_done, term))
 
     def _begin_again(self) -> None:
@@ -381,19 +387,21 @@ class Election(Candidate):
         loop = self._loop
         if term is None or loop is None or not term.elected:
             return True
-        if threading.get_ident() in self._working or loop.engine.failure is not None:
+        if self._is_called_by_work(term) or loop.engine.failure is not None:
             # Do not wait if this thread does the work, nor if the member has stopped: its lock is lost anyway.
             return term.finished
         if self._wait_for(loop, lambda: term.finished, max(0.0, patience)):
             return True
-        self._say_stuck(f"goes on {patience:g} s after it was to stop, so the lock is kept", loop.name)
+        self._say_stuck(term, f"goes on {patience:g} s after it was to stop, so the lock is kept", loop.name)
         return False
 
 
 def _check_stopping(stop_timeout: object, on_stuck: object) -> None:
     if not isinstance(stop_timeout, int | float) or isinstance(stop_timeout, bool) or not 0 <= stop_timeout <= 86_400:
         raise ConfigurationError(f"stop_timeout={stop_timeout!r}: expected seconds from 0 to 86400")
-    if on_stuck not in ("log", "abort") and not callable(on_stuck):
+    if callable(on_stuck):
+        check_sync(on_stuck, "on_stuck")
+    elif on_stuck not in ("log", "abort"):
         raise ConfigurationError(f'on_stuck={on_stuck!r}: expected "log", "abort" or a function')
 
 
@@ -412,7 +420,7 @@ def leader_only(
     def find() -> Leadership | None:
         caller.start_if_waiting()
         with registering.lock:
-            known = caller.elections.get(name)
+            known = caller.elections.get(own.name)
             handles = list(known or ())
         if known is None:
             own.volunteer()
@@ -423,40 +431,28 @@ def leader_only(
         return next((found for handle in handles if (found := handle._leadership()) is not None), None)
 
     def decorate(fn: Callable[..., T]) -> Callable[..., T | None]:
-        _check_plain(fn)
-        given = wanted(fn, "leadership")
+        decorated = Decorated(fn, "leader_only", ("leadership",), own.name)
 
-        @wraps(fn)
-        def call(*arguments: Any, **keywords: Any) -> T | None:
+        def call(*arguments: Any, **keywords: Any) -> Any:
+            decorated.prepare(arguments, keywords)
             leadership = find()
             if leadership is not None:
-                if given:
-                    keywords["leadership"] = leadership
-                return fn(*arguments, **keywords)
+                return decorated.call(arguments, keywords, leadership=leadership)
             if caller.loop is not None:
                 caller.running_loop().check()
             if otherwise == "raise":
-                raise NotHeld(f"{caller.name!r} does not lead {name!r}, so {fn.__qualname__} was not called")
+                raise NotHeld(f"{caller.name!r} does not lead {own.name!r}, so {decorated.label} was not called")
             return None
 
-        hide(call, fn, given)
-        return call
+        wrapper: Callable[..., T | None] = decorated.wrap(call)
+        return wrapper
 
     return decorate
 
 
-def _check_plain(fn: Callable[..., Any]) -> None:
-    if not callable(fn):
-        raise TypeError(f"{fn!r} is no function; write @coordinator.leader_only(name) above one")
-    if iscoroutinefunction(fn) or isgeneratorfunction(fn) or isasyncgenfunction(fn):
-        raise TypeError(
-            f"{fn.__qualname__} is a coroutine or generator function: calling it only makes one, and its body would "
-            "run whoever leads by then. Ask `election.is_leader` inside of it"
-        )
-
-
 def on_leader(caller: Caller, fn: Callable[..., T]) -> Callable[..., T]:
     """See `Coordinator.on_leader`. All functions of a coordinator share one candidate, and are called in order."""
+    check_sync(fn, "on_leader")
     with registering.lock:
         handles = [handle for handle in caller.elections.get(ON_LEADER, ()) if isinstance(handle, _Shared)]
     election = handles[0] if handles else _Shared(caller, ON_LEADER)

@@ -29,12 +29,14 @@ from coord.engine.lease import SUSPENDED as LEASE_SUSPENDED
 from coord.engine.lock_requests import GRANTED, WAITING
 from coord.errors import CoordError, Moved, Unavailable
 from coord.system import forks, logs
+from coord.system.callbacks import check_ignored
 from coord.system.threads import BRIEFLY
 
 if TYPE_CHECKING:
     from coord.engine.lease import Lease
     from coord.engine.lock_requests import Request
     from coord.engine.loop import Loop
+    from coord.system.scopes import Scope
     from coord.system.threads import Dispatcher
 
 _log = logs.Log("coord.locks")
@@ -70,8 +72,8 @@ class Term:
         self.over = False
         #: How many tasks run or are queued: calls of hooks, and the body of `run` or `lead`.
         self.tasks = 0
-        #: The thread of that body, or 0.
-        self.body = 0
+        #: That body, while it runs.
+        self.body: Scope | None = None
         #: The term ended before its first hook was called, so no hook is called.
         self.skipped = False
         #: A hook for `on_elected` raised.
@@ -124,7 +126,7 @@ class Candidate:
         #: Why the group last refused it, and why its member has stopped.
         self._refusal: CoordError | None = None
         self._error: CoordError | None = None
-        #: The threads that run its work now.
+        #: The threads that run its hooks now.
         self._working: list[int] = []
         self._executors: dict[str, Dispatcher] = {}
 
@@ -171,19 +173,25 @@ class Candidate:
         return loop, term
 
     def _wait_out(self, loop: Loop, term: Term, patience: float) -> bool:
-        """Wait until nothing is left of the term. False after `patience` seconds, or at once on a thread that does its
-        work."""
-        if threading.get_ident() in self._working:
+        """Wait until nothing is left of the term. False after `patience` seconds, or immediately if its own work calls
+        this."""
+        if self._is_called_by_work(term):
             return False
         if self._wait_for(loop, lambda: self._term is not term, patience):
             return True
         if not term.finished:
-            self._say_stuck(f"goes on {patience:g} s after it was to stop, so the lock is kept", loop.name)
+            self._say_stuck(term, f"goes on {patience:g} s after it was to stop, so the lock is kept", loop.name)
         return False
 
-    def _say_stuck(self, what: str, member: str) -> None:
-        frames = sys._current_frames()
-        stacks = ["".join(traceback.format_stack(frames[thread])) for thread in self._working if thread in frames]
+    def _is_called_by_work(self, term: Term) -> bool:
+        """Return whether the caller would wait for itself if it waited for the work of `term`."""
+        body = term.body
+        return threading.get_ident() in self._working or (body is not None and body.needs_this_thread())
+
+    def _say_stuck(self, term: Term, what: str, member: str) -> None:
+        frames, body = sys._current_frames(), term.body
+        threads = self._working if body is None else [*self._working, body.thread.ident]
+        stacks = ["".join(traceback.format_stack(frames[thread])) for thread in threads if thread in frames]
         _log.error("%s: the work of leader %r %s; it is here:\n%s", member, self.name, what, "\n".join(stacks))
 
     def _decide(self, act: Callable[..., None], *arguments: Any, patience: float = BRIEFLY) -> None:
@@ -465,7 +473,7 @@ class Candidate:
         """Call the hooks in order. False: one raised, and the rest were not called."""
         for hook in hooks:
             try:
-                hook(*arguments)
+                check_ignored(hook(*arguments), "an election hook")
             except KeyboardInterrupt:
                 raise
             except BaseException:
@@ -480,7 +488,7 @@ class Candidate:
         loop = self._the_loop
         if loop.engine.failure is None:
             loop.later(self._stop_timeout, partial(self._watch_apart, term, 0.0))
-        elif self._working and threading.get_ident() not in self._working:
+        elif (self._working or term.body) and not self._is_called_by_work(term):
             # The member stops, so nothing can be called later: wait now, on another thread.
             self._watch_apart(term, self._stop_timeout)
 
@@ -497,7 +505,7 @@ class Candidate:
 
     def _check_stopped(self, term: Term) -> None:
         loop, on_stuck = self._the_loop, self._on_stuck
-        self._say_stuck(f"goes on {self._stop_timeout:g} s after the leadership was lost", loop.name)
+        self._say_stuck(term, f"goes on {self._stop_timeout:g} s after the leadership was lost", loop.name)
         if on_stuck == "abort":
             logs.flush(_LAST_WORDS_SECONDS)
             os._exit(_EXIT_STATUS)
@@ -507,7 +515,7 @@ class Candidate:
 
 def _call_stuck(on_stuck: Callable[[Leadership], object], leadership: Leadership) -> None:
     try:
-        on_stuck(leadership)
+        check_ignored(on_stuck(leadership), "on_stuck")
     except Exception:
         _log.exception("on_stuck of election %r raised", leadership.name)
 

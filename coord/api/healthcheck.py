@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
 from coord.errors import CoordError
+from coord.system.callbacks import check_result
 from coord.system.logs import Log
 from coord.system.threads import Event
 
@@ -49,6 +51,9 @@ def watch_health(session: Session, loop: Loop, healthcheck: Callable[[], object]
 def _problem(healthcheck: Callable[[], object]) -> str:
     """Why the program is not healthy; "" if it is."""
     try:
-        return "" if healthcheck() else "the health check says no"
+        healthy = check_result(healthcheck(), "healthcheck")
+        if isinstance(healthy, Future):
+            return "the health check returned a future instead of its result"
+        return "" if healthy else "the health check says no"
     except Exception as error:
         return f"the health check raised {error!r}"

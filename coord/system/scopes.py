@@ -1,0 +1,107 @@
+"""Decides whether the running code is inside a `with` block that was entered earlier.
+
+The thread does not tell. A generator can enter a block on a pool thread, which then serves other requests, and leave it
+on another thread. The `contextvars` context does not tell either: anyio runs each step of a generator in a new copy.
+
+A `with` statement is identified by its frame, which is the same on every thread. That frame is not on the stack while
+an `ExitStack` or a `@contextmanager` keeps the block open. Such a block belongs to the task that entered it: the same
+thread, context and `ThreadPoolExecutor` job.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Iterator
+from contextvars import ContextVar
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
+from types import FrameType
+from typing import Any
+from weakref import ref
+
+#: The scopes that were entered in this context, or in the context that it was copied from.
+_entered: ContextVar[tuple[ref[Scope], ...]] = ContextVar("coord.scopes", default=())
+
+
+class Scope:
+    """The place where a block was entered."""
+
+    __slots__ = ("__weakref__", "_caller", "_frame", "_generators", "_instruction", "_job", "is_wrapped", "thread")
+
+    def __init__(self, caller: FrameType) -> None:
+        """`caller` is the frame that called `__enter__`."""
+        self._caller = caller
+        self._frame = frame = _statement_frame(caller)
+        self._instruction = frame.f_lasti
+        #: The thread that entered the block.
+        self.thread = threading.current_thread()
+        self._generators, self._job = _generators_and_job(frame)
+        #: The block is in a `@contextmanager`, so it encloses the `with` statement that uses that.
+        self.is_wrapped = bool(frame.f_code.co_flags & CO_GENERATOR) and _module(frame.f_back) == "contextlib"
+        _entered.set((*[scope for scope in _entered.get() if scope() is not None], ref(self)))
+
+    def is_left_by(self, caller: FrameType) -> bool:
+        """Return whether `caller`, which called `__exit__`, runs the `with` statement that entered the block."""
+        return self._is_statement(_statement_frame(caller))
+
+    def is_managed_by(self, caller: FrameType) -> bool:
+        """Return whether `caller` is a method of the object that entered the block, such as an `ExitStack`."""
+        manager = caller.f_locals.get("self")
+        return manager is not None and caller is not self._caller and self._caller.f_locals.get("self") is manager
+
+    def is_on_stack(self) -> bool:
+        """Return whether the running code was called from the block, or from a generator that keeps it open."""
+        return any(self._is_statement(frame) or frame in self._generators for frame in _stack(sys._getframe()))
+
+    def is_current(self) -> bool:
+        """Return whether the running code is inside the block, or is the task that entered it."""
+        return self.is_on_stack() or (
+            self.thread is threading.current_thread()
+            and ref(self) in _entered.get()
+            and self._job == _generators_and_job(sys._getframe())[1]
+        )
+
+    def needs_this_thread(self) -> bool:
+        """Return whether the block cannot end while the running code blocks. The main thread and the thread of an event
+        loop are not in a pool, so no other thread continues their work."""
+        if self.is_current():
+            return True
+        return self.thread is threading.current_thread() and (
+            self.thread is threading.main_thread()
+            or any(frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR) for frame in _stack(sys._getframe()))
+        )
+
+    def _is_statement(self, frame: FrameType) -> bool:
+        # A worker loop that calls `__enter__` as a job is at the same instruction for every job.
+        return frame is self._frame and frame.f_lasti != self._instruction
+
+
+def _statement_frame(frame: FrameType) -> FrameType:
+    """Skip context managers that delegate to ours, and return the frame of the `with` statement."""
+    while frame.f_code.co_name in ("__enter__", "__exit__") and frame.f_back is not None:
+        frame = frame.f_back
+    return frame
+
+
+def _generators_and_job(frame: FrameType | None) -> tuple[list[FrameType], ref[Any] | None]:
+    """Return the generator frames on the stack, and the `ThreadPoolExecutor` job that runs it, if any. The reference is
+    weak because the job refers to its arguments: an abandoned generator must be collected, which ends its block."""
+    generators, job = [], None
+    while frame is not None:
+        code = frame.f_code
+        if code.co_flags & CO_GENERATOR:
+            generators.append(frame)
+        elif code.co_name == "run" and _module(frame) == "concurrent.futures.thread":
+            job = ref(frame.f_locals["self"])
+        frame = frame.f_back
+    return generators, job
+
+
+def _stack(frame: FrameType | None) -> Iterator[FrameType]:
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+
+
+def _module(frame: FrameType | None) -> str | None:
+    return None if frame is None else frame.f_globals.get("__name__")

@@ -238,4 +238,5 @@ def for_json(reply: Reply) -> Reply:
                 for key, value in member.items()
             }
         )
-    return {**reply, "members": rows}
+    shown = {key: value for key, value in reply.items() if key != "operations"}
+    return {**shown, "members": rows}

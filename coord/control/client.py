@@ -65,7 +65,7 @@ class ControlClient:
     """One connection to a running node, closed by a `with` statement. All failures of it raise CommandError."""
 
     def __init__(self, address: Address) -> None:
-        self._address = address
+        self.address = address
         if not address.path:
             parse_peer(address.text, "control")
         target = target_of(address)
@@ -151,20 +151,20 @@ class ControlClient:
             yield
         except TimeoutError as error:
             raise CommandError(
-                f"the node at {self._address.text} does not answer; it may be overloaded", TIMEOUT
+                f"the node at {self.address.text} does not answer; it may be overloaded", TIMEOUT
             ) from error
         except Gone as error:
-            raise Unreachable(f"the node at {self._address.text} has closed the connection; was it stopped?") from error
+            raise Unreachable(f"the node at {self.address.text} has closed the connection; was it stopped?") from error
         except BadControlFrame as error:
-            raise CommandError(f"the exchange with {self._address.text} failed: {error}") from error
+            raise CommandError(f"the exchange with {self.address.text} failed: {error}") from error
         except (TypeError, ValueError, OverflowError) as error:
             raise CommandError(f"this cannot be sent: {error}", USAGE) from error
         except OSError as error:
-            raise Unreachable(f"the connection to {self._address.text} broke: {error}") from error
+            raise Unreachable(f"the connection to {self.address.text} broke: {error}") from error
 
     def _nobody(self, error: OSError) -> str:
         why = error.strerror or error
-        return f"no node takes commands at {self._address.text}: {why}; is it running, and as this user?"
+        return f"no node takes commands at {self.address.text}: {why}; is it running, and as this user?"
 
 
 def _answer_of(answer: object) -> tuple[str, Any]:

@@ -36,7 +36,7 @@ from coord.control.protocol import (
 )
 from coord.control.who_holds import describe, has_quorum
 from coord.engine.lock_requests import GRANTED, REFUSED
-from coord.errors import ConfigurationError, CoordError, NotHeld, OutcomeUnknown
+from coord.errors import ConfigurationError, CoordError, LockLost, NotHeld, OutcomeUnknown
 from coord.machine import commands
 from coord.member.promised_leases import Promises
 from coord.system.clock import clock
@@ -74,10 +74,9 @@ class Holds:
         self._all: set[_Held] = set()
         self._promises = Promises(directory) if directory is not None else None
 
-    def serve(self, connection: socket.socket, arguments: dict[str, Any]) -> None:
+    def serve(self, connection: socket.socket, timeout: float | None, **arguments: Any) -> None:
         """Serve one hold, from the request to the release. Gone, BadControlFrame and OSError: the connection failed;
         the hold has ended all the same."""
-        timeout = arguments.pop("timeout")
         if timeout == 0:
             # As `Lock.acquire`: try once, without waiting in the queue.
             timeout, arguments["wait"] = _TRY_SECONDS, False
@@ -95,6 +94,14 @@ class Holds:
                 self._all.discard(held)
                 self._changed.notify_all()
             held.close()
+
+    def find(self, sequencer: str) -> Hold:
+        """Return the hold that a command was granted with `sequencer`. LockLost if it has ended."""
+        with self._changed:
+            for held in self._all:
+                if held.sequencer == sequencer:
+                    return held.hold
+        raise LockLost("The command no longer holds its lock. Nothing was changed.")
 
     def wind_up(self) -> None:
         """Accept no more holds, and tell all commands to end their programs. Idempotent."""
@@ -149,6 +156,8 @@ class _Held:
         """Raises ConfigurationError, ValueError or TypeError for an invalid argument."""
         #: End of the lease that was promised to the command, by `clock`; 0: none was.
         self.promised = 0.0
+        #: As it was sent to the command; None until the lock is granted.
+        self.sequencer: str | None = None
         self._holds = holds
         self._caller = caller
         self._loop: Loop = caller.running_loop()
@@ -162,8 +171,8 @@ class _Held:
         self._wake_read, self._wake_write = socket.socketpair()
         self._wake_read.setblocking(False)
         self._wake_write.setblocking(False)
-        self._hold = Hold(caller, self._loop, self._notify, wait=wait, **arguments)
-        self._hold.on_lost(self._notify)
+        self.hold = Hold(caller, self._loop, self._notify, wait=wait, **arguments)
+        self.hold.on_lost(self._notify)
 
     def wake(self) -> None:
         """Tell the connection's thread that there is news; from any thread."""
@@ -178,22 +187,22 @@ class _Held:
     def serve(self, timeout: float | None) -> None:
         deadline = clock() + timeout if timeout is not None else float("inf")
         self._caller.await_session(min(deadline, clock() + _TRY_SECONDS))
-        self._loop.post(partial(self._loop.engine.requests.ask, request_of(self._hold)))
+        self._loop.post(partial(self._loop.engine.requests.ask, request_of(self.hold)))
         try:
             if not self._acquire(deadline):
                 return
             self._keep()
         finally:
-            if not end_of(self._hold):
+            if not end_of(self.hold):
                 # The command is gone, or this module has a bug.
                 self._outlast()
-                give_up(self._hold)
+                give_up(self.hold)
 
     # -- before it is granted
 
     def _acquire(self, deadline: float) -> bool:
         """Wait for the grant. False: the command does not want the lock any more."""
-        request, told = request_of(self._hold), ""
+        request, told = request_of(self.hold), ""
         while not request.outcome:
             now = clock()
             if self._holds.ending:
@@ -216,14 +225,14 @@ class _Held:
     def _holder(self) -> str:
         """The present holder; "" if there is none, or if it is this hold: the loop tells of a grant only at the end of
         its turn."""
-        request, holders = request_of(self._hold), self._caller.view.lock(self._hold.name).holders
+        request, holders = request_of(self.hold), self._caller.view.lock(self.hold.name).holders
         own = any((holder.session, holder.request) == (request.session, request.id) for holder in holders)
         return repr(shown(holders[0].owner)) if holders and not own else ""
 
     def _not_granted(self) -> CommandError:
         """The error that says why the lock was not granted in time."""
         what = f"election {self._name!r}" if self._election else f"lock {self._name!r}"
-        info = describe(self._hold.name, self._caller.view.lock(self._hold.name))
+        info = describe(self.hold.name, self._caller.view.lock(self.hold.name))
         if not has_quorum(self._caller):
             return CommandError(f"{what} was not granted in time: the group has no quorum", NO_QUORUM)
         if info is None:
@@ -234,7 +243,7 @@ class _Held:
         waiting = f", and {info['waiting']} wait" if info["waiting"] else ""
         if holders:
             return CommandError(f"{what} was not granted in time: held by {holders}{waiting}", TIMEOUT)
-        if pins := self._caller.view.pins(self._hold.name):
+        if pins := self._caller.view.pins(self.hold.name):
             why = f"kept back until transaction {pins[0][0]} is finished"
         elif info["delayed_s"]:
             why = f"kept back for {info['delayed_s']:.1f} s more, as its holder was lost"
@@ -246,10 +255,11 @@ class _Held:
 
     def _keep(self) -> None:
         """Serve the command until it releases the lock, or loses it."""
-        hold, ending = self._hold, False
+        hold, ending = self.hold, False
         options = self._loop.engine.options
         try:
-            self._send(HELD, hold.token, hold.sequencer)
+            self.sequencer = hold.sequencer
+            self._send(HELD, hold.token, self.sequencer)
         except CoordError as error:
             raise CommandError(str(error), FAILED) from error
         while not hold.lost.is_set():
@@ -269,7 +279,7 @@ class _Held:
         """Promise the command a lease that ends later, if there is one."""
         # In this order, a pause between the two lines makes the promised lease shorter, and never longer.
         now = clock()
-        ends_at = now + self._hold.remaining()
+        ends_at = now + self.hold.remaining()
         if ends_at > max(now, self.promised + _GAIN_SECONDS):
             self.promised = ends_at
             self._holds.promised()
@@ -278,7 +288,7 @@ class _Held:
     def _release(self) -> None:
         self.promised = 0.0
         try:
-            self._hold.release()
+            self.hold.release()
         except NotHeld:
             return  # lost at this moment, but the command does not want it any more
         except OutcomeUnknown as error:
@@ -289,7 +299,7 @@ class _Held:
     def _outlast(self) -> None:
         """Wait until the lease is over: by then the command, which is gone, must have ended its program."""
         while (left := self.promised - clock()) > 0:
-            if self._hold.lost.is_set():
+            if self.hold.lost.is_set():
                 return  # perhaps only for this member: the next process that runs it has to know the lease
             if wait_readable([self._wake_read.fileno()], left):
                 self._drain()

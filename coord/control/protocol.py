@@ -6,7 +6,7 @@ msgpack. A request is [VERSION, operation, arguments]; an answer is any number o
 can open the socket can do everything; the one in a data directory is open to its owner alone.
 
 These are plain sockets, so that a command learns at once that nobody listens, and the node that a command has gone.
-What must not live here: the operations (`coord.control.server`), the client side (`coord.control.client`).
+What must not live here: the operations (`coord.control.operations`), the client side (`coord.control.client`).
 """
 
 from __future__ import annotations

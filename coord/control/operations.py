@@ -1,0 +1,315 @@
+"""The operations that `coord` commands request from a member, or from a client of the group.
+
+A function's signature is its wire format, so parameters must keep their names and types. A server drops the connection
+if it does not know an operation. Before a command uses a new one, it must check `operations` in the `status` result,
+which older members omit.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import asdict
+from functools import partial
+from typing import Any, TypeVar, cast
+
+from coord._version import __version__
+from coord.api.config_writes import outcome
+from coord.control.errors import FAILED, NO_QUORUM, NOT_LEADER, USAGE, CommandError
+from coord.control.protocol import Gone
+from coord.control.requests import TIMEOUT_MAX, Operation, Request
+from coord.control.state_export import cut_state, report_hashes
+from coord.control.who_holds import list_locks, list_sessions
+from coord.errors import Conflict, Unavailable
+from coord.machine import commands
+from coord.machine.sessions import ENDING
+from coord.member.replica import member_of
+from coord.system.interpreter import breathe
+from coord.transports.poller import wait_readable
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+#: Seconds between checks that the reader of an idle watch is still connected.
+_POLL_SECONDS = 1.0
+_BYTES_PER_ITEM = 1 << 20
+_LOCKS_PER_ITEM = 20
+
+OPERATIONS: dict[str, Operation] = {}
+
+
+def _operation(name: str, *, needs_member: bool = False, timeout_max: float = TIMEOUT_MAX) -> Callable[[F], F]:
+    """Register the decorated function as the operation `name`."""
+
+    def register(function: F) -> F:
+        OPERATIONS[name] = Operation(name, function, needs_member, timeout_max)
+        return function
+
+    return register
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# The group.
+
+
+@_operation("status")
+def _status(request: Request) -> dict[str, Any]:
+    return {**asdict(request.node.status()), "control": request.statistics(), "operations": list(OPERATIONS)}
+
+
+@_operation("settings", needs_member=True)
+def _settings(request: Request, timeout: float) -> dict[str, Any]:
+    """Return the node's settings without secrets, its release, and the protocol versions that the members support."""
+    replica = member_of(request.caller.running_loop())
+    membership = replica.core.membership
+    return {
+        "bind": request.bind,
+        "encrypted": request.encrypted,
+        "options": asdict(request.node.options),
+        "registers": replica.registers.paxos is not None,
+        "release": __version__,
+        "protocol": membership.protocol,
+        "speaks": {name: member.protocol for name, member in membership.members.items()},
+    }
+
+
+@_operation("history")
+def _history(request: Request, timeout: float) -> list[dict[str, Any]]:
+    return [asdict(change) for change in request.node.cluster.history(timeout)]
+
+
+@_operation("transfer")
+def _transfer(request: Request, to: str | None, timeout: float) -> str | None:
+    status = request.node.status()
+    if status.role not in ("leader", "client"):
+        known = f"ask {status.leader!r}, which does" if status.leader else "nobody known does"
+        raise CommandError(f"{status.name!r} does not lead, so it cannot hand leadership over; {known}", NOT_LEADER)
+    if to is not None and to not in {member.name for member in status.members}:
+        raise CommandError(f"{to!r} is no member of the group; see coord members", USAGE)
+    try:
+        request.node.cluster.transfer_leadership(to, timeout)
+    except Unavailable as error:
+        code = request.exit_code(error)
+        raise CommandError(str(error), code if code == NO_QUORUM else FAILED) from error
+    return request.node.cluster.leader()
+
+
+@_operation("member")
+def _member(
+    request: Request, change: str, name: str, address: str | None, learner: bool, force: bool, timeout: float
+) -> None:
+    cluster = request.node.cluster
+    if change in ("add", "replace") and address is None:
+        raise CommandError(f"{change} {name!r}: an address is missing, where the others reach it", USAGE)
+    if change == "add":
+        cluster.add(name, address or "", learner=learner, timeout=timeout)
+    elif change == "replace":
+        cluster.replace(name, address or "", force=force, timeout=timeout)
+    elif change == "remove":
+        cluster.remove(name, force=force, timeout=timeout)
+    elif change == "promote":
+        cluster.promote(name, timeout=timeout)
+    elif change == "demote":
+        cluster.demote(name, timeout=timeout)
+    else:
+        raise CommandError(f"there is no change {change!r}", USAGE)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# The config map. It checks keys and values itself.
+
+
+@_operation("get")
+def _get(request: Request, key: str, linearizable: bool, timeout: float) -> dict[str, Any] | None:
+    entry = request.node.config.entry(key, linearizable=linearizable, timeout=timeout)
+    return None if entry is None else asdict(entry)
+
+
+@_operation("put")
+def _put(request: Request, key: str, value: Any, revision: int | None, ttl: float | None, timeout: float) -> int:
+    config = request.node.config
+    if revision is None:
+        return config.put(key, value, ttl=ttl, timeout=timeout)
+    return config.compare_and_set(key, value, revision=revision, ttl=ttl, timeout=timeout)
+
+
+@_operation("delete")
+def _delete(request: Request, key: str, revision: int | None, timeout: float) -> bool:
+    return request.node.config.delete(key, revision=revision, timeout=timeout)
+
+
+@_operation("commit")
+def _commit(
+    request: Request, revisions: dict[str, int], puts: list[Any], sequencer: str | None, timeout: float
+) -> bool:
+    """Write each `(key, value, ttl)` of `puts` in one transaction. Each key of `revisions` must be at that revision.
+    With a `sequencer`, the transaction requires that hold, which this server must have granted. Returns False after a
+    conflict."""
+    transaction = request.node.config.transaction(timeout=timeout)
+    if sequencer is not None:
+        transaction.require(request.holds.find(sequencer))
+    for key, revision in revisions.items():
+        transaction.require_revision(key, revision)
+    for key, value, ttl in puts:
+        transaction.put(key, value, ttl=ttl)
+    try:
+        transaction.commit()
+    except Conflict:
+        return False
+    return True
+
+
+@_operation("ls")
+def _ls(request: Request, prefix: str) -> None:
+    request.send_pages(request.node.config.keys(prefix))
+
+
+@_operation("items")
+def _items(request: Request, prefix: str) -> None:
+    for pair in request.node.config.items(prefix):
+        request.send(pair)
+
+
+@_operation("watch")
+def _watch(request: Request, prefix: str, from_revision: int | None, initial: bool) -> None:
+    watch = request.node.config.watch(prefix, from_revision=from_revision, initial=initial, timeout=_POLL_SECONDS)
+    with watch:
+        # The command sends nothing more, so a readable connection has ended, or the server is closing.
+        while not wait_readable([request.connection.fileno()], 0.0):
+            for event in watch:
+                request.send(asdict(event))
+    raise Gone
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Locks and sessions.
+
+
+@_operation("hold", timeout_max=math.inf)
+def _hold(
+    request: Request,
+    kind: str,
+    name: str,
+    shared: bool,
+    permits: int,
+    priority: int,
+    lock_delay: float | None,
+    value: Any,
+    wait: bool,
+    timeout: float | None,
+) -> None:
+    request.holds.serve(
+        request.connection,
+        timeout,
+        kind=kind,
+        name=name,
+        shared=shared,
+        permits=permits,
+        priority=priority,
+        lock_delay=lock_delay,
+        value=value,
+        wait=wait,
+    )
+
+
+@_operation("locks")
+def _locks(request: Request, prefix: str) -> None:
+    for locks in list_locks(request.caller, prefix, _LOCKS_PER_ITEM):
+        request.send(locks)
+
+
+@_operation("sessions", needs_member=True)
+def _sessions(request: Request, timeout: float) -> None:
+    request.send_pages(list_sessions(request.caller, timeout))
+
+
+@_operation("end_session")
+def _end_session(request: Request, session: str, timeout: float) -> None:
+    request.node.cluster.end_session(int(session, 16), timeout=timeout)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Two-phase commit.
+
+
+@_operation("transactions")
+def _transactions(request: Request, timeout: float) -> None:
+    for status in request.node.transactions.in_doubt(timeout=timeout):
+        request.send(asdict(status))
+
+
+@_operation("transaction")
+def _transaction(request: Request, id: str, timeout: float) -> dict[str, Any]:
+    return asdict(request.node.transactions.status(id, timeout=timeout))
+
+
+@_operation("resolve")
+def _resolve(request: Request, id: str, outcome: str | None, finished: list[str], timeout: float) -> dict[str, Any]:
+    # `resolve` rejects unknown outcomes.
+    return asdict(request.node.transactions.resolve(id, outcome=cast(Any, outcome), finished=finished, timeout=timeout))
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Registers.
+
+
+@_operation("register_get")
+def _register_get(request: Request, name: str, timeout: float) -> dict[str, Any] | None:
+    entry = request.node.register(name).entry(timeout=timeout)
+    return None if entry is None else {"name": name, "value": entry.value, "version": entry.version}
+
+
+@_operation("register_set")
+def _register_set(request: Request, name: str, value: Any, version: int | None, timeout: float) -> int:
+    register = request.node.register(name)
+    if version is None:
+        return register.set(value, timeout=timeout)
+    return register.compare_and_set(value, version=version, timeout=timeout)
+
+
+@_operation("registers")
+def _registers(request: Request, prefix: str, decisions: bool, timeout: float) -> None:
+    request.send_pages(request.node.registers(prefix, decisions=decisions, timeout=timeout))
+
+
+@_operation("forget")
+def _forget(request: Request, name: str, timeout: float) -> bool:
+    return request.node.forget(name, timeout=timeout)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# The whole state.
+
+
+@_operation("snapshot", needs_member=True)
+def _snapshot(request: Request, linearizable: bool, timeout: float) -> None:
+    """Send the current state: first its description, then its bytes. This does not delay later writes."""
+    if linearizable:
+        request.node.config.entry("coord", linearizable=True, timeout=timeout)
+    description, cut = request.caller.running_loop().call(partial(cut_state, request.caller), timeout)
+    request.send(description)
+    for chunk in cut.chunks(breathe):
+        request.send_pages(chunk, _BYTES_PER_ITEM)
+
+
+@_operation("hash", needs_member=True)
+def _hash(request: Request, timeout: float) -> dict[str, Any]:
+    report: dict[str, Any] = request.caller.running_loop().call(partial(report_hashes, request.caller), timeout)
+    return report
+
+
+@_operation("move")
+def _move(request: Request, step: list[Any], timeout: float) -> list[Any]:
+    """Propose `commands.move` with the arguments in `step`, and return the fields of a `Progress`."""
+    if [type(field) for field in step] not in ([], [int, str, str, str, str]):
+        raise CommandError("this is no step of a move", USAGE)
+    reply = request.caller.propose(commands.move, tuple(step), timeout)
+    outcome(reply, request.caller.view.config)
+    return list(reply[3:])
+
+
+@_operation("move_keys")
+def _move_keys(request: Request, timeout: float) -> None:
+    """Send all keys, except those that belong to sessions or describe them."""
+    for key, record in request.caller.config_as_of(True, timeout).range("")[1]:
+        if not record.session and not key.startswith(ENDING):
+            request.send([key, record.value, record.expires_at])

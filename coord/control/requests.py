@@ -1,0 +1,115 @@
+"""Requests of `coord` commands: how an operation is declared, and how a request is checked against it."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from types import UnionType
+from typing import Any, get_args, get_origin, get_type_hints
+
+from coord.api.caller import Caller
+from coord.api.coordinator import Coordinator
+from coord.api.local_view import LocalView
+from coord.control.errors import TIMEOUT, USAGE, CommandError, exit_code
+from coord.control.held_locks import Holds
+from coord.control.protocol import ITEM, VERSION, BadControlFrame, send_frame
+from coord.control.who_holds import has_quorum
+from coord.errors import CoordError, Unavailable
+
+#: The longest timeout of a request, in seconds, unless its operation allows more.
+TIMEOUT_MAX = 3600.0
+_ROWS_PER_ITEM = 100
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """The context of one request, which every operation gets as its first argument."""
+
+    node: Coordinator
+    caller: Caller
+    holds: Holds
+    #: Where the member listens for other members, and whether it uses keys there.
+    bind: str | None
+    encrypted: bool
+    #: Returns the server's address and counters.
+    statistics: Callable[[], dict[str, Any]]
+    connection: socket.socket
+
+    def send(self, item: object) -> None:
+        """Send one item of the answer."""
+        send_frame(self.connection, [ITEM, item])
+
+    def send_pages(self, rows: Sequence[object], size: int = _ROWS_PER_ITEM) -> None:
+        """Send `rows` in items of up to `size` rows."""
+        for start in range(0, len(rows), size):
+            self.send(rows[start : start + size])
+
+    def exit_code(self, error: CoordError) -> int:
+        """Return the exit code for `error`. It distinguishes a group without a quorum from one that was too slow."""
+        if isinstance(error, Unavailable) and has_quorum(self.caller):
+            return TIMEOUT
+        return exit_code(error)
+
+
+@dataclass(frozen=True)
+class Operation:
+    """An operation of the control protocol. A request must have exactly the arguments that `function` takes after its
+    `Request`, with the annotated types."""
+
+    name: str
+    function: Callable[..., Any]
+    #: A client of the group cannot answer it.
+    needs_member: bool
+    timeout_max: float
+
+    @cached_property
+    def parameters(self) -> dict[str, Any]:
+        """The type of each argument, by name."""
+        hints = get_type_hints(self.function)
+        return {name: hint for name, hint in hints.items() if name not in ("request", "return")}
+
+    def check(self, arguments: object) -> dict[str, Any]:
+        """Return `arguments` if they are well-formed, or raise BadControlFrame."""
+        if not isinstance(arguments, dict) or arguments.keys() != self.parameters.keys():
+            raise BadControlFrame(f"{self.name} with other arguments than {', '.join(self.parameters) or 'none'}")
+        for name, hint in self.parameters.items():
+            if not _has_type(arguments[name], hint):
+                raise BadControlFrame(f"{self.name} with a {name} of type {type(arguments[name]).__name__}")
+        timeout = arguments.get("timeout")
+        if timeout is not None and not 0 <= timeout <= self.timeout_max:
+            raise BadControlFrame(f"{self.name} with a timeout outside 0 to {self.timeout_max:g}")
+        return arguments
+
+    def run(self, request: Request, arguments: dict[str, Any]) -> object:
+        """Run the operation with checked arguments, and return its result."""
+        if self.needs_member and not isinstance(request.caller.view, LocalView):
+            raise CommandError(f"{self.name}: only a member knows; run this on its host, with --data-dir", USAGE)
+        return self.function(request, **arguments)
+
+
+def parse_request(frame: object, operations: Mapping[str, Operation]) -> tuple[Operation, dict[str, Any]]:
+    """Return the operation and the arguments in `frame`. BadControlFrame if it is malformed, CommandError if it has
+    another protocol version."""
+    if not isinstance(frame, list) or len(frame) != 3:
+        raise BadControlFrame("a request of unknown form")
+    version, name, arguments = frame
+    if version != VERSION:
+        raise CommandError(
+            f"this node takes requests of version {VERSION}, not {version!r}: use the coord command of its own release",
+            USAGE,
+        )
+    if not isinstance(name, str) or name not in operations:
+        raise BadControlFrame("a request for an unknown operation")
+    return operations[name], operations[name].check(arguments)
+
+
+def _has_type(value: object, hint: Any) -> bool:
+    """Return whether a decoded value fits an annotation. A bool is not a number, and the items of a container are not
+    checked."""
+    if isinstance(hint, UnionType):
+        return any(_has_type(value, each) for each in get_args(hint))
+    if hint is float:
+        return type(value) in (int, float)
+    return hint is Any or type(value) is (get_origin(hint) or hint)

@@ -1,9 +1,7 @@
 """`coord once ls` and `coord once run`: jobs that are done one time in each period, for cron and shell scripts.
 
-The node holds the job's lock, and this command notes what becomes of the run, each time at the revision that it noted
-before: if another host has begun the job since, nothing is noted.
-
-What must not live here: what the records mean (`coord.api.job_records`), how a command is run (`coord.cli.supervisor`).
+The node holds the job's lock. This command applies the library's rules (`coord.api.job_rules`), and has the node commit
+their transactions.
 """
 
 from __future__ import annotations
@@ -11,38 +9,28 @@ from __future__ import annotations
 import argparse
 import sys
 import time
+from contextlib import suppress
+from functools import cached_property
 from typing import Any
 
+from coord.api import job_rules
 from coord.api.checks import NAME_BYTES_MAX, check_name
-from coord.api.job_records import (
-    DONE,
-    FAILED,
-    GIVEN_UP,
-    KEEP_SECONDS,
-    LOCK,
-    NEWEST,
-    RECORDS,
-    RESTING,
-    RESTS,
-    RETRY_SECONDS,
-    begun,
-    check_key,
-    ended,
-    job_of,
-    record_path,
-    why_not,
-)
+from coord.api.job_records import DONE, GIVEN_UP, LOCK, RECORDS, RESTING, RETRY_SECONDS, check_key, job_of, timestamp
+from coord.api.job_rules import Period, Start, Update
 from coord.cli.child import Child, Signals, find
 from coord.cli.control import add_node_arguments, client_of, seconds
 from coord.cli.init import leave_process_1
 from coord.cli.output import complain, print_json, table
 from coord.cli.supervisor import HOW_IT_ENDS, Lost, Supervisor, add_grace, ask_for_hold, say
-from coord.control import errors
 from coord.control.client import ControlClient, Unreachable
-from coord.control.errors import NO_QUORUM, OK, TIMEOUT, CommandError
+from coord.control.errors import FAILED, NO_QUORUM, OK, TIMEOUT, USAGE, CommandError
+from coord.transports.address import Address
 
 #: Seconds for one answer of the group; for which the end of a run is tried to be noted; and between two tries.
 _ANSWER_SECONDS, _NOTE_SECONDS, _PAUSE_SECONDS = 10.0, 60.0, 0.5
+#: The start of a run conflicts only with calls that restore a finished record, which is rare.
+_CONFLICTS_MAX = 10
+_CONFLICT = "another writer changes or owns its keys under coord/once"
 
 _WHY_NOT = {DONE: "it is done", RESTING: "it has failed a moment ago, and rests", GIVEN_UP: "it was given up"}
 
@@ -86,6 +74,9 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         metavar="SECONDS",
         help=f"time between a failure and the next attempt; default: {RETRY_SECONDS:g}",
     )
+    parser.add_argument(
+        "--backfill", action="store_true", help="KEY is a past period: keep the record of the current period as it is"
+    )
     add_grace(parser)
     add_node_arguments(parser)
     parser.set_defaults(func=run)
@@ -118,88 +109,112 @@ class _NothingToDo(CommandError):
     """Another run has done it, or is to do it."""
 
 
+class _Records:
+    """Reads and writes job records through a node.
+
+    Each request has its own connection, because the node closes idle connections while the job runs.
+    """
+
+    def __init__(self, address: Address) -> None:
+        self._address = address
+
+    @cached_property
+    def status(self) -> dict[str, Any]:
+        status: dict[str, Any] = self._call("status")
+        return status
+
+    @property
+    def has_transactions(self) -> bool:
+        return "commit" in self.status.get("operations", ())
+
+    def read(self, path: str, linearizable: bool) -> tuple[Any, int]:
+        entry = self._call("get", key=path, linearizable=linearizable)
+        return (None, 0) if entry is None else (entry["value"], entry["revision"])
+
+    def commit(self, update: Update, sequencer: str | None) -> bool:
+        """Commit `update`, and require the hold that `sequencer` names. Returns False after a conflict. Through an
+        older member, the puts are separate and do not require the hold."""
+        if self.has_transactions:
+            return bool(self._call("commit", revisions=update.revisions, puts=update.puts, sequencer=sequencer))
+        for key, value, ttl in update.puts:
+            self._call("put", key=key, value=value, revision=update.revisions.get(key), ttl=ttl)
+        return True
+
+    def _call(self, operation: str, **arguments: Any) -> Any:
+        with ControlClient(self._address) as client:
+            return client.call(operation, _ANSWER_SECONDS, **arguments)
+
+
 class _Run:
-    """What this command notes of one run."""
+    """Records one run of a job."""
 
-    def __init__(self, args: argparse.Namespace, signals: Signals) -> None:
-        self._args = args
+    def __init__(self, period: Period, command: list[str], records: _Records, signals: Signals) -> None:
+        self._period = period
+        self._command = command
+        self._records = records
         self._signals = signals
-        self._path = record_path(args.name, args.key)
-        self._rest = f"{RESTS}{self._path.removeprefix(RECORDS)}"
         self._record: dict[str, Any] = {}
-        self._revision = 0
+        self._sequencer = ""
 
-    def is_done(self, client: ControlClient) -> bool:
-        entry = self._get(client, self._path, linearizable=False)
-        return entry is not None and entry["value"]["state"] == DONE
+    def is_done(self) -> bool:
+        done, update = job_rules.check_done(self._period, self._records.read)
+        if update is not None:
+            with suppress(CommandError):  # the job is done in any case, and the next call repeats the update
+                self._records.commit(update, None)
+        return done
 
     def start(self, token: int, sequencer: str) -> Child:
-        """The lock is held: note that the run begins, and begin it. _NothingToDo if it must not."""
-        args = self._args
+        """Record the start of the run and start the command, once the lock is held. _NothingToDo if it must not run."""
+        period = self._period
+        self._sequencer = sequencer
         try:
-            with client_of(args) as client:
-                self._begin(client)
-        except _NothingToDo:
-            raise
+            start = self._begin()
         except CommandError as error:
             code = NO_QUORUM if error.code == TIMEOUT else error.code
-            raise CommandError(f"job {args.name!r} was not begun: {error}", code) from error
-        names = {"COORD_JOB_NAME": args.name, "COORD_JOB_KEY": args.key, "COORD_LOCK_TOKEN": str(token)}
-        return Child(args.command, names)
+            raise CommandError(f"job {period.name!r} was not begun: {error}", code) from error
+        if isinstance(start, str):
+            raise _NothingToDo(_WHY_NOT[start])
+        self._record = start.record
+        names = {"COORD_JOB_NAME": period.name, "COORD_JOB_KEY": period.key, "COORD_LOCK_TOKEN": str(token)}
+        return Child(self._command, names)
 
-    def _begin(self, client: ControlClient) -> None:
-        entry = self._get(client, self._path, linearizable=True)
-        record = {} if entry is None else entry["value"]
-        why = why_not(record, self._get(client, self._rest) is not None, self._args.attempts)
-        if why:
-            raise _NothingToDo(_WHY_NOT[why])
-        self._record = begun(client.call("status")["name"], record.get("tries", 0) + 1)
-        self._revision = self._put(client, self._path, self._record, 0 if entry is None else entry["revision"])
-        self._keep(client)
+    def _begin(self) -> Start | str:
+        records = self._records
+        for _ in range(_CONFLICTS_MAX):
+            start = job_rules.begin(self._period, records.read, records.status["name"], timestamp())
+            if isinstance(start, str) or records.commit(start.update, self._sequencer):
+                return start
+        raise CommandError(_CONFLICT)
 
     def end(self, code: int) -> None:
-        """Note how it ended. Tries again while the group does not answer and nobody asks us to end; CommandError if it
-        cannot be noted, as when another has begun it."""
-        record = ended(self._record, FAILED if code else DONE, f"exit code {code}" if code else "")
-        give_up_at = time.monotonic() + _NOTE_SECONDS
+        """Record the command's exit code. Retries while the group does not answer, until a signal arrives. CommandError
+        if the result cannot be recorded, for example because the lock was lost."""
+        now, give_up_at = timestamp(), time.monotonic() + _NOTE_SECONDS
         while True:
             try:
-                with client_of(self._args) as client:
-                    if code and self._args.retry:
-                        self._put(client, self._rest, record["tries"], ttl=self._args.retry)
-                    noted = self._get(client, self._path, linearizable=True)
-                    # An earlier try may have written it, though its answer was lost.
-                    if noted is None or noted["value"] != record:
-                        self._put(client, self._path, record, self._revision)
+                self._end(f"exit code {code}" if code else None, now)
                 return
             except CommandError as error:
                 may_pass = isinstance(error, Unreachable) or error.code in (NO_QUORUM, TIMEOUT)
                 if not may_pass or time.monotonic() >= give_up_at or self._signals.wait(_PAUSE_SECONDS):
                     raise CommandError(
-                        f"job {self._args.name!r} has run, but that could not be noted, so it runs again: {error}",
-                        errors.FAILED,
+                        f"job {self._period.name!r} has run, but that could not be noted, so it runs again: {error}",
+                        FAILED,
                     ) from error
 
-    def _keep(self, client: ControlClient) -> None:
-        """The newest record stays; that of the period before goes after a while."""
-        newest = self._get(client, NEWEST + self._args.name)
-        if newest is not None and newest["value"] == self._args.key:
-            return
-        self._put(client, NEWEST + self._args.name, self._args.key)
-        old = None if newest is None else self._get(client, record_path(self._args.name, newest["value"]))
-        if old is not None:
-            self._put(client, old["key"], old["value"], old["revision"], ttl=KEEP_SECONDS)
-
-    @staticmethod
-    def _get(client: ControlClient, key: str, *, linearizable: bool = False) -> dict[str, Any] | None:
-        entry: dict[str, Any] | None = client.call("get", _ANSWER_SECONDS, key=key, linearizable=linearizable)
-        return entry
-
-    @staticmethod
-    def _put(
-        client: ControlClient, key: str, value: Any, revision: int | None = None, *, ttl: float | None = None
-    ) -> int:
-        return int(client.call("put", _ANSWER_SECONDS, key=key, value=value, revision=revision, ttl=ttl))
+    def _end(self, error: str | None, now: float) -> None:
+        period, records = self._period, self._records
+        stored, revision = records.read(period.path, True)
+        update = job_rules.end(period, records.read, self._record, error, now)
+        if any((put.key, put.value) == (period.path, stored) for put in update.puts):
+            return  # an earlier attempt succeeded, but its answer was lost
+        if not records.has_transactions:
+            # The hold cannot be required, so require that the record is still the one of this run.
+            if stored != self._record:
+                raise CommandError("another run has started since")
+            update.revisions[period.path] = revision
+        if not records.commit(update, self._sequencer):
+            raise CommandError(_CONFLICT)
 
 
 def run(args: argparse.Namespace) -> int:
@@ -208,21 +223,22 @@ def run(args: argparse.Namespace) -> int:
     check_name(args.name, "job", NAME_BYTES_MAX)
     check_key(args.key)
     if args.attempts is not None and args.attempts < 1:
-        raise CommandError(f"--attempts {args.attempts}: expected 1 or more", errors.USAGE)
+        raise CommandError(f"--attempts {args.attempts}: expected 1 or more", USAGE)
+    period = Period(args.name, args.key, args.backfill, args.attempts, args.retry)
     with Signals() as signals, client_of(args) as client:
-        noted = _Run(args, signals)
-        if noted.is_done(client):
+        job = _Run(period, args.command, _Records(client.address), signals)
+        if job.is_done():
             return _nothing(args, "it is done")
         ask_for_hold(client, "lock", LOCK + args.name, wait=False, timeout=_ANSWER_SECONDS)
         supervisor = Supervisor(
-            client, signals, noted.start, grace=args.term_grace, patience=2 * _ANSWER_SECONDS, ended=noted.end
+            client, signals, job.start, grace=args.term_grace, patience=2 * _ANSWER_SECONDS, ended=job.end
         )
         try:
             outcome = supervisor.run()
         except _NothingToDo as error:
             return _nothing(args, str(error))
         except Lost as error:
-            raise CommandError(f"job {args.name!r} was not begun: its lock was lost: {error}", errors.FAILED) from error
+            raise CommandError(f"job {args.name!r} was not begun: its lock was lost: {error}", FAILED) from error
         except CommandError as error:
             if error.code == TIMEOUT and not isinstance(error, Unreachable):
                 return _nothing(args, str(error))

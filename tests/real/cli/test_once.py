@@ -8,13 +8,12 @@ import signal
 import threading
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 import coord
 from cli.lab import complaint, output, parsed, run, run_process, wait_until
-from coord.api.config_map import ConfigMap
+from coord.api.config_map import Transaction
 from coord.cli import once as once_commands
 
 
@@ -67,19 +66,20 @@ def test_while_another_runs_it_there_is_nothing_to_do(node: coord.Node, folder: 
 
 
 @pytest.fixture
-def lost(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+def lost(node: coord.Node, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """States of jobs: the next record with such a state is written, but the answer to that is lost."""
     states: list[str] = []
-    change = ConfigMap.compare_and_set
+    commit = Transaction.commit
 
-    def change_and_lose(config: ConfigMap, key: str, value: Any, **options: Any) -> int:
-        revision = change(config, key, value, **options)
-        if isinstance(value, dict) and value["state"] in states:
-            states.remove(value["state"])
+    def commit_and_lose(transaction: Transaction) -> int:
+        revision = commit(transaction)
+        state = node.config["coord/once/report/monday"]["state"]
+        if state in states:
+            states.remove(state)
             raise coord.OutcomeUnknown("the answer was lost")
         return revision
 
-    monkeypatch.setattr(ConfigMap, "compare_and_set", change_and_lose)
+    monkeypatch.setattr(Transaction, "commit", commit_and_lose)
     return states
 
 

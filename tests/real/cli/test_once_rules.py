@@ -1,0 +1,174 @@
+"""`coord once run` and `Coordinator.once` follow the same rules, so each leaves the records that the other would."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import coord
+from cli.lab import PATIENCE, parsed, run, wait_until
+from coord.api.caller import caller_of
+from coord.api.config_map import Transaction
+from coord.cli import once as once_commands
+from coord.control import operations
+from coord.machine import commands
+from coord.member.replica import member_of
+from coord.raft.batch import encode_entry
+from ports import free_addresses
+
+#: `call(name, key, backfill, fails)` calls a job, and returns whether the job ran.
+Call = Callable[[str, str, bool, bool], bool]
+
+#: Calls as (key, backfill, fails), and whether each runs the job.
+CALLS = [
+    (("2026-12", False, False), True),
+    (("2026-11", False, False), True),
+    (("2026-12", False, False), False),
+    (("2026-10", True, False), True),
+    (("2026-10", True, False), False),
+    (("2026-09", True, True), True),
+    (("2026-09", True, False), False),
+    (("2027-01", False, True), True),
+    (("2026-12", False, False), False),
+]
+
+
+@pytest.fixture(scope="module")
+def address() -> str:
+    return next(free_addresses())
+
+
+@pytest.fixture(scope="module")
+def node(shared_folder: Path, address: str) -> Iterator[coord.Node]:
+    with coord.Node("a", bind=address, peers={"a": address}, data_dir=shared_folder / "d", registry=None) as node:
+        yield node
+
+
+@pytest.fixture(params=["member", "endpoints", "member without commit"])
+def at(request: pytest.FixtureRequest, node: coord.Node, shared_folder: Path, address: str) -> tuple[str, str]:
+    """The arguments that select the node."""
+    if request.param == "member without commit":
+        request.getfixturevalue("monkeypatch").delitem(operations.OPERATIONS, "commit")
+    node.config.delete_prefix("coord/once")
+    return ("--endpoints", address) if request.param == "endpoints" else ("-d", str(shared_folder / "d"))
+
+
+def by_library(node: coord.Coordinator) -> Call:
+    def call(name: str, key: str, backfill: bool, fails: bool) -> bool:
+        job = node.once(name, key=key)(lambda: 1 / (not fails))
+        with suppress(ZeroDivisionError):
+            return job(key=key if backfill else None) is not None
+        return True
+
+    return call
+
+
+def by_command(at: tuple[str, ...], marker: Path) -> Call:
+    def call(name: str, key: str, backfill: bool, fails: bool) -> bool:
+        marker.unlink(missing_ok=True)
+        flags, script = ["--backfill"] * backfill, f"touch {marker}; exit {fails:d}"
+        done = run("once", "run", *flags, name, key, *at, "--", "sh", "-c", script)
+        assert (done.returncode, done.stderr) == (int(fails), "")
+        return marker.exists()
+
+    return call
+
+
+def stored(node: coord.Coordinator, name: str) -> dict[str, Any]:
+    """Return each key of a job with its value and whether it expires, without what differs between two runs."""
+    node.config.get("any", linearizable=True)
+    found = {}
+    for path, value in node.config.items("coord/once"):
+        if f"/{name}" in path:
+            essence = (value["state"], value["tries"], sorted(value)) if isinstance(value, dict) else value
+            found[path.replace(f"/{name}", "/")] = essence, node.config.entry(path).expires is not None
+    return found
+
+
+def check_agreement(node: coord.Coordinator, command: Call) -> None:
+    """Make the same calls through the library, through the command, and through both in alternation."""
+    library = by_library(node)
+    for number, (arguments, runs) in enumerate(CALLS):
+        assert library("library", *arguments) is runs, arguments
+        assert command("command", *arguments) is runs, arguments
+        assert (library if number % 2 else command)("mixed", *arguments) is runs, arguments
+        assert stored(node, "command") == stored(node, "mixed") == stored(node, "library"), arguments
+    assert node.config.entry("coord/once/command/2026-12").expires is None
+
+
+def test_the_command_and_the_library_write_the_same_records(
+    node: coord.Node, at: tuple[str, str], folder: Path
+) -> None:
+    check_agreement(node, by_command(at, folder / "ran"))
+
+
+def during_the_job(monkeypatch: pytest.MonkeyPatch, action: Callable[[], object]) -> None:
+    """Call `action` after the program has exited, and before its end is recorded."""
+    end = once_commands._Run.end
+
+    def act_and_end(job: once_commands._Run, code: int) -> None:
+        action()
+        end(job, code)
+
+    monkeypatch.setattr(once_commands._Run, "end", act_and_end)
+
+
+def test_a_long_backfill_is_recorded_although_the_current_period_was_called_meanwhile(
+    node: coord.Node, at: tuple[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    current = node.once("report", key="2026-12")(lambda: None)
+    current()
+    during_the_job(monkeypatch, current)
+    assert run("once", "run", "report", "2026-11", *at, "--", "true").returncode == 0
+    assert [record["state"] for record in parsed("once", "ls", *at)] == ["done", "done"]
+    assert node.config.entry("coord/once/report/2026-12").expires is None
+
+
+@pytest.mark.parametrize("at", ["member", "endpoints"], indirect=True)
+@pytest.mark.parametrize("moment", ["before the request", "before the commit"])
+def test_the_end_is_not_recorded_after_the_lock_was_lost(
+    node: coord.Node, at: tuple[str, str], moment: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    name = f"{moment}{at[0]}".replace(" ", "-")  # the lock-delay outlasts this test
+    lock, commit = node.lock(f"once:{name}"), Transaction.commit
+
+    def expire() -> None:
+        loop = caller_of(node).running_loop()
+        core = member_of(loop).core
+        entry = encode_entry(commands.expire_session(lock.describe().holders[0].session, core.term))
+        loop.call(lambda: core.propose(core.now, [entry]), PATIENCE)
+        wait_until(lambda: not lock.describe().holders)
+
+    def expire_and_commit(transaction: Transaction) -> int:
+        expire()
+        return commit(transaction)
+
+    later = partial(monkeypatch.setattr, Transaction, "commit", expire_and_commit)
+    during_the_job(monkeypatch, expire if moment == "before the request" else later)
+    done = run("once", "run", name, "monday", *at, "--", "true")
+    assert done.returncode == 1 and "could not be noted" in done.stderr
+    assert node.config.get(f"coord/once/{name}/monday", linearizable=True)["state"] == "running"
+
+
+@pytest.mark.parametrize("at", ["member without commit"], indirect=True)
+def test_an_older_member_does_not_overwrite_the_record_of_a_later_run(
+    node: coord.Node, at: tuple[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = "coord/once/report/monday"
+    during_the_job(monkeypatch, lambda: node.config.put(path, {**node.config[path], "tries": 2}))
+    done = run("once", "run", "report", "monday", *at, "--", "true")
+    assert done.returncode == 1 and "another run has started" in done.stderr
+    assert node.config[path]["state"] == "running"
+
+
+@pytest.mark.parametrize("at", ["member"], indirect=True)
+def test_a_record_that_another_session_owns_is_an_error(node: coord.Node, at: tuple[str, str], address: str) -> None:
+    with coord.connect([address]) as other:
+        other.config.put("coord/once/report/monday", "not a record", ephemeral=True)
+        done = run("once", "run", "report", "monday", *at, "--", "true")
+    assert done.returncode == 1 and "was not begun" in done.stderr

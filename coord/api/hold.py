@@ -9,6 +9,7 @@ What must not live here: acquiring a hold (`coord.api.lock`), sending its releas
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
+from coord.api import blocks
 from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import FOR_EVER, check_ttl
 from coord.engine.engine import Submission
@@ -32,7 +34,9 @@ from coord.errors import (
     OutcomeUnknown,
 )
 from coord.machine import commands, replies
+from coord.system.callbacks import check_ignored, check_sync
 from coord.system.logs import Log
+from coord.system.scopes import Scope
 from coord.system.threads import BRIEFLY, fresh, is_awaited
 
 if TYPE_CHECKING:
@@ -94,8 +98,6 @@ class Hold:
         #: the loop's thread waiting while a signal handler has interrupted a caller that holds it.
         self._end: dict[str, list[str]] = {}
         self._reason = ""
-        #: A `with` block of it has ended.
-        self._left = False
         self._callbacks: deque[Callable[[str], object]] = deque()
         #: Set when the hold was lost; its release does not set it.
         self.lost: threading.Event = loop.event()
@@ -187,8 +189,10 @@ class Hold:
         """Call `fn(reason)` when the hold is lost, or at once if it already is; never if it is released first.
 
         `fn` runs on the thread for callbacks, and its exceptions are logged. Returns `fn`. Reasons: "expired",
-        "superseded", "lapsed", "closed", "stopped", "gone", "ttl"; for a leadership also "suspended".
+        "superseded", "lapsed", "closed", "stopped", "gone", "ttl"; for a leadership also "suspended". TypeError for a
+        coroutine or generator function.
         """
+        check_sync(fn, "on_lost")
         self._callbacks.append(fn)
         if self._ended == LOST:
             self._call_back()
@@ -253,13 +257,19 @@ class Hold:
         return token
 
     def __enter__(self) -> Hold:
-        enter(self, self)
+        check_granted(self)
+        blocks.add(blocks.Block(self, (self._caller, self._request.name), Scope(sys._getframe(1)), self))
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        leave(self, self, error)
+        try:
+            # All blocks on this object have the same hold, so it does not matter which one ends.
+            for block in blocks.of_handle(self)[-1:]:
+                blocks.remove(block)
+        finally:
+            leave(self, self, error)
 
     def __repr__(self) -> str:
         mode = "shared" if self.shared else "exclusive"
@@ -396,7 +406,6 @@ def requirement(hold: Hold) -> commands.Command:
 def give_up(hold: Hold) -> None:
     """Nobody uses this hold: withdraw its request, or release it, in the background. Harmless to repeat."""
     hold._has_now(GIVEN_UP)
-    hold._left = True
     if hold._request.state != OVER:
         hold._loop.post(partial(hold._loop.engine.requests.abandon, hold._request))
 
@@ -412,27 +421,20 @@ def retire(hold: Hold) -> None:
     hold.lost.set()
 
 
-def enter(hold: Hold, by: object) -> None:
-    """Begin a `with` block on `by`, which is a handle or the hold itself."""
+def check_granted(hold: Hold) -> None:
+    """Before a `with` block starts: give the hold up and raise LockLost unless it is held."""
     hold._check_process()
     if not hold.held():
         error = hold._why_not_held()
         give_up(hold)
         raise error
-    inside = blocks_inside(hold._caller)
-    # Drop blocks that another thread has left. Keep holds that were lost: the end of their blocks looks for them.
-    inside[:] = [*(entry for entry in inside if not entry[1]._left), (by, hold)]
 
 
 def leave(hold: Hold, by: object, error: BaseException | None) -> None:
     """End a `with` block: release the hold. LockLost if it was lost, unless the block has raised `error`."""
     held = False
     try:
-        hold._left = True
         held = hold.held()
-        inside = blocks_inside(hold._caller)
-        if (by, hold) in inside:
-            inside.remove((by, hold))
         if hold._ended == LOST:
             raise hold._why_not_held()
         if not hold._ended:
@@ -452,18 +454,9 @@ def leave(hold: Hold, by: object, error: BaseException | None) -> None:
         raise
 
 
-def blocks_inside(caller: Caller) -> list[tuple[object, Hold]]:
-    """The `with` blocks that this thread is in: for each, its handle or hold, and the hold it was entered with."""
-    local = caller.inside
-    if not hasattr(local, "blocks"):
-        local.blocks = []
-    blocks: list[tuple[object, Hold]] = local.blocks
-    return blocks
-
-
 def _tell(fn: Callable[[str], object], kind: str, name: str, reason: str) -> None:
     try:
-        fn(reason)
+        check_ignored(fn(reason), "on_lost")
     except Exception:
         _log.exception("the callback for the loss of %s %r raised", kind, name)
 

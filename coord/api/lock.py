@@ -15,15 +15,17 @@ import threading
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial, wraps
-from inspect import Parameter, Signature, isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, signature
+from functools import partial
+from inspect import Parameter, Signature, signature
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 from weakref import ref
 
+from coord.api import blocks
+from coord.api.callables import Decorated, Name
 from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import FOR_EVER, check_name, check_number, check_ttl, patience
-from coord.api.hold import GIVEN_UP, blocks_inside, end_of, enter, give_up, lease_of, leave, request_of
+from coord.api.hold import GIVEN_UP, check_granted, end_of, give_up, lease_of, leave, request_of
 from coord.api.hold import Hold as Hold
 from coord.engine.engine import Submission
 from coord.engine.lock_requests import GRANTED, REFUSED
@@ -36,6 +38,7 @@ from coord.errors import (
 )
 from coord.machine import commands
 from coord.security.permissions import ELECTION as ELECTION
+from coord.system.scopes import Scope
 from coord.system.threads import fresh
 from coord.wire.owner_names import shown
 
@@ -104,9 +107,9 @@ class Lock:
     """A handle on a lock. It can be made before the coordinator is started, and sends no request before `acquire`.
 
     The owner of the lock is the handle, not the thread: any thread may release it, and two handles exclude each other,
-    also within one process. `acquire` takes the lock once at a time. Threads that enter a `with` statement of the same
-    handle exclude each other, too: each has a request and a token of its own. Requests are granted by priority, then by
-    arrival.
+    also within one process. `acquire` takes the lock once at a time. Concurrent `with` blocks on one handle exclude
+    each other, too: each has its own request and token, and releases exactly that hold, on whichever thread it ends.
+    Requests are granted by priority, then by arrival.
     """
 
     def __init__(
@@ -124,7 +127,7 @@ class Lock:
         ttl: float | None = None,
     ) -> None:
         """See `Coordinator.lock`."""
-        check_name(name, "lock", commands.LOCK_NAME_BYTES_MAX)
+        name = check_name(name, "lock", commands.LOCK_NAME_BYTES_MAX)
         if name.startswith(ELECTION):
             raise ConfigurationError(f"lock name {name!r}: names that begin with {ELECTION!r} are those of elections")
         check_number("permits", permits, 1, commands.PERMITS_MAX)
@@ -147,9 +150,12 @@ class Lock:
         self._caller = caller_of(coordinator)
         self._mutex = threading.RLock()
         self._pid = os.getpid()
-        #: The newest hold, which may not be granted yet, and the thread or task that asked for it.
+        #: The newest hold, which may not be granted yet, and the thread or task that asked for it; None if a
+        #: synchronous `with` block did.
         self._hold: Hold | None = None
         self._user: ref[Any] | None = None
+        #: The number of `__exit__` calls that could not be matched to a block.
+        self._unmatched_exits = 0
 
     def acquire(self, blocking: bool = True, timeout: float | None = -1) -> Hold | None:
         """Acquire the lock. Returns None if it was not granted in time; the request is then withdrawn.
@@ -158,8 +164,8 @@ class Lock:
             even if the group hangs. `blocking=False`, or a timeout of 0, asks once and does not wait in the queue;
             Unavailable if there is no answer within `default_timeout`.
 
-        AlreadyHeld if this handle holds the lock or is acquiring it already, or if this thread is inside a `with` of
-        the same lock and would wait for itself for ever. ConfigurationError if others use the lock with another number
+        AlreadyHeld if this handle holds the lock or is acquiring it already, or if the caller is inside a `with` of
+        the same lock and would wait for itself forever. ConfigurationError if others use the lock with another number
         of permits; QueueFull, QuotaExceeded. After any exception, too, the request is withdrawn.
         """
         return self._acquire(Acquisition(self, blocking, timeout, ref(threading.current_thread())))
@@ -178,7 +184,7 @@ class Lock:
             raise
 
     def release(self) -> None:
-        """Release the lock that this handle holds, or that this thread's `with` statement holds; as `Hold.release`."""
+        """Release the lock that this handle holds, or that the caller's `with` block holds; as `Hold.release`."""
         self._caller.running_loop()
         hold = self._used_here()
         if hold is None or not request_of(hold).told or end_of(hold) == GIVEN_UP:
@@ -202,15 +208,20 @@ class Lock:
         return _describe(self._caller.view.lock(self.name), self, self._caller.view.pins(self.name))
 
     def __enter__(self) -> Hold:
+        block = blocks.Block(self, (self._caller, self.name), Scope(sys._getframe(1)))
         hold = None
         try:
-            user = ref(threading.current_thread())
-            hold = self._acquire(Acquisition(self, True, self.timeout, user, in_block=True))
+            acquisition = Acquisition(self, True, self.timeout, None, in_block=True)
+            self._check_not_reentered()
+            blocks.add(block)
+            hold = self._acquire(acquisition)
             if hold is None:
                 raise LockTimeout(f"lock {self.name!r} was not granted in time; lock.describe() says who has it")
-            enter(hold, self)
+            check_granted(hold)
+            block.hold = hold
             return hold
         except BaseException:
+            blocks.remove(block)
             if hold is not None:
                 give_up(hold)
             raise
@@ -218,15 +229,25 @@ class Lock:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        hold = self._hold
+        acquired, block = self._user is not None and self._hold is not None and not end_of(self._hold), None
         try:
-            # Leave the hold that this block was entered with: the handle may have lost that, and acquired the lock
-            # again, since. The list is empty if another thread entered the block.
-            entered = [hold for by, hold in blocks_inside(self._caller) if by is self]
-            hold = entered[-1] if entered else hold
+            block = blocks.ending(self, sys._getframe(1), acquired)
         finally:
-            assert hold is not None, "left without having been entered"
-            leave(hold, self, error)
+            # Look again if a KeyboardInterrupt ended the search.
+            block = block or blocks.ending(self, sys._getframe(1), acquired)
+            if block is not None:
+                blocks.remove(block)
+                try:
+                    leave(block.hold, self, error)
+                finally:
+                    if self._unmatched_exits:
+                        self._settle_unmatched(0)
+            elif not acquired and blocks.of_handle(self):
+                self._settle_unmatched(1)
+            else:
+                # `acquire()` followed by `ExitStack.push(lock)`.
+                assert self._hold is not None, "left without having been entered"
+                leave(self._hold, self, error)
 
     def __repr__(self) -> str:
         hold = self._used_here()
@@ -263,26 +284,42 @@ class Lock:
         )
 
     def _used_here(self) -> Hold | None:
-        """What this thread holds by a `with` statement of this handle, or else the handle's newest hold."""
-        entered = [hold for by, hold in blocks_inside(self._caller) if by is self and not end_of(hold)]
-        return entered[-1] if entered else self._hold
+        """Return the hold of the `with` block on this handle that the caller is in, or else the newest hold."""
+        block = blocks.innermost([block for block in blocks.of_handle(self) if not end_of(block.hold)])
+        return self._hold if block is None else block.hold
 
-    def _occupy(self, hold: Hold, user: ref[Any], in_block: bool) -> None:
-        """Mark this handle as busy until `hold` has ended. AlreadyHeld if it is busy with another hold; but a `with`
-        statement may go on, and waits in the group's queue, while the other hold's user lives and is not this one."""
+    def _settle_unmatched(self, more: int) -> None:
+        """Count `more` unmatched exits. Any open block may still be running, so release their holds only once all of
+        them have exited."""
+        with self._mutex:
+            self._unmatched_exits += more
+            remaining = [block for block in blocks.of_handle(self) if block.pid == os.getpid()]
+            if self._unmatched_exits >= len(remaining):
+                self._unmatched_exits = 0
+                for block in remaining:
+                    blocks.remove(block)
+                    give_up(block.hold)
+
+    def _occupy(self, hold: Hold, user: ref[Any] | None, in_block: bool) -> None:
+        """Mark this handle as busy until `hold` has ended. AlreadyHeld if it is busy with another hold. A `with` block
+        waits in the group's queue instead, if that hold belongs to another block, or to another live thread or task."""
         if self._pid != os.getpid():
             # In a forked child the handle is free: its hold belongs to the parent.
-            self._mutex, self._hold, self._pid = threading.RLock(), None, os.getpid()
+            self._mutex, self._hold, self._pid, self._unmatched_exits = threading.RLock(), None, os.getpid(), 0
         if self._keep(hold, user):
             return
         busy, before = self._hold, self._user
-        if not (in_block and before and before != user and before()):
-            what = "holds it already" if busy and request_of(busy).told else "is being acquired by another thread"
-            raise AlreadyHeld(
-                f"this handle on lock {self.name!r} {what}; locks are not re-entrant. Use one handle per holder"
-            )
+        asking = threading.current_thread() if user is None else user()
+        if not in_block or (before is not None and before() in (None, asking)):
+            raise self._busy(busy)
 
-    def _keep(self, hold: Hold, user: ref[Any]) -> bool:
+    def _busy(self, hold: Hold | None) -> AlreadyHeld:
+        what = "holds it already" if hold and request_of(hold).told else "is being acquired by another thread"
+        return AlreadyHeld(
+            f"this handle on lock {self.name!r} {what}; locks are not re-entrant. Use one handle per holder"
+        )
+
+    def _keep(self, hold: Hold, user: ref[Any] | None) -> bool:
         """Make `hold` the newest of this handle, unless that is busy with another one; returns whether it was not."""
         with self._mutex:
             other = self._hold
@@ -291,18 +328,31 @@ class Lock:
             self._hold, self._user = hold, user
             return True
 
+    def _active_blocks(self) -> list[blocks.Block]:
+        """Return the blocks of this lock, on any handle, that hold it or wait for it."""
+        found = blocks.of_lock((self._caller, self.name))
+        return [block for block in found if block.hold is None or not end_of(block.hold)]
+
+    def _check_not_reentered(self) -> None:
+        """Raise AlreadyHeld if the caller is inside a `with` block on this handle. If the lock admits several holders,
+        one task may keep several blocks open side by side, in generators or `ExitStack`s."""
+        exclusive = self.permits == 1 and not self.shared
+        for block in self._active_blocks():
+            scope = block.scope
+            if block.handle is self and (scope.is_current() if exclusive or scope.is_wrapped else scope.is_on_stack()):
+                raise self._busy(block.hold)
+
     def _check_not_inside(self) -> None:
-        for _, hold in blocks_inside(self._caller):
-            if (
-                request_of(hold).name == self.name
-                and not end_of(hold)
-                and self.permits == 1
-                and not (self.shared and hold.shared)
-            ):
-                raise AlreadyHeld(
-                    f"this thread is inside a `with` of lock {self.name!r} and would wait for itself; locks are not "
-                    "re-entrant, and a shared one cannot be made exclusive. Leave that first, or use a timeout"
-                )
+        """Raise AlreadyHeld if all permits are taken by blocks that cannot end while the caller waits."""
+        rivals = [block for block in self._active_blocks() if block.hold and not (self.shared and block.hold.shared)]
+        if self.permits > 1:
+            # A producer may take permits through separate handles, and pass them to threads that release them.
+            rivals = [block for block in rivals if block.handle is self]
+        if rivals and sum(block.scope.needs_this_thread() for block in rivals) >= self.permits:
+            raise AlreadyHeld(
+                f"this thread is inside a `with` of lock {self.name!r} and would wait for itself; locks are not "
+                "re-entrant, and a shared one cannot be made exclusive. Leave that first, or use a timeout"
+            )
 
 
 W = TypeVar("W", bound="Told")
@@ -326,10 +376,11 @@ class Acquisition:
     """The steps to acquire a lock, the same for a thread and for a task of asyncio."""
 
     def __init__(
-        self, lock: Lock, blocking: bool, timeout: float | None, user: ref[Any], *, in_block: bool = False
+        self, lock: Lock, blocking: bool, timeout: float | None, user: ref[Any] | None, *, in_block: bool = False
     ) -> None:
         """The arguments, and the errors of all methods, are those of `Lock.acquire`. user: a weak reference to the
-        thread or task that asks; in_block: for a `with` statement, which waits while another one uses the handle."""
+        thread or task that asks, or None if the caller has ruled out re-entry. in_block: for a `with` statement, which
+        waits while another one uses the handle."""
         self._lock, self._user, self._in_block = lock, user, in_block
         self._loop, self._waits, seconds = lock._begin(blocking, timeout)
         self._deadline = self._loop.clock() + seconds
@@ -391,39 +442,30 @@ def _is_known(loop: Loop, hold: Hold, deadline: float) -> bool:
 
 
 def locked(
-    caller: Caller, name: str, *, timeout: float | None = -1, on_busy: str = "wait", **options: Any
+    caller: Caller, name: Name, *, timeout: float | None = -1, on_busy: str = "wait", **options: Any
 ) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
     """See `Coordinator.locked`."""
     if on_busy not in ("wait", "skip", "raise"):
         raise ConfigurationError(f'on_busy={on_busy!r}: expected "wait", "skip" or "raise"')
     patience(timeout, 0.0)
     # Checks the options now, and not at the first call.
-    Lock(caller, name, **options)
-
-    def acquire() -> Hold | None:
-        lock = Lock(caller, name, **options)
-        if on_busy != "wait" and timeout == -1:
-            return lock.acquire(blocking=False)
-        return lock.acquire(timeout=timeout)
+    Lock(caller, "unnamed" if callable(name) else name, **options)
 
     def decorate(fn: Callable[..., T]) -> Callable[..., T | None]:
-        _check_plain(fn)
-        given = wanted(fn, "hold")
+        decorated = Decorated(fn, "locked", ("hold",), name)
 
-        @wraps(fn)
-        def call(*arguments: Any, **keywords: Any) -> T | None:
-            hold = acquire()
+        def call(*arguments: Any, **keywords: Any) -> Any:
+            lock = Lock(caller, decorated.prepare(arguments, keywords), **options)
+            hold = lock.acquire(blocking=on_busy == "wait" or timeout != -1, timeout=timeout)
             if hold is None:
                 if on_busy == "skip":
                     return None
-                raise LockTimeout(f"lock {name!r} was not granted in time, so {fn.__qualname__} was not called")
+                raise LockTimeout(f"lock {lock.name!r} was not granted in time, so {decorated.label} was not called")
             with hold:
-                if given:
-                    keywords["hold"] = hold
-                return fn(*arguments, **keywords)
+                return decorated.call(arguments, keywords, hold=hold)
 
-        hide(call, fn, given)
-        return call
+        wrapper: Callable[..., T | None] = decorated.wrap(call)
+        return wrapper
 
     return decorate
 
@@ -466,16 +508,6 @@ def lock_delay(given: float | None, fenced: bool, loop: Loop, ttl: float | None 
     if given is None:
         given = 0.0 if fenced else min(loop.engine.options.session_ttl, ttl or FOR_EVER, DELAY_SECONDS_MAX)
     return int(given * _NANOSECONDS)
-
-
-def _check_plain(fn: Callable[..., Any]) -> None:
-    if not callable(fn):
-        raise TypeError(f"{fn!r} is no function; write @coordinator.locked(name) above one")
-    if iscoroutinefunction(fn) or isgeneratorfunction(fn) or isasyncgenfunction(fn):
-        raise TypeError(
-            f"{fn.__qualname__} is a coroutine or generator function: calling it only makes one, and the lock would be "
-            "released before its body has run. Use `with` inside of it"
-        )
 
 
 def _parameters(fn: Callable[..., Any]) -> Mapping[str, Parameter]:

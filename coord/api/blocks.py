@@ -1,0 +1,74 @@
+"""The open `with` blocks of locks in this process: which hold each one has, and which one an `__exit__` ends.
+
+Several blocks can be open on one handle, and Python passes `__exit__` nothing that tells them apart. The caller's frame
+does: see `coord.system.scopes`. No mutex guards the registry, because finalizers and signal handlers use it too.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass, field
+from types import FrameType
+from typing import Any
+
+from coord.system.scopes import Scope
+
+
+@dataclass(slots=True, eq=False)
+class Block:
+    """One `with` block, from the start of its `__enter__` to its `__exit__`."""
+
+    #: The object in the `with` statement: a `Lock` or a `Hold`.
+    handle: object
+    #: The coordinator's `Caller`, and the name of the lock.
+    lock: tuple[object, str]
+    scope: Scope
+    #: The `Hold`; None while the block waits for the lock.
+    hold: Any = None
+    pid: int = field(default_factory=os.getpid)
+
+
+#: An ordered set, oldest first.
+_open: dict[Block, None] = {}
+
+
+def add(block: Block) -> None:
+    _open[block] = None
+
+
+def remove(block: Block) -> None:
+    """Idempotent."""
+    _open.pop(block, None)
+
+
+def of_lock(lock: tuple[object, str]) -> list[Block]:
+    """Return the blocks of a lock, on any handle, except those inherited from a parent process."""
+    return [block for block in _open.copy() if block.lock == lock and block.pid == os.getpid()]
+
+
+def of_handle(handle: object) -> list[Block]:
+    """Return the blocks of a handle that have acquired the lock."""
+    return [block for block in _open.copy() if block.handle is handle and block.hold is not None]
+
+
+def ending(handle: object, caller: FrameType, acquired: bool) -> Block | None:
+    """Return the block that ends when `caller` calls `handle.__exit__`. None if there is none, or it is not certain.
+    acquired: the handle also has a hold from `acquire`, which the call may be meant for."""
+    blocks = of_handle(handle)
+    for block in reversed(blocks):
+        if block.scope.is_left_by(caller):
+            return block
+    managed = [block for block in blocks if block.scope.is_managed_by(caller)]
+    if len(managed) == 1:
+        return managed[0]
+    if len(blocks) == 1 and not acquired:
+        return blocks[0]
+    return innermost(managed or blocks)
+
+
+def innermost(blocks: list[Block]) -> Block | None:
+    """Return the innermost of `blocks` that the running code is in, if any."""
+    found = [block for block in blocks if block.scope.is_on_stack()] or [
+        block for block in blocks if block.scope.is_current()
+    ]
+    return found[-1] if found else None

@@ -258,7 +258,7 @@ class Coordinator:
 
     def locked(
         self,
-        name: str,
+        name: str | Callable[..., str],
         *,
         timeout: float | None = -1,
         on_busy: Literal["wait", "skip", "raise"] = "wait",
@@ -272,11 +272,13 @@ class Coordinator:
     ) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
         """Decorator: each call of the function holds the lock. A parameter named `hold` is given the `Hold`.
 
+        name: a literal name, or a function of the call's arguments: `lambda customer: f"customer/{customer}"`.
         on_busy: what to do if the lock is taken. "wait" for it up to `timeout` seconds (-1: for ever), then
             LockTimeout; "skip" the call, which returns None; "raise" LockTimeout. The last two wait only if a `timeout`
             is given.
 
-        The other arguments are those of `lock`. LockLost if the lock was lost during the call.
+        The other arguments are those of `lock`. LockLost if the lock was lost during the call. TypeError for a
+        coroutine or generator function, or if the function returns an awaitable or a generator.
         """
         return locks.locked(
             self._caller,
@@ -379,11 +381,13 @@ class Coordinator:
         None, or raises NotHeld if `otherwise` is "raise". A parameter named `leadership` is given the `Leadership`.
 
         The first call stands for election, unless the process does already, and waits up to 5 s until somebody leads.
-        For a job that is to be done once in each period there is `once`. lock_delay: as for `lock`."""
+        For a job that is to be done once in each period there is `once`. lock_delay: as for `lock`.
+        TypeError as for `locked`."""
         return elections.leader_only(self._caller, name, otherwise=otherwise, lock_delay=lock_delay)
 
     def on_leader(self, fn: Callable[..., T]) -> Callable[..., T]:
-        """Decorator: stand for the election "leader", and call `fn(leadership)` whenever elected."""
+        """Decorator: stand for the election "leader", and call `fn(leadership)` whenever elected. TypeError for a
+        coroutine or generator function."""
         return elections.on_leader(self._caller, fn)
 
     # -- recipes

@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 
 import coord
+from coord.api import blocks
 from coord.api import hold as hold_module
 from coord.api import lock as lock_module
-from coord.api.hold import blocks_inside
 from coord.api.lock import Hold
 from coord.testing import Group
 from handles.holds import idle, take
@@ -106,8 +106,8 @@ def test_a_block_may_be_left_by_another_thread(alone: coord.Node) -> None:
     thread.join(PATIENCE)
     assert not hold.held()
     with lock as hold:
-        assert blocks_inside(alone._caller) == [(lock, hold)], "what was left elsewhere is forgotten"
-    assert blocks_inside(alone._caller) == []
+        assert [block.hold for block in blocks.of_handle(lock)] == [hold], "what was left elsewhere is forgotten"
+    assert blocks.of_handle(lock) == []
 
 
 def test_a_loss_that_comes_after_the_release_is_none(alone: coord.Node) -> None:

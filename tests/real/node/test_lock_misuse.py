@@ -36,7 +36,7 @@ def test_a_name_that_is_none(name: Any) -> None:
     with pytest.raises(TypeError, match=f"a str, not {type(name).__name__}"):
         node.lock(name)
     with pytest.raises(TypeError, match="a str"):
-        node.locked(name)
+        node.locked((lambda: name) if callable(name) else name)(lambda: None)()
 
 
 @pytest.mark.parametrize(
@@ -311,7 +311,7 @@ def test_before_the_start_and_after_the_stop() -> None:
     node = coord.Node(options=QUICK, registry=None)
     lock = node.lock("lock")
     calls: list[Callable[[], object]] = [lock.acquire, lock.release, lock.locked, lock.describe, lock.__enter__]
-    calls += [lambda: node.check_sequencer(f"v1:{'0' * 32}:x:1:1:1:lock"), node.locked("lock")(len)]
+    calls += [lambda: node.check_sequencer(f"v1:{'0' * 32}:x:1:1:1:lock"), node.locked("lock")(lambda: None)]
     for call in calls:
         with pytest.raises(coord.ClosedError, match="not started"):
             call()
@@ -384,7 +384,7 @@ def test_a_decorator_that_cannot_be(alone: coord.Node) -> None:
     for function in (positional, several):
         with pytest.raises(TypeError, match="cannot be given by name"):
             alone.locked("lock")(function)
-    with pytest.raises(TypeError, match="is no function"):
+    with pytest.raises(TypeError, match="is not callable"):
         alone.locked("lock")(3)
 
 

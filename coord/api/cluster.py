@@ -101,6 +101,11 @@ class Cluster:
         `admin`. Errors as for `config.put`, but a full config map does not refuse it.
         """
         self._caller.require("cluster")
+        if not isinstance(session, int) or isinstance(session, bool) or not 0 <= session < 1 << 64:
+            raise ValueError(
+                f"session={session!r}: expected the id of a session, an int. Convert the hexadecimal form that the "
+                "coord command prints with int(text, 16)."
+            )
         ConfigMap(self._caller).put(ending_key(session), True, ttl=_ENDING_SECONDS, timeout=timeout)
 
     # -- who leads

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from types import TracebackType
@@ -77,6 +78,8 @@ class Coordinator:
 
     @default_timeout.setter
     def default_timeout(self, seconds: float) -> None:
+        if not _is_number(seconds) or seconds < 0:
+            raise ValueError(f"default_timeout={seconds!r}: expected seconds, 0 or more")
         self._caller.default_timeout = seconds
 
     def start(self: CoordinatorT, timeout: float = 30.0) -> CoordinatorT:
@@ -90,7 +93,7 @@ class Coordinator:
         IdentityError if the members belong to another group, and AuthenticationError if either side rejects the other's
         key. The client of `coord.open` also raises the errors of a `Node`.
         """
-        backend_of(self).start(timeout)
+        backend_of(self).start(_bounded(timeout))
         return self
 
     def stop(self, timeout: float = 5.0) -> None:
@@ -100,7 +103,7 @@ class Coordinator:
         Idempotent. Returns within about `timeout` seconds. Waiting calls raise an error, and later calls raise
         `ClosedError`. Locks that are still held are released, so first stop the work that they protect.
         """
-        backend_of(self).stop(timeout)
+        backend_of(self).stop(_bounded(timeout))
 
     def __enter__(self: CoordinatorT) -> CoordinatorT:
         if self._caller.loop is None:
@@ -407,6 +410,17 @@ class Coordinator:
     def counter(self, name: str, default: int = 0) -> Counter:
         """A number that every process may add to: see `coord.Counter`."""
         return Counter(self._caller, name, default)
+
+
+def _is_number(value: object) -> bool:
+    return isinstance(value, int | float) and not isinstance(value, bool) and not math.isnan(value)
+
+
+def _bounded(timeout: float) -> float:
+    """Check the timeout of a start or stop, and limit it to what the operating system can wait for."""
+    if not _is_number(timeout):
+        raise ValueError(f"timeout={timeout!r}: expected seconds")
+    return min(max(0.0, timeout), 1e6)
 
 
 def backend_of(coordinator: Coordinator) -> Backend:

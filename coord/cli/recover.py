@@ -27,8 +27,9 @@ from coord.machine.roster import Roster, Seat
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import Cut, State, read_state
 from coord.member.epoch import founding_epoch
-from coord.raft.batch import COMMANDS, MEMBERSHIP, encode_entry, make_batch
-from coord.raft.membership import FIRST_PROTOCOL, Membership, membership_in, membership_of
+from coord.member.replay import Replayed
+from coord.raft.batch import COMMANDS, encode_entry, make_batch
+from coord.raft.membership import FIRST_PROTOCOL, Membership, membership_of
 from coord.raft.messages import HardState, SnapshotMeta
 from coord.storage.directory import StoredIdentity
 from coord.storage.offline import Stopped, make_directory, open_stopped
@@ -131,23 +132,11 @@ def _keep_copy(stopped: Stopped, path: str | None) -> str:
 # What the remaining member has.
 
 
-@dataclass(slots=True)
-class Replayed:
-    """The state after an entry, and the membership at that point."""
-
-    machine: Machine
-    index: int
-    term: int
-    #: None if no entry up to there set it.
-    membership: Membership | None
-    membership_index: int
-
-
 def replay(stopped: Stopped, through: int) -> Replayed:
     """Apply the snapshot and the log of a stopped member, up to the entry `through`. StorageError: its snapshot cannot
     be read. IdentityError: newer software wrote the data, and this one would misread it."""
     machine = Machine()
-    done = Replayed(machine, 0, 0, None, 0)
+    done = Replayed(machine)
     snapshot = stopped.snapshot
     if snapshot is not None:
         try:
@@ -158,26 +147,8 @@ def replay(stopped: Stopped, through: int) -> Replayed:
             raise StorageError(f"the snapshot in {stopped.path!r} holds another state than its description says")
         done = Replayed(machine, snapshot.index, snapshot.term, snapshot.membership, snapshot.membership_index)
     for batch in stopped.batches:
-        if batch.last <= done.index or batch.last > through:
-            continue
-        if done.membership is not None:
-            protocol.check(done.membership.protocol)
-            machine.protocol = done.membership.protocol
-        if batch.kind == COMMANDS:
-            for index, payload in enumerate(batch.payloads(), batch.first):
-                machine.apply(index, batch.term, batch.time, payload)
-        else:
-            machine.skip(batch.last, batch.time)
-        if batch.kind == MEMBERSHIP:
-            done.membership, done.membership_index = membership_in(batch), batch.first
-        done.index, done.term = batch.last, batch.term
-        machine.drop_changes()  # they would keep every value of a long log in memory
-    if done.membership is not None:
-        protocol.check(done.membership.protocol)
-    # Nobody watches this state, so the events of the replay are dropped.
-    machine.take_changes()
-    machine.take_session_events()
-    machine.take_lock_events()
+        if done.index < batch.last <= through:
+            done.apply(batch)
     return done
 
 

@@ -13,15 +13,14 @@ from dataclasses import replace
 from coord.errors import StorageError
 from coord.machine.state_machine import Machine
 from coord.member import snapshots
+from coord.member.replay import Replayed
 from coord.options import Options
-from coord.raft.batch import COMMANDS, MEMBERSHIP, Batch, read_batch
-from coord.raft.membership import membership_in
+from coord.raft.batch import Batch, read_batch
 from coord.raft.messages import SnapshotMeta
 from coord.raft.start import Start
 from coord.storage.base import Storage
 from coord.storage.extents import StoredBatch
 from coord.system.logs import Log
-from coord.wire import version as protocol
 
 _log = Log("coord.wal")
 
@@ -62,22 +61,13 @@ def _replay(
         state.store.compared = True  # no watch needs the differences
         machine.install(state)
         del state  # a reference to an old version of the store keeps every value that is overwritten later
-        machine.protocol = start.membership.protocol
-    membership, membership_index = start.membership, start.membership_index
-    for batch in map(_load, batches):
-        protocol.check(membership.protocol)
-        if batch.kind == COMMANDS:
-            machine.replay([(batch.term, batch.time, batch.payloads())])
-            machine.take_session_events()
-            machine.take_lock_events()
-            continue
-        if batch.kind == MEMBERSHIP:
-            membership, membership_index = membership_in(batch), batch.first
-        machine.skip(batch.last, batch.time)
-        machine.protocol = membership.protocol
-    last = batches[-1]
-    meta = SnapshotMeta(last.last, last.term, machine.time, membership, membership_index, 0, b"", machine.state_hash)
-    return machine, meta
+    done = Replayed(machine, membership=start.membership, membership_index=start.membership_index)
+    for batch in batches:
+        done.apply(_load(batch))
+    assert done.membership is not None
+    return machine, SnapshotMeta(
+        done.index, done.term, machine.time, done.membership, done.membership_index, 0, b"", machine.state_hash
+    )
 
 
 def _load(batch: StoredBatch) -> Batch:

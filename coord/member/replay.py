@@ -1,0 +1,44 @@
+"""Applies a stored log outside a running member: before a start from a long log, and in the recovery commands."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from coord.machine.state_machine import Machine
+from coord.raft.batch import COMMANDS, MEMBERSHIP, Batch
+from coord.raft.membership import Membership, membership_in
+from coord.wire import version as protocol
+
+
+@dataclass(slots=True)
+class Replayed:
+    """The state after a log entry, and the membership at that entry."""
+
+    machine: Machine
+    index: int = 0
+    term: int = 0
+    #: None if no entry so far has set it.
+    membership: Membership | None = None
+    membership_index: int = 0
+
+    def __post_init__(self) -> None:
+        self._follow_protocol()
+
+    def apply(self, batch: Batch) -> None:
+        """Apply the next batch, and drop its events. IdentityError if the log continues in a newer protocol version."""
+        machine = self.machine
+        if batch.kind == COMMANDS:
+            machine.replay([(batch.term, batch.time, batch.payloads())])
+            machine.take_session_events()
+            machine.take_lock_events()
+        else:
+            machine.skip(batch.last, batch.time)
+        if batch.kind == MEMBERSHIP:
+            self.membership, self.membership_index = membership_in(batch), batch.first
+            self._follow_protocol()
+        self.index, self.term = batch.last, batch.term
+
+    def _follow_protocol(self) -> None:
+        if self.membership is not None:
+            protocol.check(self.membership.protocol)
+            self.machine.protocol = self.membership.protocol

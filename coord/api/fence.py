@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from coord.errors import ConfigurationError, StaleToken, Unavailable
 from coord.system.paths import expand_path
+from coord.system.texts import plain
 
 if TYPE_CHECKING:
     import sqlite3
@@ -194,7 +195,7 @@ def _checked(resource: str, token: int) -> tuple[str, int]:
         raise TypeError(f"a token is an int, not {type(token).__name__}")
     if not 1 <= token <= TOKEN_MAX:
         raise ValueError(f"a token is between 1 and 2**63 - 1, not {token}")
-    return resource, int(token)
+    return plain(resource), int(token)
 
 
 def _checked_table(table: str) -> str:
@@ -204,7 +205,7 @@ def _checked_table(table: str) -> str:
             f"table={table!r}: a table's name has letters, digits and underscores, begins with no digit, "
             f"and may have a schema's name and a dot before it; at most {_TABLE_LENGTH_MAX} characters"
         )
-    return table
+    return plain(table)
 
 
 def _refuse(resource: str, token: int, newest: int) -> NoReturn:

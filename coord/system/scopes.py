@@ -16,17 +16,24 @@ from collections.abc import Iterator
 from contextvars import ContextVar
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from types import FrameType
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import ref
 
 #: The scopes that were entered in this context, or in the context that it was copied from.
 _entered: ContextVar[tuple[ref[Scope], ...]] = ContextVar("coord.scopes", default=())
 
 
+class _Callers(NamedTuple):
+    """What identifies the callers of a frame."""
+
+    generators: list[FrameType]
+    #: The `ThreadPoolExecutor` job. The reference is weak because the job refers to its arguments: an abandoned
+    #: generator must be collected, which ends its block.
+    job: ref[Any] | None
+
+
 class Scope:
     """The place where a block was entered."""
-
-    __slots__ = ("__weakref__", "_caller", "_frame", "_generators", "_instruction", "_job", "is_wrapped", "thread")
 
     def __init__(self, caller: FrameType) -> None:
         """`caller` is the frame that called `__enter__`."""
@@ -35,9 +42,11 @@ class Scope:
         self._instruction = frame.f_lasti
         #: The thread that entered the block.
         self.thread = threading.current_thread()
-        self._generators, self._job = _generators_and_job(frame)
+        in_generator = bool(frame.f_code.co_flags & CO_GENERATOR)
         #: The block is in a `@contextmanager`, so it encloses the `with` statement that uses that.
-        self.is_wrapped = bool(frame.f_code.co_flags & CO_GENERATOR) and _module(frame.f_back) == "contextlib"
+        self.is_wrapped = in_generator and _module(frame.f_back) == "contextlib"
+        # A generator loses its callers when it is suspended, so record them now. An ordinary function keeps them.
+        self._callers = _callers(frame) if in_generator or _module(frame) == "contextlib" else None
         _entered.set((*[scope for scope in _entered.get() if scope() is not None], ref(self)))
 
     def is_left_by(self, caller: FrameType) -> bool:
@@ -51,14 +60,15 @@ class Scope:
 
     def is_on_stack(self) -> bool:
         """Return whether the running code was called from the block, or from a generator that keeps it open."""
-        return any(self._is_statement(frame) or frame in self._generators for frame in _stack(sys._getframe()))
+        generators = () if self._callers is None else self._callers.generators
+        return any(self._is_statement(frame) or frame in generators for frame in _stack(sys._getframe()))
 
     def is_current(self) -> bool:
         """Return whether the running code is inside the block, or is the task that entered it."""
         return self.is_on_stack() or (
             self.thread is threading.current_thread()
             and ref(self) in _entered.get()
-            and self._job == _generators_and_job(sys._getframe())[1]
+            and (self._callers or _callers(self._frame)).job == _callers(sys._getframe()).job
         )
 
     def needs_this_thread(self) -> bool:
@@ -83,18 +93,17 @@ def _statement_frame(frame: FrameType) -> FrameType:
     return frame
 
 
-def _generators_and_job(frame: FrameType | None) -> tuple[list[FrameType], ref[Any] | None]:
-    """Return the generator frames on the stack, and the `ThreadPoolExecutor` job that runs it, if any. The reference is
-    weak because the job refers to its arguments: an abandoned generator must be collected, which ends its block."""
+def _callers(innermost: FrameType) -> _Callers:
     generators, job = [], None
-    while frame is not None:
+    for frame in _stack(innermost):
         code = frame.f_code
         if code.co_flags & CO_GENERATOR:
             generators.append(frame)
         elif code.co_name == "run" and _module(frame) == "concurrent.futures.thread":
-            job = ref(frame.f_locals["self"])
-        frame = frame.f_back
-    return generators, job
+            # A job that has failed sets `self` to None.
+            item = frame.f_locals.get("self")
+            job = None if item is None else ref(item)
+    return _Callers(generators, job)
 
 
 def _stack(frame: FrameType | None) -> Iterator[FrameType]:

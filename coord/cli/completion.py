@@ -35,10 +35,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 
 
 def completion(args: argparse.Namespace) -> int:
-    # Imported here because that module imports this one.
-    from coord.cli.main import parser_of
-
-    parser = parser_of([])
+    parser = args.parser
     print(_TABLE.format(groups="|".join(_groups(parser)), cases=_cases(parser)) + _SCRIPTS[args.shell])
     return OK
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 
+from coord.cli.remote import Attached
 from coord.control.client import ControlClient, control_address
 from coord.control.errors import USAGE, CommandError
 from coord.system.paths import expand_path
@@ -77,9 +78,6 @@ def client_of(args: argparse.Namespace) -> ControlClient:
     if not (endpoints or member or variable("COORD_CONTROL") or variable("COORD_DATA_DIR")):
         endpoints = variable("COORD_ENDPOINTS")
     if endpoints:
-        # Most commands need none of what a client of the group does.
-        from coord.cli.remote import Attached
-
         given = {name: getattr(args, f"remote_{name}") or variable(f"COORD_{name.upper()}") for name in REMOTE}
         return Attached(endpoints, **given)
     addresses = addresses_of([args.data_dir] if args.data_dir else [], [args.control] if args.control else [])

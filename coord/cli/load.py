@@ -18,11 +18,10 @@ from array import array
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from coord.api.coordinator import Coordinator
-    from coord.engine.watches import Event
+from coord.api.coordinator import Coordinator
+from coord.engine.watches import Event
 
 VALUE_BYTES = 256
 #: Number of keys, of 8 bytes each, written and read in turn.

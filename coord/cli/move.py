@@ -178,7 +178,7 @@ class _Mover:
             return Progress(*client.call("move", self._args.timeout, step=step))
 
     def _target(self) -> Target:
-        # Only now: it needs an extra, and completion imports every command.
+        # Imported here because it needs the etcd extra, which other commands must work without.
         with loading_etcd():
             from coord.cli.move_target import Target
 

@@ -15,8 +15,9 @@ import contextlib
 import socket
 import threading
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from coord.api.caller import Caller
 from coord.api.checks import check_name
 from coord.api.hold import Hold, end_of, give_up, reason_of, request_of
 from coord.api.leadership import encode
@@ -36,18 +37,14 @@ from coord.control.protocol import (
 )
 from coord.control.who_holds import describe, has_quorum
 from coord.engine.lock_requests import GRANTED, REFUSED
+from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError, LockLost, NotHeld, OutcomeUnknown
 from coord.machine import commands
 from coord.member.promised_leases import Promises
+from coord.options import Options
 from coord.system.clock import clock
 from coord.transports.poller import wait_readable
 from coord.wire.owner_names import shown
-
-if TYPE_CHECKING:
-    from coord.api.caller import Caller
-    from coord.engine.loop import Loop
-    from coord.options import Options
-
 
 #: Holds at a time; fewer than the connections allowed, so that other commands are still served.
 HOLDS_MAX = 48

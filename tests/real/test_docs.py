@@ -16,7 +16,8 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.cli.main import main, parser_of
+from coord.cli.commands import build_parser
+from coord.cli.main import main
 from coord.cli.settings import add_arguments, settings_of
 from coord.control.listener import SOCKET
 from coord.engine.watches import BACKLOG
@@ -394,7 +395,7 @@ def test_the_commands_to_type_exist_and_take_these_arguments(page: str) -> None:
         for line in block.replace("\\\n", " ").splitlines():
             if line.startswith("coord "):
                 words = shlex.split(re.split(" [>&]", line)[0], comments=True)[1:]
-                parser_of(words).parse_args(words)
+                build_parser().parse_args(words)
 
 
 def test_the_file_with_settings_of_a_member_is_one(folder: Path) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.cli.main import COMMANDS
+from coord.cli.commands import build_parser
 from pages import DOCS, PATIENCE, ROOT, blocks, complaints, output, read, shell_variables
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
@@ -23,7 +23,7 @@ def test_the_two_commands_to_begin_with_are_one_line_each_and_come_first() -> No
         "python3 -m venv .venv && .venv/bin/pip install tox && .venv/bin/tox",
     ]
     assert README.index(SHELL[1]) < README.index("\n## ")
-    assert "demo" in COMMANDS
+    assert build_parser().parse(["demo"]).func
 
 
 def test_the_first_code_is_short_and_there_is_no_other() -> None:

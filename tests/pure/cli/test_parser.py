@@ -7,14 +7,15 @@ import shlex
 
 import pytest
 
-from coord.cli.main import main, parser_of
+from coord.cli.commands import build_parser
+from coord.cli.main import main
 
 RUNNERS = ["lock run nightly", "lock run nightly -d a", "once run -d a job key", "run-if-leader --once"]
 
 
 def parse(line: str) -> argparse.Namespace:
     words = shlex.split(line)
-    return parser_of(words).parse(words)
+    return build_parser().parse(words)
 
 
 @pytest.mark.parametrize("runner", RUNNERS)

@@ -15,8 +15,8 @@ import pytest
 
 from cli.examples import PAGE, examples, is_as_said
 from cli.lab import PATIENCE, StartNode, at_once, environment, parsed, run, wait_until
+from coord.cli.commands import build_parser
 from coord.cli.completion import places
-from coord.cli.main import parser_of
 from coord.node import Node
 from pages import blocks
 from ports import free_port
@@ -100,7 +100,7 @@ def test_every_example_prints_what_the_page_says(page: str) -> None:
 
 
 def test_every_command_has_an_example() -> None:
-    commands = {place.removesuffix(" -") for place, _ in places(parser_of([])) if place.endswith(" -")}
+    commands = {place.removesuffix(" -") for place, _ in places(build_parser()) if place.endswith(" -")}
     groups = {command.split()[0] for command in commands if " " in command}
     shown = "".join(blocks(PAGE, "sh") + blocks(PAGE, "console"))
     assert not {name for name in commands - groups if f"coord {name}" not in shown}

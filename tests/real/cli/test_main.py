@@ -14,9 +14,12 @@ import pytest
 
 import coord
 from cli.lab import PATIENCE, Process, complaint, environment, output, run, run_process
-from coord.cli.main import COMMANDS, overview, parser_of
+from coord.cli.commands import build_parser
+from coord.cli.completion import places
 from coord.control.errors import exit_code
 from coord.errors import ERRORS, CoordError
+
+COMMANDS = dict(places(build_parser()))[""].words
 
 
 def test_the_version() -> None:
@@ -58,36 +61,7 @@ def test_ctrl_c_while_it_is_loaded_shows_no_traceback(tmp_path: Path) -> None:
     path = os.pathsep.join([str(tmp_path), environment()["PYTHONPATH"]])
     command = Process("status", PYTHONPATH=path)
     command.wait_for("loading")
-    assert (command.end(signal.SIGINT), command.errors) == (-signal.SIGINT, "")
-
-
-def test_only_the_module_of_the_command_is_imported() -> None:
-    look = (
-        "import sys; from coord.cli.main import main; code = main(['wal', 'verify', '/nowhere']); "
-        "print(code, sorted(name for name in sys.modules if name.startswith('coord.cli.')))"
-    )
-    done = subprocess.run(
-        [sys.executable, "-c", look], capture_output=True, text=True, env=environment(), timeout=PATIENCE, check=True
-    )
-    assert (
-        done.stdout
-        == "2 ['coord.cli.json_values', 'coord.cli.main', 'coord.cli.output', 'coord.cli.parser', 'coord.cli.wal']\n"
-    )
-
-
-@pytest.mark.parametrize("argument", ["--help", "--version", "bogus"])
-def test_what_it_says_of_all_commands_takes_none_of_their_modules(argument: str) -> None:
-    look = (
-        "import atexit, sys; from coord.cli.main import main; "
-        "atexit.register(lambda: print(*sorted(name for name in sys.modules if name.startswith('coord.cli.')))); "
-        f"main([{argument!r}])"
-    )
-    done = subprocess.run([sys.executable, "-c", look], capture_output=True, text=True, env=environment(), check=False)
-    assert done.stdout.splitlines()[-1] == "coord.cli.json_values coord.cli.main coord.cli.output coord.cli.parser"
-
-
-def test_it_says_of_them_what_they_say() -> None:
-    assert overview().format_help() == parser_of([]).format_help()
+    assert (command.end(signal.SIGINT), command.errors) == (128 + signal.SIGINT, "")
 
 
 @pytest.mark.parametrize(

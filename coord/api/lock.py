@@ -548,12 +548,8 @@ def _describe(facts: LockFacts, lock: Lock, pins: Sequence[tuple[str, int, bool]
         for other in facts.queue
     )
     taken = {holder.slot for holder in holders}
-    left = {
-        slot: _seconds((not_before_s if lock.shared else max(not_before_x, not_before_s)) - now)
-        for slot, (not_before_x, not_before_s, _) in facts.delays.items()
-        if slot not in taken
-    }
-    delay = min((seconds for seconds in left.values() if seconds), default=0.0)
+    left = facts.delays_left(lock.shared)
+    delay = min(left.values(), default=0.0)
     pinned = {slot: id for id, slot, shared in pins if slot not in taken and not (shared and lock.shared)}
     if not facts.ready:
         why = "the group is not ready to grant anything yet"
@@ -573,9 +569,8 @@ def _why(lock: Lock, holders: tuple[Holder, ...], waiting: tuple[WaiterInfo, ...
     if waiting:
         return f"{len(waiting)} wait for it already"
     free = lock.permits - len(holders)
-    kept = sum(1 for seconds in left.values() if seconds)
-    if not joins and kept >= free:
-        return f"kept back for {min(seconds for seconds in left.values() if seconds):.1f} s more: a holder was lost"
+    if not joins and len(left) >= free:
+        return f"kept back for {min(left.values()):.1f} s more: a holder was lost"
     return ""
 
 

@@ -22,6 +22,7 @@ from coord.engine.counters import Counters
 from coord.engine.loop import Loop
 from coord.errors import ClosedError, ConfigurationError, CoordError, IdentityError, Unavailable
 from coord.health import Health, MemberHealth
+from coord.member import queries
 from coord.member.conflict_file import read_conflict, record_conflict
 from coord.member.epoch import founding_epoch
 from coord.member.figures import figures_of, round_trips_of
@@ -29,8 +30,6 @@ from coord.member.promised_leases import promised
 from coord.member.replica import Replica, member_of
 from coord.metrics.register import expose, parse_site
 from coord.options import check_member
-from coord.raft.membership import MemberRecord
-from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 from coord.runtime.member_config import (
     ALONE,
     MemberConfig,
@@ -59,7 +58,6 @@ from coord.transports.base import Transport
 from coord.transports.zeromq import ZeroMQTransport
 from coord.wire.frame import Identity, fingerprint, sender_name
 
-_ROLES = {FOLLOWER: "follower", PRE_CANDIDATE: "candidate", CANDIDATE: "candidate", LEADER: "leader"}
 #: The part of its remaining time in which `stop` tries to give up the vote.
 _LEAVING = 0.6
 
@@ -206,7 +204,7 @@ class MemberBackend:
             name=self.name,
             group=self.group,
             cluster_id=identity.cluster_id,
-            role="learner" if self.name not in core.membership.electorate() else _ROLES[core.role],
+            role=queries.role(replica),
             term=core.term,
             leader=core.leader,
             commit_index=core.commit,
@@ -214,31 +212,10 @@ class MemberBackend:
             last_index=core.log.last_index,
             first_index=core.log.first_index,
             state_hash=f"{state_hash:016x}",
-            members=tuple(self._member(replica, name, record) for name, record in core.membership.members.items()),
+            members=tuple(Member(*row) for row in queries.members(replica)),
             quorum_ok=replica.quorum_ok(),
             loop_lag=loop.lag,
             started_at=loop.started_at,
-        )
-
-    def _member(self, replica: Replica, name: str, record: MemberRecord) -> Member:
-        core = replica.core
-        progress = core.progress.get(name)
-        own = name == self.name
-        last_index = core.log.last_index
-        if own:
-            match = core.log.persisted if core.role == LEADER else 0
-        else:
-            match = progress.match if progress is not None else 0
-        silence = 0.0 if own else replica.silence(name)
-        return Member(
-            name=name,
-            address=replica.joining.address_of(name, record),
-            voter=record.voter,
-            alive=silence <= self.options.election_timeout[1],
-            match_index=match,
-            lag=last_index - match if core.role == LEADER else 0,
-            last_contact=silence,
-            incarnation=record.incarnation,
         )
 
     # -- starting

@@ -47,6 +47,16 @@ def test_the_status_page_names_roles_as_status_does(group: Group) -> None:
     assert report_of(replica_of(other))["role"] == other.status().role == "candidate"
 
 
+def test_the_lag_is_never_negative(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Metrics are read on another thread, so a follower may acknowledge entries after the log's end was read."""
+    leader, follower = group.leader(), group.followers()[0]
+    core = replica_of(leader).core
+    monkeypatch.setattr(core.progress[follower.name], "match", core.log.last_index + 1)
+    monkeypatch.setattr(caller_of(leader).running_loop(), "call", lambda function, timeout: function())
+    assert {member.name: member.lag for member in leader.status().members}[follower.name] == 0
+    monkeypatch.undo()
+
+
 def test_a_member_reports_the_address_that_it_was_started_with() -> None:
     world = ReadWorld(0, [[]], rough=False)
     world.put("key")

@@ -1,14 +1,8 @@
-"""What the group knows of jobs, as keys of the config map: for the library, and for the command that cron calls.
-
-That command begins each minute on each host, so this loads next to nothing. What must not live here: running a job
-(`coord.api.once`, `coord.cli.once`).
-"""
+"""The config keys, states and defaults of job records, shared by the library and `coord once`."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
-from typing import Any
 from urllib.parse import quote, unquote
 
 from coord.errors import ConfigurationError
@@ -28,7 +22,6 @@ LOCK = "once:"
 KEEP_SECONDS, RETRY_SECONDS = 172_800.0, 60.0
 #: Bytes of a key, as the config map has it.
 _KEY_BYTES_MAX = 200
-_ERROR_LETTERS_MAX = 200
 
 
 def record_path(name: str, key: str) -> str:
@@ -51,25 +44,6 @@ def job_of(path: str) -> tuple[str, str]:
 def timestamp() -> float:
     """Return the time for a record, in seconds since 1970. It is only displayed: no rule depends on it."""
     return time.time()
-
-
-def why_not(record: Mapping[str, Any], rests: bool, attempts: int | None) -> str:
-    """Why a job with this record must not begin: DONE, RESTING or GIVEN_UP; "" if it may."""
-    if record.get("state") == DONE:
-        return DONE
-    if rests:
-        return RESTING
-    return GIVEN_UP if attempts is not None and record.get("tries", 0) >= attempts else ""
-
-
-def begun(by: str, tries: int) -> dict[str, Any]:
-    """The record of a run that begins, for the so many-th time."""
-    return {"state": RUNNING, "tries": tries, "by": by, "began": time.time(), "ended": None, "error": ""}
-
-
-def ended(record: dict[str, Any], state: str, error: str) -> dict[str, Any]:
-    """The record of that run at its end."""
-    return {**record, "state": state, "error": error[:_ERROR_LETTERS_MAX], "ended": time.time()}
 
 
 def check_key(key: object) -> str:

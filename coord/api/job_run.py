@@ -7,7 +7,6 @@ worker that was paused beyond its lease cannot record anything. `coord.api.job_r
 from __future__ import annotations
 
 import threading
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -109,14 +108,20 @@ class Run:
     def begin(self) -> bool:
         """Record the start of the run. Return False if the function must not be called."""
         with self._beginning:
+            conflicted = None
             while True:
                 self._hold.check()
                 start = job_rules.begin(self._period, self._read, self.caller.name, timestamp())
                 if isinstance(start, str):
                     self.outcome = start
                     return False
-                with suppress(Conflict):
+                try:
                     self._commit(start.update, self._hold)
+                except Conflict:
+                    if start.update.revisions == conflicted:
+                        raise  # No other write came first, so a retry cannot help.
+                    conflicted = start.update.revisions
+                else:
                     self._record, self.outcome = start.record, RAN
                     return True
 

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 import coord
+from coord.api import job_rules
 from coord.api.job_records import RECORDS
 from coord.api.once import records
 from coord.testing import Group
@@ -237,6 +238,27 @@ def test_hosts_a_day_apart_do_not_make_each_other_forget(group: Group) -> None:
         late()
         group.run(30.0)
     assert sorted(key for _, key in diary.runs) == ["monday", "tuesday"]
+
+
+def test_a_start_is_retried_after_a_concurrent_write(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+    begin, writes = job_rules.begin, [1, 2, 3]
+
+    def overtaken(*arguments: Any) -> Any:
+        start = begin(*arguments)
+        if writes:
+            group["b"].config[f"{RECORDS}report/monday"] = writes.pop()
+        return start
+
+    monkeypatch.setattr(job_rules, "begin", overtaken)
+    assert Diary().job(group["a"])() == "monday by a"
+
+
+def test_a_record_that_another_session_owns_is_an_error(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+    begins = iter([job_rules.begin] * 10)
+    monkeypatch.setattr(job_rules, "begin", lambda *arguments: next(begins)(*arguments))
+    group["b"].config.put(f"{RECORDS}report/monday", 1, ephemeral=True)
+    with pytest.raises(coord.Conflict, match="ephemeral"):
+        Diary().job(group["a"])()
 
 
 def test_a_job_that_is_called_by_a_scheduler_needs_no_arguments(group: Group) -> None:

@@ -1,73 +1,51 @@
-"""`coord.aio`'s transaction. A thread of its own takes its steps in order, so a cancelled task cuts none of them
-off."""
+"""Distributed transactions for asyncio. Each has a thread that takes its steps in order, so a cancelled task interrupts
+none of them."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Generic, Literal, TypeVar
 
+from coord.aio.bridge import Bridge
+from coord.aio.changes import Changes
+from coord.api.transactions import registry, three_phase, transaction
 from coord.api.transactions.records import TransactionStatus
-from coord.api.transactions.registry import Transactions
-from coord.api.transactions.transaction import DistributedTransaction
 from coord.errors import ConfigurationError, HeuristicMixed, OutcomeUnknown
+from coord.machine.values import Value
 from coord.participants.adapt import Mode, adapt
+from coord.participants.base import Participant
 from coord.system.logs import Log
 
 T = TypeVar("T")
+Sync = TypeVar("Sync", transaction.DistributedTransaction, three_phase.ThreePhaseTransaction)
+Self = TypeVar("Self")
 
 _log = Log("coord.transactions")
 
 
-class AsyncTransaction:
-    """As `coord.DistributedTransaction`, for `async with`. `enlist` is awaited; changes and requirements of the map are
-    not. A task that is cancelled during the commit waits for its end, and may have committed."""
-
-    def __init__(self, sync: DistributedTransaction) -> None:
-        self.sync = sync
-        self.put, self.delete, self.require = sync.put, sync.delete, sync.require
-        self.require_revision, self.require_exists = sync.require_revision, sync.require_exists
-        self.require_empty, self.require_value = sync.require_empty, sync.require_value
+class _OnThread(Changes, Generic[Sync]):
+    def __init__(self, bridge: Bridge, sync: Sync) -> None:
+        """Use `Coordinator.transaction`."""
+        super().__init__(sync)
+        self.sync: Sync = sync
+        self._bridge = bridge
         # Not the coordinator's threads: all of them may wait for a row that only this commit releases.
         self._thread = ThreadPoolExecutor(1, "coord-transaction")
 
     @property
     def id(self) -> str:
+        """The id for `Transactions.status`."""
         return self.sync.id
 
-    @property
-    def revision(self) -> int | None:
-        return self.sync.revision
-
-    async def enlist(self, resource: T, *, name: str, mode: Mode = None) -> T:
-        """Also takes psycopg's `AsyncConnection`. One of sqlite3 must be made with `check_same_thread=False`."""
-        loop = asyncio.get_running_loop()
-
-        def wait(coroutine: Any) -> Any:
-            return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
-
-        try:
-            await self._step(lambda: self.sync.enlist(adapt(resource, mode, wait), name=name, mode=mode))
-        except Exception as error:
-            if "same thread" in str(error):
-                raise ConfigurationError(
-                    "coord.aio commits on a thread; connect with check_same_thread=False"
-                ) from error
-            raise
-        return resource
-
-    async def commit(self) -> int:
-        """As `DistributedTransaction.commit`."""
-        return await self._step(self.sync.commit)
-
     async def rollback(self) -> None:
-        """As `DistributedTransaction.rollback`."""
+        """Undo everything, unless the transaction has ended."""
         await self._step(self.sync.rollback)
 
-    async def __aenter__(self) -> AsyncTransaction:
+    async def __aenter__(self: Self) -> Self:
         return self
 
     async def __aexit__(self, *exception: Any) -> None:
@@ -76,12 +54,28 @@ class AsyncTransaction:
         finally:
             self._thread.shutdown(wait=False)
 
+    async def _enlist(self, resource: object, mode: Mode, enlist: Callable[[Participant], object]) -> None:
+        loop = asyncio.get_running_loop()
+
+        def wait(coroutine: Any) -> Any:
+            return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
+
+        try:
+            await self._step(lambda: enlist(adapt(resource, mode, wait)))
+        except Exception as error:
+            if "same thread" in str(error):
+                raise ConfigurationError(
+                    "coord.aio commits on a thread; connect with check_same_thread=False"
+                ) from error
+            raise
+
     async def _step(self, function: Callable[[], T]) -> T:
+        self._bridge.callbacks.bind()
         future = asyncio.get_running_loop().run_in_executor(self._thread, function)
         try:
             return await asyncio.shield(future)
         except asyncio.CancelledError:
-            # The connections must not go back to a pool while they are in use. AnyIO cancels at each await anew.
+            # The connections must not go back to a pool while they are in use. AnyIO cancels each await again.
             while not future.done():
                 with suppress(asyncio.CancelledError):
                     await asyncio.wait([future])
@@ -90,11 +84,85 @@ class AsyncTransaction:
             raise
 
 
-class AsyncTransactions:
-    """As `coord.Transactions`. The `connect` of `register` returns a synchronous connection."""
+class DistributedTransaction(_OnThread[transaction.DistributedTransaction]):
+    """Like `coord.DistributedTransaction`, for `async with`. A task that is cancelled during the commit waits for its
+    end, and may have committed."""
 
-    def __init__(self, sync: Transactions, call: Callable[..., Awaitable[Any]]) -> None:
-        self.register = sync.register
-        self.in_doubt: Callable[..., Awaitable[list[TransactionStatus]]] = partial(call, sync.in_doubt)
-        self.status: Callable[..., Awaitable[TransactionStatus]] = partial(call, sync.status)
-        self.resolve: Callable[..., Awaitable[TransactionStatus]] = partial(call, sync.resolve)
+    @property
+    def revision(self) -> int | None:
+        """After the commit, the revision of the decision."""
+        return self.sync.revision
+
+    async def enlist(self, resource: T, *, name: str, mode: Mode = None) -> T:
+        """Begin a transaction on `resource` that ends with this one, and return `resource`. Also accepts psycopg's
+        `AsyncConnection`. A sqlite3 connection needs `check_same_thread=False`."""
+        await self._enlist(resource, mode, partial(self.sync.enlist, name=name, mode=mode))
+        return resource
+
+    async def commit(self) -> int:
+        """Commit everything, and return the revision of the decision, or 0."""
+        return await self._step(self.sync.commit)
+
+
+class ThreePhaseTransaction(_OnThread[three_phase.ThreePhaseTransaction]):
+    """Like `coord.ThreePhaseTransaction`, for `async with`. A task that is cancelled during the commit waits for its
+    end, and may have committed."""
+
+    async def enlist(self, resource: T, *, name: str) -> T:
+        """Like `DistributedTransaction.enlist`, for a registered resource that can prepare."""
+        await self._enlist(resource, None, partial(self.sync.enlist, name=name))
+        return resource
+
+    def call(self, member: str, name: str, argument: Value = None) -> None:
+        """At the commit, have `member` call the `work` that it has registered for the resource `name`."""
+        self.sync.call(member, name, argument)
+
+    async def commit(self) -> None:
+        """Return when the commit is decided and this member's branches are finished."""
+        await self._step(self.sync.commit)
+
+
+class Transactions:
+    """Like `coord.Transactions`, whose methods document the arguments and errors."""
+
+    def __init__(self, bridge: Bridge) -> None:
+        self._bridge = bridge
+
+    @property
+    def sync(self) -> registry.Transactions:
+        return self._bridge.sync.transactions
+
+    def register(
+        self,
+        name: str,
+        *,
+        connect: Callable[[], Any],
+        mode: Mode = None,
+        work: Callable[[Any, Any], object] | None = None,
+    ) -> None:
+        """Offer to finish the transactions that any process has left at the resource `name`. `connect` and `work` run
+        on threads, with synchronous connections. Raises TypeError for a coroutine function."""
+        self.sync.register(name, connect=connect, mode=mode, work=work)
+
+    async def in_doubt(self, *, timeout: float | None = None) -> list[TransactionStatus]:
+        """Return the unfinished transactions, oldest first."""
+        return await self._bridge.request(self.sync.in_doubt, timeout)
+
+    async def blocked(self) -> list[TransactionStatus]:
+        """Return the three-phase commits for which this member reaches no majority of the participants."""
+        return await self._bridge.call(self.sync.blocked)
+
+    async def status(self, id: str, *, timeout: float | None = None) -> TransactionStatus:
+        """Return what the group knows of a transaction."""
+        return await self._bridge.request(partial(self.sync.status, id), timeout)
+
+    async def resolve(
+        self,
+        id: str,
+        *,
+        outcome: Literal["committed", "aborted"] | None = None,
+        finished: Sequence[str] = (),
+        timeout: float | None = None,
+    ) -> TransactionStatus:
+        """Abort the transaction unless it is decided, finish its branches, and return its status."""
+        return await self._bridge.request(partial(self.sync.resolve, id, outcome=outcome, finished=finished), timeout)

@@ -1,92 +1,126 @@
-"""A watch for asyncio: `coord.aio.Watch`.
-
-What must not live here: which events a watch gets (`coord.engine.watches`).
-"""
+"""`coord.aio.Watch`. Events stay in the synchronous watch until the event loop takes them, so they are conflated or
+bounded in the same way as for a thread."""
 
 from __future__ import annotations
 
-import asyncio
 import weakref
-from collections.abc import Awaitable, Callable
+from collections import deque
+from collections.abc import Callable
 from functools import partial
-from typing import Protocol
+from inspect import isawaitable
+from typing import Any
 
+from coord.aio.bridge import Bridge, HasBridge, bridge_of
+from coord.aio.callbacks import Call, Pump
+from coord.aio.subscription import Feed, Subscription
 from coord.engine import watches
 from coord.engine.watches import Event
-from coord.system.event_loops import tell
+from coord.errors import ClosedError, CoordError
+from coord.system.callbacks import check_callable, is_async
+from coord.system.event_loops import TaskWaiter
+from coord.system.logs import Log
+
+_log = Log("coord.config")
 
 
-class _Coordinator(Protocol):
-    def call(self, function: Callable[[], watches.Watch], /) -> Awaitable[watches.Watch]:
-        """Run it on a thread."""
-        ...
+class Watch(Subscription):
+    """An asynchronous iterator of events, unless it has a callback. It opens when it is awaited, entered or first
+    iterated; with a callback it opens immediately. If a wait for an event is cancelled, the next wait continues from
+    there. A watch without a callback is closed when it is garbage-collected."""
 
-
-class _Feed:
-    """Opens a watch, on a thread, and closes it; `close` may come before `open`."""
-
-    def __init__(self, begin: Callable[[], watches.Watch]) -> None:
-        self._begin = begin
-        self._closed = False
-        self._watch: watches.Watch | None = None
-
-    def open(self) -> watches.Watch:
-        watch = self._watch = self._begin()
-        if self._closed:
-            watch.close()
-        return watch
-
-    def close(self) -> None:
-        self._closed = True
-        if self._watch is not None:
-            self._watch.close()
-
-
-class Watch:
-    """An asynchronous iterator of events. If a wait for an event is cancelled, the next one goes on from there.
-    `close`, or the end of an `async with`, ends the watch; so does the garbage collector."""
-
-    def __init__(self, begin: Callable[[Callable[[object], None]], watches.Watch], of: _Coordinator) -> None:
-        self._call = of.call
-        self._news = asyncio.Event()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._feed = _Feed(partial(begin, partial(_tell_of_news, weakref.ref(self))))
-        weakref.finalize(self, self._feed.close).atexit = False
-        self._opening: asyncio.Future[watches.Watch] | None = None
-        self._closed = False
+    def __init__(
+        self,
+        begin: Callable[[Callable[[object], None]], watches.Watch],
+        of: HasBridge | Bridge,
+        *,
+        timeout: float | None = None,
+        callback: Callable[[Event], object] | None = None,
+        on_end: Callable[[CoordError | None], object] | None = None,
+    ) -> None:
+        """Use `ConfigMap.watch`. begin: opens the synchronous watch, given the function that announces events."""
+        for fn, what in ((callback, "watch(callback=...)"), (on_end, "watch(on_end=...)")):
+            if fn is not None:
+                check_callable(fn, what)
+        self._timeout = float("inf") if timeout is None else timeout
+        self._delivery = _Delivery(bridge_of(of), begin, callback, on_end)
+        super().__init__(self._delivery.feed)
+        if callback is None:
+            weakref.finalize(self, self._feed.close).atexit = False
+        else:
+            self._feed.start()
 
     def __aiter__(self) -> Watch:
         return self
 
     async def __anext__(self) -> Event:
-        if self._opening is None:
-            self._loop = asyncio.get_running_loop()
-            self._opening = asyncio.ensure_future(self._call(self._feed.open))
-            self._opening.add_done_callback(lambda done: done.cancelled() or done.exception())
-        watch = await asyncio.shield(self._opening)
-        while not self._closed:
-            self._news.clear()
-            event = watch.take()
-            if event is not None:
-                return event
-            await self._news.wait()
+        if self._delivery.callback is not None:
+            raise TypeError("This watch passes its events to a callback, so it cannot be iterated.")
+        watch: watches.Watch = await self._feed.opened()
+        readers = self._delivery.readers
+        while not self._feed.closed:
+            reader = TaskWaiter()
+            readers.add(reader)
+            try:
+                if (event := watch.take()) is not None:
+                    return event
+                if not await reader.wait(self._timeout):
+                    break
+            finally:
+                readers.discard(reader)
         raise StopAsyncIteration
 
-    def close(self) -> None:
-        """End the watch, and every `async for` that waits for its events. Idempotent; never blocks."""
-        self._closed = True
-        self._news.set()
-        self._feed.close()
 
-    async def __aenter__(self) -> Watch:
-        return self
+class _Delivery:
+    """Wakes the readers of a watch, and calls its callbacks. It does not keep the `Watch` alive."""
 
-    async def __aexit__(self, *exception: object) -> None:
-        self.close()
+    def __init__(
+        self,
+        bridge: Bridge,
+        begin: Callable[[Callable[[object], None]], watches.Watch],
+        callback: Callable[[Event], object] | None,
+        on_end: Callable[[CoordError | None], object] | None,
+    ) -> None:
+        self._bridge, self._begin, self.callback, self._on_end = bridge, begin, callback, on_end
+        self.feed = Feed(bridge, self._open, self._wake_readers)
+        self.readers: set[TaskWaiter] = set()
+        self._pump = Pump(bridge.callbacks, self._take, "watch")
+        self._watch: watches.Watch | None = None
+        #: The call of `on_end`, once it is due.
+        self._last: deque[Call] = deque()
 
+    def _open(self) -> watches.Watch:
+        watch = self._watch = self._begin(self._notify)
+        if (on_end := self._on_end) is not None:
+            watch.when_over(partial(self._ended, on_end))
+        self._notify(watch)
+        return watch
 
-def _tell_of_news(reader: Callable[[], Watch | None], watch: object) -> None:
-    """Wake the reader, if it still exists. On any thread."""
-    found = reader()
-    if found is not None and found._loop is not None:
-        tell(found._loop, found._news.set)
+    def _notify(self, watch: object) -> None:
+        if self.callback is None:
+            self._wake_readers()
+        else:
+            self._pump.wake()
+
+    def _wake_readers(self) -> None:
+        for reader in list(self.readers):
+            reader.done(None)
+
+    def _ended(self, on_end: Callable[[CoordError | None], object], error: CoordError | None) -> None:
+        self._last.append(partial(self._invoke, on_end, error))
+        self._pump.wake()
+
+    def _take(self) -> Call | None:
+        watch = self._watch
+        if watch is not None and self.callback is not None:
+            try:
+                if (event := watch.take()) is not None:
+                    return partial(self._invoke, self.callback, event)
+            except CoordError as error:
+                if not isinstance(error, ClosedError):
+                    _log.warning("The watch of %r has ended: %s", watch.prefix, error)
+                watch.close()
+        return self._last.popleft() if self._last else None
+
+    async def _invoke(self, fn: Callable[[Any], object], argument: object) -> object:
+        result = fn(argument) if is_async(fn) else await self._bridge.call(fn, argument)
+        return await result if isawaitable(result) else result

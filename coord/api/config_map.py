@@ -40,6 +40,7 @@ from coord.machine import commands
 from coord.machine.config_store import STRIDE, ConfigStore
 from coord.machine.records import Change
 from coord.machine.values import Value, decode_value, encode_value
+from coord.system.callbacks import check_result, check_sync
 from coord.system.interpreter import breathe
 from coord.system.logs import blocking_logger
 
@@ -203,7 +204,7 @@ class ConfigMap(MutableMapping[str, Any]):
 
         Conflict if the key is ephemeral and belongs to another live session.
         """
-        return self._write(commands.put, self._put_arguments(key, value, ephemeral, ttl), timeout)[1]
+        return self._write(commands.put, prepare_put(self._caller, key, value, ephemeral, ttl), timeout)[1]
 
     def compare_and_set(
         self,
@@ -217,7 +218,7 @@ class ConfigMap(MutableMapping[str, Any]):
     ) -> int:
         """Set `key` if its revision is `revision` (`coord.ABSENT`: if the key is absent); returns the new revision.
         Otherwise Conflict, with the entry found."""
-        arguments = (*self._put_arguments(key, value, ephemeral, ttl), check_revision(revision))
+        arguments = (*prepare_put(self._caller, key, value, ephemeral, ttl), check_revision(revision))
         return self._write(commands.put, arguments, timeout)[1]
 
     def delete(self, key: str, *, revision: int | None = None, timeout: float | None = None) -> bool:
@@ -247,6 +248,7 @@ class ConfigMap(MutableMapping[str, Any]):
         quicker each time until the timeout.
         """
         commands.check_key(key)
+        check_sync(fn, "update")
         self._caller.require_time(timeout)
         loop = self._caller.running_loop()
         deadline = self._caller.deadline(loop, timeout)
@@ -257,7 +259,7 @@ class ConfigMap(MutableMapping[str, Any]):
                 turn = self._wait_for_turn(queue, deadline)
             entry = self.entry(key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
             while True:
-                value = fn(default if entry is None else entry.value)
+                value = check_result(fn(default if entry is None else entry.value), "update")
                 revision = ABSENT if entry is None else entry.revision
                 left = deadline - loop.clock()
                 if left <= 0:
@@ -328,7 +330,7 @@ class ConfigMap(MutableMapping[str, Any]):
         Blocks only while too many writes are under way. It does not wait for a key that a two-phase commit holds, as
         later writes would overtake it: its future raises Unavailable."""
         return self._caller.propose_async(
-            commands.put, self._put_arguments(key, value, ephemeral, ttl), timeout, self._revision_in
+            commands.put, prepare_put(self._caller, key, value, ephemeral, ttl), timeout, self._revision_in
         )
 
     def compare_and_set_async(
@@ -342,7 +344,7 @@ class ConfigMap(MutableMapping[str, Any]):
         timeout: float | None = None,
     ) -> Future[int]:
         """As `compare_and_set`, with a future of the new revision."""
-        arguments = (*self._put_arguments(key, value, ephemeral, ttl), check_revision(revision))
+        arguments = (*prepare_put(self._caller, key, value, ephemeral, ttl), check_revision(revision))
         return self._caller.propose_async(commands.put, arguments, timeout, self._revision_in)
 
     def delete_async(self, key: str, *, revision: int | None = None, timeout: float | None = None) -> Future[bool]:
@@ -433,13 +435,6 @@ class ConfigMap(MutableMapping[str, Any]):
             _log.info("no turn in %r: %s", queue.name, error)
             return None
 
-    def _put_arguments(
-        self, key: str, value: Value, ephemeral: bool, ttl: float | None
-    ) -> tuple[str, bytes, bool, int]:
-        if ephemeral:
-            self._caller.outlive()
-        return put_arguments(key, value, ephemeral, ttl)
-
     def _write(
         self, maker: Callable[..., bytes], arguments: tuple[Any, ...], timeout: float | None
     ) -> tuple[int, int, int]:
@@ -488,6 +483,15 @@ def open_watch(
     return watch
 
 
+def prepare_put(
+    caller: Caller, key: str, value: Value, ephemeral: bool, ttl: float | None
+) -> tuple[str, bytes, bool, int]:
+    """Return the arguments of a put. An ephemeral key keeps the coordinator running, even if it is unreferenced."""
+    if ephemeral:
+        caller.outlive()
+    return put_arguments(key, value, ephemeral, ttl)
+
+
 class Transaction:
     """Changes that all happen at one revision, or not at all; at most 128, and one for each key.
 
@@ -533,7 +537,7 @@ class Transaction:
 
     def put(self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None) -> None:
         """Set `key`, as `ConfigMap.put`."""
-        arguments = self._config._put_arguments(key, value, ephemeral, ttl)
+        arguments = prepare_put(self._config._caller, key, value, ephemeral, ttl)
         self._add(key, commands.put_operation(*arguments))
 
     def delete(self, key: str) -> None:

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Callable
+from concurrent.futures import Future
 from typing import Any, Generic, TypeVar
+
+from coord.system.threads import Event
 
 T = TypeVar("T")
 
@@ -19,13 +23,62 @@ class Landing(Generic[T]):
     def set_result(self, result: T) -> None:
         self._land(self.future.set_result, result)
 
-    done = set_result
-
     def set_exception(self, exception: BaseException) -> None:
         self._land(self.future.set_exception, exception)
 
     def _land(self, settle: Callable[[Any], object], value: Any) -> None:
         tell(self._loop, lambda: None if self.future.done() else settle(value))
+
+
+class TaskWaiter:
+    """Like `coord.system.threads.Waiter`, for a task."""
+
+    def __init__(self) -> None:
+        self.answer: Any = None
+        self._landing = Landing[bool]()
+
+    def done(self, answer: Any) -> None:
+        self.answer = answer
+        self._landing.set_result(True)
+
+    async def wait(self, seconds: float) -> bool:
+        """Return False if there is no answer within `seconds`."""
+        future = self._landing.future
+        if seconds == float("inf"):
+            return await future
+        # Cheaper than `asyncio.wait`, and each write comes here.
+        timer = future.get_loop().call_later(seconds, self._landing.set_result, False)
+        try:
+            return await future
+        finally:
+            timer.cancel()
+
+
+def outcome_of(work: Future[T]) -> asyncio.Future[T]:
+    """Return a future of this event loop for the outcome of `work`. Cancelling it does not cancel `work`."""
+    landing = Landing[T]()
+
+    def land(work: Future[T]) -> None:
+        if not work.cancelled():
+            error = work.exception()
+            landing.set_result(work.result()) if error is None else landing.set_exception(error)
+
+    work.add_done_callback(land)
+    return landing.future
+
+
+def running_event_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the event loop that runs in this thread, if there is one."""
+    return asyncio._get_running_loop()
+
+
+def when_set(event: threading.Event, listener: Callable[[], None]) -> Callable[[], None]:
+    """Call `listener`, at least once, when one of coord's events is set. Returns a function that unsubscribes it."""
+    assert isinstance(event, Event), "not an event of a real loop"
+    event.listeners.append(listener)
+    if event.is_set():
+        listener()
+    return lambda: event.listeners.remove(listener)
 
 
 def tell(loop: asyncio.AbstractEventLoop, act: Callable[[], object]) -> None:
@@ -46,10 +99,12 @@ def this_task() -> asyncio.Task[Any]:
 class Interruption:
     """Cancels the task that made it, from any thread. At the block's end, another error replaces the CancelledError."""
 
-    def __init__(self) -> None:
+    def __init__(self, event: threading.Event | None = None) -> None:
+        """event: interrupt when this is set."""
         self.task = this_task()
         self._loop = asyncio.get_running_loop()
         self._over = self.came = False
+        self._unsubscribe = None if event is None else when_set(event, self.interrupt)
 
     def interrupt(self) -> None:
         tell(self._loop, self._cancel)
@@ -62,6 +117,8 @@ class Interruption:
     def end(self, error: BaseException | None) -> bool:
         """The block has ended with `error`; returns whether only this interruption caused that."""
         self._over = True
+        if self._unsubscribe is not None:
+            self._unsubscribe()
         if not self.came:
             return False
         # Before Python 3.11, a task cannot tell whether others have cancelled it, too.

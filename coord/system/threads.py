@@ -96,8 +96,52 @@ def is_awaited() -> bool:
 
 
 def wait_for(waits: Waits, predicate: Callable[[], bool], seconds: float | None) -> object:
-    """Wait until it is true; but on a thread that others wait for, only look."""
-    return predicate() if is_awaited() else waits.wait_for(predicate, seconds)
+    """Wait until it is true; but on a thread that others wait for, only look. See also `Cancellation`."""
+    if is_awaited():
+        return predicate()
+    cancellation = _cancellations.get(threading.get_ident())
+    return waits.wait_for(predicate, seconds) if cancellation is None else cancellation.wait(waits, predicate, seconds)
+
+
+class Cancelled(BaseException):
+    """Raised by a wait that was cancelled. Blocking calls clean up after it as they do after a KeyboardInterrupt."""
+
+
+class Cancellation:
+    """Lets another thread end a blocking call, at its current or next `wait_for` or `Event.wait`. A wait for the
+    response to one request (`Waiter`) is not interrupted."""
+
+    def __init__(self) -> None:
+        self._cancelled = False
+        self._waits: Waits | None = None
+
+    def run(self, function: Callable[[], Any]) -> Any:
+        """Call `function` in this thread, and return its result."""
+        _cancellations[threading.get_ident()] = self
+        try:
+            return function()
+        finally:
+            del _cancellations[threading.get_ident()]
+
+    def cancel(self) -> None:
+        self._cancelled = True
+        waits = self._waits
+        if isinstance(waits, Bell):
+            waits.ring()
+        elif isinstance(waits, threading.Condition):
+            with waits:
+                waits.notify_all()
+
+    def wait(self, waits: Waits, predicate: Callable[[], bool], seconds: float | None) -> object:
+        self._waits = waits
+        result = waits.wait_for(lambda: self._cancelled or predicate(), seconds)
+        if self._cancelled:
+            raise Cancelled
+        return result
+
+
+#: By thread.
+_cancellations: dict[int, Cancellation] = {}
 
 
 class Bell:
@@ -167,6 +211,20 @@ class Event(threading.Event):
     def __init__(self) -> None:
         super().__init__()
         self._cond = threading.Condition(threading.RLock())
+        #: Called by `set`, in its thread. They must not block.
+        self.listeners: list[Callable[[], None]] = []
+
+    def set(self) -> None:
+        super().set()
+        for listener in self.listeners[:]:
+            listener()
+
+    def wait(self, timeout: float | None = None) -> bool:
+        cancellation = _cancellations.get(threading.get_ident())
+        if cancellation is None:
+            return super().wait(timeout)
+        with self._cond:
+            return bool(cancellation.wait(self._cond, self.is_set, timeout))
 
 
 def fresh(error: CoordError) -> CoordError:

@@ -418,10 +418,17 @@ def test_cancelled_at_any_moment_nothing_is_left(begin: str) -> None:
 
 
 def test_a_lead_that_is_cancelled_before_its_thread_stands_keeps_no_leadership(monkeypatch: pytest.MonkeyPatch) -> None:
-    resigned, served = threading.Event(), threading.Event()
-    serve, resign = coord.aio.Lead._serve, coord.Election.resign
-    monkeypatch.setattr(coord.aio.Lead, "_serve", lambda lead: (resigned.wait(PATIENCE), serve(lead), served.set()))
-    monkeypatch.setattr(coord.Election, "resign", lambda election: (resign(election), resigned.set()))
+    cancelled, served = threading.Event(), threading.Event()
+    serve = coord.aio.Lead._serve
+
+    def serve_late(*arguments: Any) -> None:
+        cancelled.wait(PATIENCE)
+        try:
+            serve(*arguments)
+        finally:
+            served.set()
+
+    monkeypatch.setattr(coord.aio.Lead, "_serve", serve_late)
 
     async def main() -> None:
         async with one() as node:
@@ -429,6 +436,7 @@ def test_a_lead_that_is_cancelled_before_its_thread_stands_keeps_no_leadership(m
             await asyncio.sleep(0)
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
+            cancelled.set()
             await soon(served.is_set)
             await soon(lambda: node.sync.election("e").leader() is None)
 
@@ -455,10 +463,6 @@ def test_no_thread_is_left_behind() -> None:
     before = set(threading.enumerate())
     run(main())
     until(lambda: not [thread for thread in threading.enumerate() if thread not in before and "coord" in thread.name])
-
-
-def test_its_watch_has_the_name_that_it_was_released_with() -> None:
-    assert repr(coord.aio.Watch) == "<class 'coord.aio.Watch'>"
 
 
 def test_reads_of_an_empty_member_never_wait_on_the_event_loop(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

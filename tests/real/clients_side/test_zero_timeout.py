@@ -284,23 +284,22 @@ def test_commands(directory: str) -> None:
 SEPARATE = {
     *("ConfigMap.put_async", "ConfigMap.compare_and_set_async", "ConfigMap.delete_async", "RegisterUnknown.resolve"),
     *("Barrier.wait", "DoubleBarrier.enter", "DoubleBarrier.leave", "FenceGuard.sqlite"),
-    *("Node.start", "Node.stop", "Client.start", "Client.stop", "aio.Coordinator.start", "aio.Coordinator.stop"),
+    *("Coordinator.start", "Coordinator.stop"),
     *("open", "connect"),
 }
 
 
 def public_calls_with_a_timeout() -> Iterator[str]:
-    things = [("", getattr(coord, name)) for name in coord.__all__] + [("", Cluster)]
-    things += [("aio.", thing) for thing in vars(coord.aio).values() if inspect.getmodule(thing) is coord.aio]
-    for prefix, thing in things:
+    things = [getattr(coord, name) for name in coord.__all__] + [Cluster]
+    for thing in things:
         for function in [method for _, method in inspect.getmembers(thing)] if inspect.isclass(thing) else [thing]:
             is_public = inspect.isfunction(getattr(function, "__func__", function)) and function.__name__[0] != "_"
             if is_public and "timeout" in inspect.signature(function).parameters:
-                yield prefix + function.__qualname__
+                yield function.__qualname__
 
 
 def test_every_public_call_with_a_timeout_is_covered() -> None:
     with coord.Node(registry=None) as here:
         tables = writes(here), requests_to_members(here), reads(here, ""), attempts(here), states(here)
-        covered = SEPARATE.union(*tables, *awaited(coord.aio.Coordinator(here)))
+        covered = SEPARATE.union(*tables)
     assert set(public_calls_with_a_timeout()) == covered

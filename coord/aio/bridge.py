@@ -1,0 +1,188 @@
+"""How the async handles of one coordinator wait for its synchronous code without blocking the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import os
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from coord.aio.callbacks import Callbacks, block_on, hook_thread
+from coord.api.caller import caller_of
+from coord.api.coordinator import Coordinator
+from coord.api.steps import Steps
+from coord.engine.conditions import RESPONSE_SECONDS
+from coord.engine.loop import Loop
+from coord.errors import Unavailable
+from coord.system.callbacks import check_callable
+from coord.system.clock import clock
+from coord.system.event_loops import TaskWaiter, outcome_of
+from coord.system.threads import Cancellation, Event
+
+T = TypeVar("T")
+
+#: Threads in each pool. Further calls queue.
+THREADS = 32
+#: The pools. An update waits for the application's function, which may make other calls, and those calls may wait for a
+#: release. With a single pool, they could deadlock.
+_CALLS, _UPDATES, _CLEANUP = "calls", "updates", "cleanup"
+#: A call that has queued for longer than this many seconds has the delay deducted from its timeout.
+_QUEUED_SECONDS = 0.05
+
+
+class Bridge:
+    """Runs blocking calls on threads. Its threads are created on demand, so it works after a restart and a fork."""
+
+    def __init__(self, sync: Coordinator) -> None:
+        self.sync = sync
+        self.caller = caller_of(sync)
+        self.callbacks = Callbacks()
+        self.callbacks.bind()
+        self._pools: dict[tuple[int, str], ThreadPoolExecutor] = {}
+
+    @property
+    def is_deferred(self) -> bool:
+        """Whether the next use may block to start the coordinator: it is lazy, or this is a forked child."""
+        return getattr(self.caller, "waits", False) or self.caller.pid != os.getpid()
+
+    async def running_loop(self) -> Loop:
+        """Like `Caller.running_loop`."""
+        self.callbacks.bind()
+        return await self.call(self.caller.running_loop) if self.is_deferred else self.caller.running_loop()
+
+    def submit(self, function: Callable[[], T], pool: str = _CALLS) -> Future[T]:
+        self.callbacks.bind()
+        # A forked child inherits the parent's pools, but not their threads.
+        key = os.getpid(), pool
+        executor = self._pools.get(key) or self._pools.setdefault(key, ThreadPoolExecutor(THREADS, "coord-aio"))
+        return executor.submit(function)
+
+    def release_threads(self) -> None:
+        """Let the pools' threads exit when their queues are empty. They do when the pool is no longer referenced."""
+        self._pools = {}
+
+    async def call(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> T:
+        """Run a short blocking call. If the task is cancelled, a call that has begun continues."""
+        work = self.submit(partial(function, *arguments, **keywords))
+        try:
+            return await outcome_of(work)
+        finally:
+            work.cancel()
+
+    async def request(self, function: Callable[..., T], timeout: float | None, pool: str = _CALLS) -> T:
+        """Like `call`, for `function(timeout=timeout)`. The wait for a free thread counts towards the timeout."""
+        seconds, began = self.caller.default_timeout if timeout is None else timeout, clock()
+        if not isinstance(seconds, int | float) or not 0 <= seconds < float("inf"):
+            return await self.call(function, timeout=timeout)
+
+        def run() -> T:
+            queued = clock() - began
+            return function(timeout=timeout if queued < _QUEUED_SECONDS else max(0.0, seconds - queued))
+
+        work = self.submit(run, pool)
+        outcome = outcome_of(work)
+        try:
+            await asyncio.wait([outcome], timeout=max(seconds, RESPONSE_SECONDS))
+            if work.cancel():
+                raise Unavailable(
+                    f"The call could not begin within {seconds:g} s and had no effect. All {THREADS} threads of the "
+                    "coordinator are busy with earlier calls. Retry later, or make fewer concurrent calls."
+                )
+            return await outcome
+        finally:
+            work.cancel()
+            outcome.cancel()
+
+    async def update(self, update: Callable[..., T], fn: Callable[[Any], Any], timeout: float | None) -> T:
+        """Like `request`, for `update(fn, timeout=timeout)`. This event loop awaits an awaitable from `fn`."""
+        check_callable(fn, "update")
+        loop, context, abandoned = asyncio.get_running_loop(), contextvars.copy_context(), Event()
+
+        def apply(value: Any) -> Any:
+            # In the caller's context, which the task that awaits the result inherits.
+            return context.run(lambda: block_on(fn(value), loop, "update", abandoned))
+
+        try:
+            return await self.request(partial(update, apply), timeout, _UPDATES)
+        finally:
+            abandoned.set()
+
+    def finish(self, function: Callable[..., T], /, *arguments: Any) -> asyncio.Future[T]:
+        """Start a short blocking call that completes even if the task is cancelled or the event loop ends."""
+        return outcome_of(self.submit(partial(function, *arguments), _CLEANUP))
+
+    def end_work(self, function: Callable[..., T], /, *arguments: Any) -> asyncio.Future[T]:
+        """Like `finish`, for a call that waits for hooks to return, such as `resign` or `stop`. A hook's own call runs
+        on the hook's thread, which is how the synchronous code knows not to wait for that hook."""
+        self.callbacks.bind()
+        return outcome_of(spawn(partial(function, *arguments), hook_thread()))
+
+    async def wait(self, function: Callable[[], T], undo: Callable[[], object] | None = None) -> T:
+        """Run a call that may wait indefinitely, on a thread of its own. Cancelling the task interrupts the call.
+
+        undo: for a call that changes its handle. Called if the call returned although the task was cancelled; it must
+            not block.
+        """
+        await self.running_loop()
+        cancellation = Cancellation()
+        work = spawn(partial(cancellation.run, function))
+        try:
+            result: T = await outcome_of(work)
+            return result
+        except asyncio.CancelledError:
+            cancellation.cancel()
+            if undo is not None:
+                work.add_done_callback(lambda work: work.exception() or undo())
+                await wound_up(work)
+            raise
+
+    async def run(self, steps: Steps[T]) -> T:
+        """Take the steps in this task, and return their result; see `coord.api.steps`. Waiters are `TaskWaiter`s."""
+        try:
+            step = next(steps)
+            while True:
+                step = steps.send(await (self.call(step) if callable(step) else step.told.wait(step.seconds)))
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        finally:
+            steps.close()
+
+
+def spawn(function: Callable[[], T], execute: Callable[[Callable[[], None]], None] | None = None) -> Future[T]:
+    """Run `function` on a new daemon thread, or through `execute`."""
+    work: Future[T] = Future()
+
+    def run() -> None:
+        try:
+            work.set_result(function())
+        except BaseException as error:
+            work.set_exception(error)
+
+    if execute is None:
+        threading.Thread(target=run, name="coord-aio-wait", daemon=True).start()
+    else:
+        execute(run)
+    return work
+
+
+async def wound_up(work: Future[Any]) -> None:
+    """Give a cancelled call a moment to withdraw its attempt, because the task may use the same handle again."""
+    waiter = TaskWaiter()
+    work.add_done_callback(waiter.done)
+    await waiter.wait(RESPONSE_SECONDS)
+
+
+class HasBridge(Protocol):
+    """An async coordinator, as far as its handles need to know it."""
+
+    @property
+    def _bridge(self) -> Bridge: ...
+
+
+def bridge_of(coordinator: HasBridge | Bridge) -> Bridge:
+    return coordinator if isinstance(coordinator, Bridge) else coordinator._bridge

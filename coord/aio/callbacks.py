@@ -1,0 +1,186 @@
+"""Runs the application's async callbacks and hooks on its event loop.
+
+The synchronous handles call a function on one of coord's threads. If the function returns an awaitable, the event loop
+awaits that. So a coroutine function also works behind a lambda or another decorator.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import queue
+import threading
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import ContextVar
+from functools import partial
+from inspect import isawaitable
+from typing import Any
+
+from coord.errors import ClosedError
+from coord.system.callbacks import check_callable, check_ignored, is_async
+from coord.system.event_loops import running_event_loop, tell, this_task, when_set
+from coord.system.logs import Log
+
+_log = Log("coord.host")
+
+#: Seconds between checks that the event loop is still open. A loop that closes notifies nobody.
+_CHECK_SECONDS = 1.0
+
+#: One call of a callback.
+Call = Callable[[], Awaitable[object]]
+
+#: In the task of a hook: that task, and the queue of the thread that waits for it.
+_hook: ContextVar[tuple[asyncio.Task[Any], queue.SimpleQueue[Any]] | None] = ContextVar("coord.hook", default=None)
+
+
+class Callbacks:
+    """Tracks the event loop on which the callbacks of one coordinator run."""
+
+    def __init__(self) -> None:
+        self._event_loop: asyncio.AbstractEventLoop | None = None
+        self._pid = 0
+        #: The pumps that have calls to make. They continue on the next event loop if this one ends.
+        self.busy: set[Pump] = set()
+
+    @property
+    def event_loop(self) -> asyncio.AbstractEventLoop | None:
+        loop = self._event_loop
+        return loop if loop is not None and self._pid == os.getpid() and not loop.is_closed() else None
+
+    def bind(self, *, replace: bool = False) -> None:
+        """Use this thread's event loop, if it has one. A bound loop that is still running stays, unless `replace`."""
+        running = running_event_loop()
+        if running is None or running is self._event_loop:
+            return
+        if replace or (bound := self.event_loop) is None or not bound.is_running():
+            self._event_loop, self._pid = running, os.getpid()
+            for pump in list(self.busy):
+                pump.wake()
+
+    def blocking(self, fn: Callable[..., Any], what: str) -> Callable[..., Any]:
+        """Return a synchronous function that returns when `fn` has finished. For hooks that have their own thread."""
+        check_callable(fn, what)
+        self.bind()
+        return lambda *arguments: block_on(fn(*arguments), self.event_loop, what)
+
+    def queued(self, fn: Callable[..., Any], what: str, *, conflate: bool = False) -> QueuedCallback:
+        """Return a synchronous function that does not wait for the event loop. For the shared callback thread."""
+        check_callable(fn, what)
+        self.bind()
+        return QueuedCallback(self, fn, what, conflate)
+
+
+class Pump:
+    """Makes calls on the event loop, one at a time. It has a task only while there are calls to make."""
+
+    def __init__(self, callbacks: Callbacks, take: Callable[[], Call | None], what: str) -> None:
+        """take: returns the next call, or None; after None, `wake` announces the next one."""
+        self._callbacks, self._take, self._what = callbacks, take, what
+        self._task: asyncio.Task[None] | None = None
+
+    def wake(self) -> None:
+        """From any thread; never blocks."""
+        self._callbacks.busy.add(self)
+        if (loop := self._callbacks.event_loop) is not None:
+            tell(loop, self._start)
+
+    def _start(self) -> None:
+        loop, task = asyncio.get_running_loop(), self._task
+        if task is None or task.done() or task.get_loop() is not loop:
+            self._callbacks.busy.add(self)
+            self._task = loop.create_task(self._drain(), name=f"coord {self._what}")
+
+    async def _drain(self) -> None:
+        while (call := self._take()) is not None:
+            # In its own task, so that a callback that raises CancelledError does not prevent the later calls.
+            await asyncio.wait([asyncio.create_task(self._attempt(call))])
+        self._callbacks.busy.discard(self)
+
+    async def _attempt(self, call: Call) -> None:
+        try:
+            check_ignored(await call(), self._what)
+        except Exception:
+            _log.exception("The function passed to %s raised. It will be called again for the next event.", self._what)
+
+
+class QueuedCallback:
+    """Calls a regular function immediately, and queues the calls of a coroutine function."""
+
+    def __init__(self, callbacks: Callbacks, fn: Callable[..., Any], what: str, conflate: bool) -> None:
+        """conflate: keep only the newest call while an earlier one is running."""
+        self._fn = fn
+        self._calls: deque[Call] = deque(maxlen=1 if conflate else None)
+        self._pump = Pump(callbacks, self._take, what)
+        self._closed = False
+
+    def __call__(self, *arguments: Any) -> object:
+        if is_async(self._fn):
+            self._calls.append(partial(self._fn, *arguments))
+        elif isawaitable(result := self._fn(*arguments)):
+            self._calls.append(lambda: result)
+        else:
+            return result
+        self._pump.wake()
+        return None
+
+    def close(self) -> None:
+        """Start no further queued call."""
+        self._closed = True
+
+    def _take(self) -> Call | None:
+        return self._calls.popleft() if self._calls and not self._closed else None
+
+
+def block_on(
+    result: Any, loop: asyncio.AbstractEventLoop | None, what: str, cancel: threading.Event | None = None
+) -> Any:
+    """Return `result`. If it is awaitable, block this thread while `loop` awaits it, and return that result instead.
+
+    cancel: cancel it when this event is set. Raises ClosedError if there is no event loop, or if the loop closes.
+    """
+    if not isawaitable(result):
+        return result
+    inbox: queue.SimpleQueue[Any] = queue.SimpleQueue()
+
+    async def run() -> Any:
+        _hook.set((this_task(), inbox))
+        return await result
+
+    def start(loop: asyncio.AbstractEventLoop) -> None:
+        task = loop.create_task(run(), name=f"coord {what}")
+        if cancel is not None:
+            # The event may be set repeatedly. A second cancellation would interrupt the task's cleanup.
+            once = [task.cancel]
+            unsubscribe = when_set(cancel, partial(tell, loop, lambda: once and once.pop()()))
+            task.add_done_callback(lambda task: unsubscribe())
+        task.add_done_callback(inbox.put)
+
+    if loop is not None and loop is not running_event_loop():
+        tell(loop, partial(start, loop))
+        while not loop.is_closed() or not inbox.empty():
+            try:
+                item = inbox.get(timeout=_CHECK_SECONDS)
+            except queue.Empty:
+                continue
+            if isinstance(item, asyncio.Task):
+                _discard(result)
+                return item.result()
+            item()
+    _discard(result)
+    raise ClosedError(
+        f"The async function passed to {what} could not run to its end, because the coordinator has no event loop. "
+        "Start and stop the coordinator with `async with`."
+    )
+
+
+def hook_thread() -> Callable[[Callable[[], None]], None] | None:
+    """Inside an async hook, return a function that runs its argument on the thread that waits for the hook."""
+    hook = _hook.get()
+    return None if hook is None or hook[0].done() else hook[1].put
+
+
+def _discard(awaitable: object) -> None:
+    """Avoid the warning about a coroutine that was never awaited."""
+    if isinstance(awaitable, Coroutine) and not getattr(awaitable, "cr_await", None):
+        awaitable.close()

@@ -1,0 +1,43 @@
+"""The part of an async transaction that collects changes of the config map. None of its methods block."""
+
+from __future__ import annotations
+
+from coord.api.config_map import Transaction
+from coord.api.hold import Hold
+from coord.api.transactions.three_phase import ThreePhaseTransaction
+from coord.machine.values import Value
+
+
+class Changes:
+    """Forwards to the synchronous transaction, which holds the changes until the commit."""
+
+    def __init__(self, sync: Transaction | ThreePhaseTransaction) -> None:
+        self._changes = sync
+
+    def put(self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None) -> None:
+        """Set `key`, like `ConfigMap.put`."""
+        self._changes.put(key, value, ephemeral=ephemeral, ttl=ttl)
+
+    def delete(self, key: str) -> None:
+        """Delete `key`, if it exists."""
+        self._changes.delete(key)
+
+    def require(self, hold: Hold) -> None:
+        """Require that `hold`, of a lock or a leadership, is still valid at the commit."""
+        self._changes.require(hold)
+
+    def require_revision(self, key: str, revision: int) -> None:
+        """Require that `key` is at `revision`; for `coord.ABSENT`, that it does not exist."""
+        self._changes.require_revision(key, revision)
+
+    def require_exists(self, key: str) -> None:
+        """Require that `key` exists."""
+        self._changes.require_exists(key)
+
+    def require_value(self, key: str, value: Value) -> None:
+        """Require that `key` holds `value`; see `coord.Transaction.require_value`."""
+        self._changes.require_value(key, value)
+
+    def require_empty(self, prefix: str) -> None:
+        """Require that no key starts with `prefix`."""
+        self._changes.require_empty(prefix)

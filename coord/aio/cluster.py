@@ -1,0 +1,87 @@
+"""The group's members, and a coordinator's health checks, for asyncio."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import coord.health
+from coord.aio.bridge import Bridge, spawn
+from coord.api import cluster
+from coord.api.status import LeaderChange, Member
+from coord.system.event_loops import outcome_of
+
+
+class Cluster:
+    """Like `coord.Cluster`, whose methods document the arguments and errors. A cancelled change may still happen."""
+
+    def __init__(self, bridge: Bridge) -> None:
+        self._bridge = bridge
+
+    @property
+    def sync(self) -> cluster.Cluster:
+        return self._bridge.sync.cluster
+
+    async def members(self) -> list[Member]:
+        """Return all members, sorted by name."""
+        return await self._bridge.call(self.sync.members)
+
+    async def leader(self) -> str | None:
+        """Return the leader's name, or None if no leader is known."""
+        return await self._bridge.call(self.sync.leader)
+
+    async def add(self, name: str, address: str, *, learner: bool = False, timeout: float | None = None) -> None:
+        """Add a member, which the others dial at `address`."""
+        await self._bridge.request(partial(self.sync.add, name, address, learner=learner), timeout)
+
+    async def promote(self, name: str, *, timeout: float | None = None) -> None:
+        """Make a learner a voter."""
+        await self._bridge.request(partial(self.sync.promote, name), timeout)
+
+    async def demote(self, name: str, *, timeout: float | None = None) -> None:
+        """Make a voter a learner."""
+        await self._bridge.request(partial(self.sync.demote, name), timeout)
+
+    async def remove(self, name: str, *, force: bool = False, timeout: float | None = None) -> None:
+        """Remove a member."""
+        await self._bridge.request(partial(self.sync.remove, name, force=force), timeout)
+
+    async def replace(self, name: str, address: str, *, force: bool = False, timeout: float | None = None) -> None:
+        """Replace a member whose disk is lost with a new one of the same name."""
+        await self._bridge.request(partial(self.sync.replace, name, address, force=force), timeout)
+
+    async def end_session(self, session: int, *, timeout: float | None = None) -> None:
+        """Make the group stop renewing a session, so that it expires."""
+        await self._bridge.request(partial(self.sync.end_session, session), timeout)
+
+    async def history(self, timeout: float | None = None) -> list[LeaderChange]:
+        """Return the changes of leader, oldest first."""
+        return await self._bridge.request(self.sync.history, timeout)
+
+    async def transfer_leadership(self, to: str | None = None, timeout: float | None = None) -> None:
+        """Transfer leadership to the member `to`, or to the best follower."""
+        await self._bridge.request(partial(self.sync.transfer_leadership, to), timeout)
+
+
+class Health:
+    """Checks for probes. Each returns "" for yes, or the reason for no, within about a second. They do not use the
+    coordinator's thread pool, which calls may fill while the group is down."""
+
+    def __init__(self, sync: coord.health.Health) -> None:
+        """Use `Coordinator.health`."""
+        self.sync = sync
+
+    async def alive(self) -> str:
+        """Check that the background thread works. If it does not, restart the process."""
+        return await outcome_of(spawn(self.sync.alive))
+
+    async def ready(self) -> str:
+        """Check that this process can use its group."""
+        return await outcome_of(spawn(self.sync.ready))
+
+    async def leads(self) -> str:
+        """Check that this process's member leads the group."""
+        return await outcome_of(spawn(self.sync.leads))
+
+    async def report(self) -> str:
+        """Return the data for the status page, as JSON."""
+        return await outcome_of(spawn(self.sync.report))

@@ -1,0 +1,258 @@
+"""The config map for asyncio. Writes, and a member's reads of one key, use no thread."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from types import TracebackType
+from typing import Any
+
+from coord.aio.bridge import Bridge, HasBridge, bridge_of
+from coord.aio.changes import Changes
+from coord.aio.watch import Watch
+from coord.api import config_map as maps
+from coord.api import config_writes as writes
+from coord.api import steps
+from coord.api.config_writes import Entry
+from coord.api.local_view import LocalView
+from coord.engine.proposals import Maker
+from coord.engine.watches import Event
+from coord.errors import CoordError
+from coord.machine import commands, replies
+from coord.machine.values import Value
+from coord.member.replica import member_of
+from coord.system.event_loops import TaskWaiter
+
+
+class ConfigMap:
+    """Like `coord.ConfigMap`, whose methods document the arguments and errors. It is not a dict, because operators
+    cannot be awaited: use `get`, `put`, `delete` and `keys`. A cancelled write may still take effect."""
+
+    def __init__(self, coordinator: HasBridge | Bridge) -> None:
+        self._bridge = bridge_of(coordinator)
+        #: The member's view, once its plain reads no longer wait for the group.
+        self._current_view: LocalView | None = None
+
+    @property
+    def sync(self) -> maps.ConfigMap:
+        return self._bridge.sync.config
+
+    # -- reading
+
+    async def get(
+        self,
+        key: str,
+        default: Any = None,
+        *,
+        linearizable: bool = False,
+        timeout: float | None = None,
+        max_age: float | None = None,
+        min_revision: int | None = None,
+    ) -> Any:
+        """Return the value of `key`, or `default`."""
+        return await self._read(partial(self.sync.get, key, default), linearizable, timeout, max_age, min_revision)
+
+    async def entry(
+        self,
+        key: str,
+        *,
+        linearizable: bool = False,
+        timeout: float | None = None,
+        max_age: float | None = None,
+        min_revision: int | None = None,
+    ) -> Entry | None:
+        """Return the `Entry` of `key`, or None."""
+        entry: Entry | None = await self._read(
+            partial(self.sync.entry, key), linearizable, timeout, max_age, min_revision
+        )
+        return entry
+
+    async def entries(
+        self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
+    ) -> list[Entry]:
+        """Return the `Entry` of each key that starts with `prefix`, in order, all at one revision."""
+        return await self._bridge.request(partial(self.sync.entries, prefix, linearizable=linearizable), timeout)
+
+    async def keys(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[str]:
+        """Return the keys that start with `prefix`, in order."""
+        return await self._bridge.request(partial(self.sync.keys, prefix, linearizable=linearizable), timeout)
+
+    async def items(
+        self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
+    ) -> list[tuple[str, Any]]:
+        """Return the keys that start with `prefix` and their values, in order, all at one revision."""
+        return await self._bridge.request(partial(self.sync.items, prefix, linearizable=linearizable), timeout)
+
+    async def values(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[Any]:
+        """Return the values of the keys that start with `prefix`, in key order, all at one revision."""
+        return await self._bridge.request(partial(self.sync.values, prefix, linearizable=linearizable), timeout)
+
+    async def snapshot(self) -> Mapping[str, Any]:
+        """Return an immutable copy of the whole map at one revision."""
+        return await self._bridge.call(self.sync.snapshot)
+
+    async def revision(self) -> int:
+        """Return the revision of the newest change that plain reads include."""
+        return await self._bridge.call(lambda: self.sync.revision)
+
+    def age(self) -> float:
+        """Return an upper bound on the staleness of plain reads, in seconds. Infinite before a lazy start."""
+        return float("inf") if self._bridge.is_deferred else self.sync.age()
+
+    # -- writing
+
+    async def put(
+        self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None, timeout: float | None = None
+    ) -> int:
+        """Set `key`, and return the revision."""
+        arguments = await self._put_arguments(key, value, ephemeral, ttl)
+        return (await _write(self._bridge, commands.put, arguments, timeout))[1]
+
+    async def compare_and_set(
+        self,
+        key: str,
+        value: Value,
+        *,
+        revision: int,
+        ephemeral: bool = False,
+        ttl: float | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Set `key` if it is at `revision`, and return the new revision. Otherwise raise Conflict."""
+        arguments = (*await self._put_arguments(key, value, ephemeral, ttl), writes.check_revision(revision))
+        return (await _write(self._bridge, commands.put, arguments, timeout))[1]
+
+    async def delete(self, key: str, *, revision: int | None = None, timeout: float | None = None) -> bool:
+        """Delete `key`, and return whether it existed."""
+        return bool((await _write(self._bridge, commands.delete, writes.delete_arguments(key, revision), timeout))[2])
+
+    async def delete_prefix(self, prefix: str, *, timeout: float | None = None) -> int:
+        """Delete all keys that start with `prefix`, and return their number."""
+        return (await _write(self._bridge, commands.delete_prefix, writes.prefix_arguments(prefix), timeout))[2]
+
+    async def renew(self, key: str, ttl: float, *, revision: int | None = None, timeout: float | None = None) -> None:
+        """Make `key` expire `ttl` seconds from now, without changing its value or revision."""
+        await _write(self._bridge, commands.renew_key, writes.renew_arguments(key, ttl, revision), timeout)
+
+    async def update(
+        self, key: str, fn: Callable[[Any], Any], *, default: Any = None, timeout: float | None = None
+    ) -> Any:
+        """Set `key` to `fn(value)`, and return the new value. `fn` may be called more than once. A coroutine function
+        runs on the event loop, and a regular function on a thread."""
+        return await self._bridge.update(partial(self.sync.update, key, default=default), fn, timeout)
+
+    async def pop(self, key: str, *default: Any) -> Any:
+        """Delete `key` and return its value. If it does not exist, return `default` or raise KeyError."""
+        return await self._bridge.call(self.sync.pop, key, *default)
+
+    async def popitem(self) -> tuple[str, Any]:
+        """Delete the first key, and return it with its value. Raises KeyError if the map is empty."""
+        return await self._bridge.call(self.sync.popitem)
+
+    async def setdefault(self, key: str, default: Any = None) -> Any:
+        """Return the value of `key`. If it does not exist, set it to `default` first."""
+        return await self._bridge.call(self.sync.setdefault, key, default)
+
+    def clear(self) -> None:
+        """Always raise TypeError, because it would delete the configuration of all processes."""
+        self.sync.clear()
+
+    def transaction(self, *, timeout: float | None = None) -> Transaction:
+        """Collect changes that all happen at one revision, or not at all: `async with config.transaction() as t`."""
+        return Transaction(self._bridge, timeout)
+
+    # -- watching
+
+    def watch(
+        self,
+        prefix: str = "",
+        *,
+        from_revision: int | None = None,
+        initial: bool = True,
+        conflate: bool = True,
+        timeout: float | None = None,
+        callback: Callable[[Event], object] | None = None,
+        exact: bool = False,
+        on_end: Callable[[CoordError | None], object] | None = None,
+    ) -> Watch:
+        """Watch the keys that start with `prefix`: `async for event in config.watch("db/")`. If the watch ends other
+        than by `close` or `timeout`, the iteration raises the reason. `callback` and `on_end` may be coroutine
+        functions."""
+        if on_end is not None and prefix:
+            commands.check_key(prefix)
+        begin = partial(
+            maps.open_watch, self._bridge.caller, prefix, from_revision, initial, conflate, None, exact=exact
+        )
+        return Watch(begin, self._bridge, timeout=timeout, callback=callback, on_end=on_end)
+
+    # -- internal
+
+    async def _read(
+        self,
+        read: Callable[..., Any],
+        linearizable: bool,
+        timeout: float | None,
+        max_age: float | None,
+        min_revision: int | None,
+    ) -> Any:
+        """Call `read` directly if it reads a member's own copy without waiting, and otherwise on a thread."""
+        bridge, loop = self._bridge, await self._bridge.running_loop()
+        view = bridge.caller.view
+        if view is self._current_view and max_age is None and min_revision is None:
+            if linearizable:
+                loop.check()
+                began = loop.clock()
+                await bridge.run(steps.confirm_reads(bridge.caller, loop, timeout, TaskWaiter))
+                member_of(loop).freshness.confirm(began)
+            return read(timeout=timeout)
+        result = await bridge.request(
+            partial(read, linearizable=linearizable, max_age=max_age, min_revision=min_revision), timeout
+        )
+        if isinstance(view, LocalView) and not member_of(loop).freshness.is_blank:
+            self._current_view = view
+        return result
+
+    async def _put_arguments(self, key: str, value: Value, ephemeral: bool, ttl: float | None) -> tuple[Any, ...]:
+        if ephemeral:
+            await self._bridge.running_loop()
+        return maps.prepare_put(self._bridge.caller, key, value, ephemeral, ttl)
+
+
+class Transaction(Changes):
+    """Like `coord.Transaction`. `async with` commits it at the end of the block, unless the block raised."""
+
+    def __init__(self, bridge: Bridge, timeout: float | None) -> None:
+        self._bridge, self._timeout = bridge, timeout
+        self._sync = bridge.sync.config.transaction(timeout=timeout)
+        super().__init__(self._sync)
+        self._committed = False
+        #: After the commit, the revision of all changes.
+        self.revision: int | None = None
+
+    async def commit(self) -> int:
+        """Make the changes, and return their revision."""
+        self._committed = True
+        reply = await _write(self._bridge, commands.transaction, maps.changes_of(self._sync), self._timeout)
+        self.revision = reply[1]
+        return reply[1]
+
+    async def __aenter__(self) -> Transaction:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if kind is None and not self._committed:
+            await self.commit()
+
+
+async def _write(
+    bridge: Bridge, maker: Maker, arguments: tuple[Any, ...], timeout: float | None
+) -> tuple[int, int, int]:
+    """Send a write, and return (OK, revision, number of keys changed)."""
+    caller, loop = bridge.caller, await bridge.running_loop()
+    reply = await bridge.run(steps.write(caller, loop, maker, arguments, timeout, TaskWaiter))
+    if reply[0] == replies.OK:
+        return reply[0], reply[1], reply[2]
+    # Describing a conflict may take a read.
+    return await bridge.call(lambda: writes.outcome(reply, caller.view.config))

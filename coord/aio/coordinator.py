@@ -1,0 +1,335 @@
+"""The coordinator for asyncio, which creates all other async handles."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from types import TracebackType
+from typing import Any, Literal, TypeVar, overload
+
+from coord.aio import election as elections
+from coord.aio import lock as locks
+from coord.aio.bridge import Bridge, spawn
+from coord.aio.cluster import Cluster, Health
+from coord.aio.config_map import ConfigMap
+from coord.aio.election import Election, Hook
+from coord.aio.jobs import AsyncJob, async_job
+from coord.aio.lock import Lock
+from coord.aio.recipes import Barrier, Counter, DoubleBarrier, Party
+from coord.aio.register import Register
+from coord.aio.session import Session
+from coord.aio.transactions import DistributedTransaction, ThreePhaseTransaction, Transactions
+from coord.api import coordinator as coordinators
+from coord.api.callables import Name
+from coord.api.local_view import LocalView
+from coord.api.status import Member, Status
+from coord.api.transactions import three_phase
+from coord.machine.values import Value
+from coord.options import Options
+from coord.system.callbacks import is_async, name_of
+from coord.system.event_loops import outcome_of
+
+T = TypeVar("T")
+
+#: A decorator for a coroutine function whose call may be skipped.
+_Decorator = Callable[[Callable[..., Awaitable[T]]], Callable[..., Awaitable[T | None]]]
+
+
+class Coordinator:
+    """A `coord.Coordinator` for asyncio, whose methods document the arguments and errors. `sync` is the original.
+
+    `async with` starts and stops the coordinator; if it is already running, it is left running. Async callbacks and
+    hooks run on the event loop that started it, or, once that loop has ended, on the next loop that uses it.
+    """
+
+    def __init__(self, sync: coordinators.Coordinator, *, timeout: float = 30.0) -> None:
+        """Wrap `sync`, whether or not it is running. timeout: seconds that `async with` allows for the start."""
+        self.sync = sync
+        self._bridge = Bridge(sync)
+        # With `_caller`, the constructors of synchronous handles accept this coordinator.
+        self.caller = self._caller = self._bridge.caller
+        self.config = ConfigMap(self)
+        self.cluster = Cluster(self._bridge)
+        self.transactions = Transactions(self._bridge)
+        self._session = Session(self._bridge)
+        self._start_timeout = timeout
+        #: The number of open `async with` blocks, and whether one of them started the coordinator.
+        self._blocks, self._owned = 0, False
+
+    @property
+    def name(self) -> str:
+        return self.sync.name
+
+    @property
+    def group(self) -> str:
+        return self.sync.group
+
+    @property
+    def options(self) -> Options:
+        return self.sync.options
+
+    @property
+    def default_timeout(self) -> float:
+        """Seconds that a call waits if it is given no other timeout. May be set."""
+        return self.sync.default_timeout
+
+    @default_timeout.setter
+    def default_timeout(self, seconds: float) -> None:
+        self.sync.default_timeout = seconds
+
+    @property
+    def has_copy(self) -> bool:
+        """Whether this coordinator is a member, whose plain reads use its own copy of the map."""
+        return isinstance(self._caller.view, LocalView)
+
+    @property
+    def session(self) -> Session:
+        return self._session
+
+    async def call(self, function: Callable[..., T], *arguments: Any, **keywords: Any) -> T:
+        """Run a short blocking call, such as `hold.renew`, on the coordinator's thread pool, and return its result. If
+        the task is cancelled, a function that has begun continues. Raises TypeError for a coroutine function."""
+        if is_async(function):
+            raise TypeError(f"{name_of(function)} is a coroutine function. Await it instead of passing it to call.")
+        return await self._bridge.call(function, *arguments, **keywords)
+
+    # -- lifecycle
+
+    async def start(self, timeout: float = 30.0) -> Coordinator:
+        """Start the coordinator, and return it. If the task is cancelled, the coordinator is stopped again."""
+        self._bridge.callbacks.bind(replace=True)
+        was_running = self._is_running()
+        starting = spawn(partial(self.sync.start, timeout))
+        try:
+            await outcome_of(starting)
+        except asyncio.CancelledError:
+            if not was_running:
+                starting.add_done_callback(lambda starting: spawn(self.sync.stop))
+            raise
+        return self
+
+    async def stop(self, timeout: float = 5.0) -> None:
+        """Resign from elections, end the session and close all connections. Completes even if the task is cancelled."""
+        try:
+            await self._bridge.end_work(self.sync.stop, timeout)
+        finally:
+            self._bridge.release_threads()
+
+    async def __aenter__(self) -> Coordinator:
+        self._bridge.callbacks.bind()
+        if not self._is_running():
+            await self.start(self._start_timeout)
+            self._owned = True
+        self._blocks += 1
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._blocks -= 1
+        if self._owned and not self._blocks:
+            self._owned = False
+            await self.stop()
+
+    def _is_running(self) -> bool:
+        loop = self._caller.loop
+        return not self._bridge.is_deferred and loop is not None and loop.running
+
+    def __repr__(self) -> str:
+        return f"<coord.aio.Coordinator of {self.sync!r}>"
+
+    async def status(self) -> Status:
+        """Return the state of this coordinator and its group."""
+        return await self._bridge.call(self.sync.status)
+
+    async def members(self) -> list[Member]:
+        """Short for `cluster.members`."""
+        return await self.cluster.members()
+
+    def health(self) -> Health:
+        """Return the checks for probes: `await health.ready()` and so on."""
+        return Health(self.sync.health())
+
+    async def wait_ready(self, timeout: float | None = None) -> bool:
+        """Wait until this coordinator can use the group. Returns False after `timeout` seconds."""
+        return await self._bridge.wait(partial(self.sync.wait_ready, timeout))
+
+    async def wait(self, timeout: float | None = -1) -> bool:
+        """Wait until this coordinator has stopped. Returns False after `timeout` seconds; -1 waits forever."""
+        return await self._bridge.wait(partial(self.sync.wait, timeout))
+
+    # -- transactions and registers
+
+    @overload
+    def transaction(
+        self, *, protocol: Literal["2pc"] = "2pc", timeout: float | None = None
+    ) -> DistributedTransaction: ...
+
+    @overload
+    def transaction(
+        self, *, protocol: Literal["3pc"], participants: Sequence[str], timeout: float | None = None
+    ) -> ThreePhaseTransaction: ...
+
+    def transaction(
+        self, *, protocol: Any = "2pc", participants: Sequence[str] = (), timeout: float | None = None
+    ) -> DistributedTransaction | ThreePhaseTransaction:
+        """Change databases and the config map atomically: `async with here.transaction() as tx`."""
+        sync: Any = self.sync.transaction(protocol=protocol, participants=participants, timeout=timeout)
+        if isinstance(sync, three_phase.ThreePhaseTransaction):
+            return ThreePhaseTransaction(self._bridge, sync)
+        return DistributedTransaction(self._bridge, sync)
+
+    def register(self, name: str) -> Register:
+        """Return a handle on one value that can be read and written while the group has no leader."""
+        return Register(self, self.sync.register(name))
+
+    async def registers(self, prefix: str = "", *, decisions: bool = False, timeout: float | None = None) -> list[str]:
+        """Return the names of the registers, or of the `decisions`, that start with `prefix`, in order."""
+        return await self._bridge.request(partial(self.sync.registers, prefix, decisions=decisions), timeout)
+
+    async def decide(self, name: str, value: Value, *, ttl: float | None = None, timeout: float | None = None) -> Any:
+        """Propose `value`, and return the value that is decided for `name`."""
+        return await self._bridge.request(partial(self.sync.decide, name, value, ttl=ttl), timeout)
+
+    async def decided(self, name: str, default: Any = None, *, timeout: float | None = None) -> Any:
+        """Return the value that is decided for `name`, or `default`."""
+        return await self._bridge.request(partial(self.sync.decided, name, default), timeout)
+
+    async def forget(self, name: str, *, timeout: float | None = None) -> bool:
+        """Remove a decision, and return whether there was one."""
+        return await self._bridge.request(partial(self.sync.forget, name), timeout)
+
+    # -- locks, jobs and elections
+
+    def lock(
+        self,
+        name: str,
+        *,
+        shared: bool = False,
+        permits: int = 1,
+        priority: int = 0,
+        lock_delay: float | None = None,
+        fenced: bool = False,
+        reclaim: bool = False,
+        timeout: float | None = -1,
+        ttl: float | None = None,
+    ) -> Lock:
+        """Return a handle on the lock `name`."""
+        lock = self.sync.lock(
+            name,
+            shared=shared,
+            permits=permits,
+            priority=priority,
+            lock_delay=lock_delay,
+            fenced=fenced,
+            reclaim=reclaim,
+            timeout=timeout,
+            ttl=ttl,
+        )
+        return Lock(self, lock)
+
+    def locked(
+        self,
+        name: Name,
+        *,
+        timeout: float | None = -1,
+        on_busy: Literal["wait", "skip", "raise"] = "wait",
+        shared: bool = False,
+        permits: int = 1,
+        priority: int = 0,
+        lock_delay: float | None = None,
+        fenced: bool = False,
+        reclaim: bool = False,
+        ttl: float | None = None,
+    ) -> _Decorator[T]:
+        """Decorator for a coroutine function: each call holds the lock, and runs in the caller's task. If the lock is
+        lost, the function is cancelled and the call raises LockLost."""
+        return locks.locked(
+            self._bridge,
+            name,
+            timeout=timeout,
+            on_busy=on_busy,
+            shared=shared,
+            permits=permits,
+            priority=priority,
+            lock_delay=lock_delay,
+            fenced=fenced,
+            reclaim=reclaim,
+            ttl=ttl,
+        )
+
+    def once(
+        self,
+        name: str,
+        *,
+        key: str | Callable[[], Any] = "",
+        on_busy: Literal["skip", "wait"] = "skip",
+        timeout: float | None = -1,
+        attempts: int | None = None,
+        retry: float = 60.0,
+        keep: float = 172_800.0,
+    ) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
+        """Decorator for a coroutine function: a job that runs once in each period. If the job's lock is lost, the
+        function is cancelled and the call raises LockLost. `await job.run(...)` returns the `JobRun`. `key` is
+        required."""
+        options = {"key": key, "on_busy": on_busy, "timeout": timeout, "attempts": attempts, "retry": retry}
+        return lambda fn: async_job(self.sync, self._bridge.call, fn, name, {**options, "keep": keep})
+
+    async def check_sequencer(self, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
+        """Return whether the hold that `text`, a `Hold.sequencer`, names is still valid."""
+        return await self._bridge.request(partial(self.sync.check_sequencer, text, linearizable=linearizable), timeout)
+
+    def election(
+        self,
+        name: str,
+        *,
+        value: Any = None,
+        priority: int = 0,
+        stop_timeout: float = 20.0,
+        on_stuck: Literal["log", "abort"] | Callable[..., object] = "log",
+        lock_delay: float | None = None,
+        ttl: float | None = None,
+    ) -> Election:
+        """Return a candidate for the election `name`. `on_stuck` may be a coroutine function."""
+        election = self.sync.election(
+            name,
+            value=value,
+            priority=priority,
+            stop_timeout=stop_timeout,
+            on_stuck=self._bridge.callbacks.queued(on_stuck, "on_stuck") if callable(on_stuck) else on_stuck,
+            lock_delay=lock_delay,
+            ttl=ttl,
+        )
+        return Election(self, election)
+
+    def leader_only(
+        self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | None = None
+    ) -> _Decorator[T]:
+        """Decorator for a coroutine function: it runs, in the caller's task, only in the process that leads the
+        election `name`. If the leadership ends, the function is cancelled and the call raises LeadershipLost."""
+        return elections.leader_only(self._bridge, name, otherwise=otherwise, lock_delay=lock_delay)
+
+    def on_leader(self, fn: Hook) -> Hook:
+        """Decorator: campaign for the election "leader", and call `fn(leadership)` whenever elected. A coroutine
+        function is cancelled when `leadership.stopping` is set."""
+        self.sync.on_leader(elections.elected_hook(self._bridge, fn, "on_leader"))
+        return fn
+
+    # -- recipes
+
+    def party(self, name: str, value: Any = None, *, member: str | None = None) -> Party:
+        """Return a handle on a list of the processes that are present."""
+        return Party(self._bridge, self.sync.party(name, value, member=member))
+
+    def barrier(self, name: str) -> Barrier:
+        """Return a handle on a barrier, at which processes wait until it is removed."""
+        return Barrier(self._bridge, self.sync.barrier(name))
+
+    def double_barrier(self, name: str, count: int) -> DoubleBarrier:
+        """Return a handle on a barrier for `count` participants, which begin together and end together."""
+        return DoubleBarrier(self._bridge, self.sync.double_barrier(name, count))
+
+    def counter(self, name: str, default: int = 0) -> Counter:
+        """Return a handle on a number that every process may add to."""
+        return Counter(self._bridge, self.sync.counter(name, default))

@@ -1,0 +1,242 @@
+"""Elections for asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import weakref
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import ExitStack
+from functools import partial
+from inspect import isawaitable
+from types import TracebackType
+from typing import Any, TypeVar
+
+from coord.aio.bridge import Bridge, HasBridge, bridge_of, spawn, wound_up
+from coord.aio.callbacks import block_on
+from coord.aio.subscription import Feed, Subscription
+from coord.api import election as elections
+from coord.api import leadership as leaderships
+from coord.api.callables import Decorated
+from coord.api.hold import why_not_held
+from coord.api.leadership import Leader, Leadership
+from coord.errors import LeadershipLost, NotHeld
+from coord.system.callbacks import check_callable, check_result
+from coord.system.event_loops import Interruption, Landing, outcome_of
+from coord.system.threads import Cancellation
+
+T = TypeVar("T")
+Hook = TypeVar("Hook", bound=Callable[..., object])
+
+
+class Election:
+    """Like `coord.Election`. A hook that is a coroutine function runs on the coordinator's event loop; a regular
+    function runs on a thread. In both cases, the candidate keeps the lock until the hook has returned."""
+
+    def __init__(self, coordinator: HasBridge | Bridge, election: elections.Election) -> None:
+        """Use `Coordinator.election`."""
+        self.sync = election
+        self._bridge = bridge_of(coordinator)
+
+    @property
+    def name(self) -> str:
+        return self.sync.name
+
+    @property
+    def priority(self) -> int:
+        return self.sync.priority
+
+    @property
+    def failures(self) -> int:
+        """The number of hook calls that raised."""
+        return self.sync.failures
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this candidate leads now."""
+        return self.sync.is_leader
+
+    def on_elected(self, fn: Hook) -> Hook:
+        """Call `fn(leadership)` at the start of each term, and return `fn`. A coroutine function is cancelled when
+        `leadership.stopping` is set."""
+        self.sync.on_elected(elected_hook(self._bridge, fn, "on_elected"))
+        return fn
+
+    def on_revoked(self, fn: Hook) -> Hook:
+        """Call `fn(leadership, reason)` at the end of each term, and return `fn`."""
+        self.sync.on_revoked(self._bridge.callbacks.blocking(fn, "on_revoked"))
+        return fn
+
+    def on_jeopardy(self, fn: Hook) -> Hook:
+        """Call `fn(leadership)` when the group has acknowledged no renewal for some time, and return `fn`."""
+        self.sync.on_jeopardy(self._bridge.callbacks.blocking(fn, "on_jeopardy"))
+        return fn
+
+    def volunteer(self) -> None:
+        """Campaign until `resign` or `close`. May be called before the coordinator starts. Does not block."""
+        self._bridge.callbacks.bind()
+        self.sync.volunteer()
+
+    async def resign(self, to: str | None = None) -> bool:
+        """Stop leading and campaigning. Returns True when the work has stopped and the lock is released, and False
+        after `stop_timeout`. Completes even if the task is cancelled."""
+        return await self._bridge.end_work(self.sync.resign, to)
+
+    async def close(self) -> bool:
+        """Resign permanently."""
+        return await self._bridge.end_work(self.sync.close)
+
+    def lead(self, timeout: float | None = -1) -> Lead:
+        """`async with election.lead() as leadership` enters when elected, and resigns at the end. If the leadership
+        ends earlier, the block is cancelled and raises LeadershipLost."""
+        return Lead(self._bridge, self.sync, timeout)
+
+    async def run(self, fn: Callable[..., Awaitable[T]], *arguments: Any, **keywords: Any) -> T:
+        """Campaign, and await `fn(leadership, ...)` in this task when elected. If the leadership is lost meanwhile,
+        cancel `fn` and campaign again. Otherwise resign when `fn` ends, and return its result or raise its error."""
+        check_callable(fn, "Election.run")
+        while True:
+            try:
+                async with self.lead() as leadership:
+                    result: Any = fn(leadership, *arguments, **keywords)
+                    value: T = check_result(await result if isawaitable(result) else result, "Election.run")
+                    return value
+            except LeadershipLost:
+                (await self._bridge.running_loop()).check()
+
+    async def leader(self) -> Leader | None:
+        """Return the current leader, or None."""
+        return await self._bridge.call(self.sync.leader)
+
+    def observe(self, callback: Callable[[Leader | None], object] | None = None) -> Observation:
+        """Report the current `Leader` or None, and then each change: to `async for`, or to `callback`."""
+        return Observation(self._bridge, self.sync, callback)
+
+    def __repr__(self) -> str:
+        return f"<coord.aio.Election of {self.sync!r}>"
+
+
+class Observation(Subscription):
+    """Like `coord.Observation`: an asynchronous iterator of leaders, unless it has a callback."""
+
+    def __init__(
+        self, bridge: Bridge, election: elections.Election, callback: Callable[[Leader | None], object] | None
+    ) -> None:
+        """Use `Election.observe`."""
+        #: The wait for the next report. It outlasts a cancelled reader, so that no report is lost.
+        self._next: Future[Leader | bool | None] | None = None
+        if callback is None:
+            super().__init__(Feed(bridge, election.observe))
+            weakref.finalize(self, self._feed.close).atexit = False
+        else:
+            queued = bridge.callbacks.queued(callback, "observe(callback=...)", conflate=True)
+            super().__init__(Feed(bridge, partial(election.observe, queued), queued.close))
+            self._feed.start()
+
+    def __aiter__(self) -> Observation:
+        return self
+
+    async def __anext__(self) -> Leader | None:
+        observation: leaderships.Observation = await self._feed.opened()
+        pending = self._next = self._next or spawn(partial(next, observation, False))
+        leader = await outcome_of(pending)
+        self._next = None
+        if isinstance(leader, bool) or self.closed:
+            raise StopAsyncIteration
+        return leader
+
+
+class Lead:
+    """One candidacy, and the leadership that follows. A thread of its own stays in the synchronous `lead` block until
+    the asynchronous block ends."""
+
+    def __init__(self, coordinator: HasBridge | Bridge, election: elections.Election, timeout: float | None) -> None:
+        self._bridge, self._election, self._timeout = bridge_of(coordinator), election, timeout
+
+    async def __aenter__(self) -> Leadership:
+        await self._bridge.running_loop()
+        elected, campaign = Landing[Leadership](), Cancellation()
+        self._left = threading.Event()
+        self._served = spawn(partial(self._serve, campaign, elected, self._left))
+        try:
+            leadership = await elected.future
+        except asyncio.CancelledError:
+            self._left.set()
+            campaign.cancel()
+            await wound_up(self._served)
+            raise
+        self._interruption = Interruption(leadership.stopping)
+        return leadership
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        interrupted = self._interruption.end(error)
+        self._left.set()
+        if self._interruption.task.get_loop().is_closed():
+            return  # the block's coroutine is being garbage-collected, and cannot await
+        try:
+            await outcome_of(self._served)
+        except LeadershipLost:
+            if error is None or interrupted:
+                raise
+        if interrupted:
+            raise LeadershipLost(f"election {self._election.name!r} was resigned while its work ran")
+
+    def _serve(self, campaign: Cancellation, elected: Landing[Leadership], left: threading.Event) -> None:
+        with ExitStack() as stack:
+            try:
+                elected.set_result(campaign.run(partial(stack.enter_context, self._election.lead(self._timeout))))
+            except Exception as error:
+                elected.set_exception(error)
+            else:
+                left.wait()
+
+
+def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> Callable[[Leadership], object]:
+    """Return a synchronous hook that calls `fn`, and cancels an awaitable result when the leader's work must stop."""
+    check_callable(fn, what)
+    bridge.callbacks.bind()
+
+    def hook(leadership: Leadership) -> object:
+        try:
+            return block_on(fn(leadership), bridge.callbacks.event_loop, what, leadership.stopping)
+        except asyncio.CancelledError:
+            if leadership.stopping.is_set():
+                return None
+            raise
+
+    return hook
+
+
+def leader_only(
+    bridge: Bridge, name: str, *, otherwise: Any, lock_delay: float | None
+) -> Callable[[Callable[..., Any]], Any]:
+    """See `Coordinator.leader_only`."""
+    bridge.sync.leader_only(name, otherwise=otherwise, lock_delay=lock_delay)
+    find = bridge.sync.leader_only(name, lock_delay=lock_delay)(lambda leadership: leadership)
+
+    def decorate(fn: Callable[..., Any]) -> Any:
+        function = Decorated(fn, "leader_only", ("leadership",), asynchronous=True)
+
+        async def call(*arguments: Any, **keywords: Any) -> Any:
+            function.prepare(arguments, keywords)
+            leadership: Leadership | None = await bridge.call(find)
+            if leadership is None:
+                if otherwise == "raise":
+                    raise NotHeld(f"{bridge.sync.name!r} does not lead {name!r}, so {function.label} was not called")
+                return None
+            interruption = Interruption(leadership.lost)
+            try:
+                result = await function.call_async(arguments, keywords, leadership=leadership)
+            except BaseException as error:
+                if interruption.end(error):
+                    raise why_not_held(leadership) from None
+                raise
+            interruption.end(None)
+            return result
+
+        return function.wrap(call)
+
+    return decorate

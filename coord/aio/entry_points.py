@@ -1,0 +1,153 @@
+"""`coord.aio.Node`, `connect` and `open`. They start nothing, so a module can call them at import."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Literal
+
+import coord.node
+from coord.aio.bridge import bridge_of
+from coord.aio.callbacks import block_on
+from coord.aio.coordinator import Coordinator
+from coord.client import Client
+from coord.metrics.default_registry import GLOBAL_REGISTRY, Unset
+from coord.opening import Opened
+from coord.options import Options
+from coord.peer_list import DnsName
+from coord.security.keys import Keys
+from coord.system.callbacks import check_callable
+
+if TYPE_CHECKING:  # it loads prometheus_client
+    from coord.metrics.collector import Registry
+
+
+def Node(
+    name: str | None = None,
+    *,
+    bind: str | None = None,
+    advertise: str | None = None,
+    peers: Mapping[str, str] | DnsName | str | None = None,
+    data_dir: str | os.PathLike[str] | None = None,
+    group: str = "coord",
+    options: Options | None = None,
+    keys: Keys | None = None,
+    registry: Registry | Unset | None = GLOBAL_REGISTRY,
+    metrics: int | str | None = None,
+    insecure: bool = False,
+    healthcheck: Callable[[], object] | None = None,
+    expect: int | None = None,
+    join: bool = False,
+    seeds: Sequence[str] | str | None = None,
+    leave_on_stop: bool = False,
+    mode: Literal["thread", "process"] = "thread",
+    stop_on_sigterm: bool = False,
+) -> Coordinator:
+    """Return a member of a group, like `coord.Node`. `async with`, or `start`, starts it. `healthcheck` may be a
+    coroutine function."""
+    node = coord.node.Node(
+        name,
+        bind=bind,
+        advertise=advertise,
+        peers=peers,
+        data_dir=data_dir,
+        group=group,
+        options=options,
+        keys=keys,
+        registry=registry,
+        metrics=metrics,
+        insecure=insecure,
+        healthcheck=_on_event_loop(healthcheck, lambda: coordinator),
+        expect=expect,
+        join=join,
+        seeds=seeds,
+        leave_on_stop=leave_on_stop,
+        mode=mode,
+        stop_on_sigterm=stop_on_sigterm,
+    )
+    coordinator: Coordinator = Coordinator(node)
+    return coordinator
+
+
+def connect(
+    addresses: Sequence[str] | str = (),
+    *,
+    group: str = "coord",
+    name: str | None = None,
+    options: Options | None = None,
+    cache: Sequence[str] = (),
+    timeout: float = 30.0,
+    keys: Keys | None = None,
+    home: Literal["any", "leader"] = "any",
+) -> Coordinator:
+    """Return a client of a group, like `coord.Client`. `addresses` is required. `async with` starts the client,
+    within `timeout` seconds."""
+    client = Client(addresses, group=group, name=name, options=options, cache=cache, keys=keys, home=home)
+    return Coordinator(client, timeout=timeout)
+
+
+def open(
+    name: str | None = None,
+    *,
+    data_dir: str | os.PathLike[str] = "",
+    bind: str | None = None,
+    advertise: str | None = None,
+    peers: Mapping[str, str] | DnsName | str | None = None,
+    group: str = "coord",
+    options: Options | None = None,
+    keys: Keys | None = None,
+    registry: Registry | Unset | None = GLOBAL_REGISTRY,
+    metrics: int | str | None = None,
+    insecure: bool = False,
+    healthcheck: Callable[[], object] | None = None,
+    expect: int | None = None,
+    join: bool = False,
+    seeds: Sequence[str] | str | None = None,
+    leave_on_stop: bool = False,
+    cache: Sequence[str] = (),
+    on_fork: Literal["raise", "attach"] = "raise",
+    mode: Literal["auto", "thread", "process"] = "auto",
+    lazy: bool = False,
+    timeout: float = 30.0,
+    stop_on_sigterm: bool = False,
+    process: str | None = None,
+) -> Coordinator:
+    """Return a handle on the member that the processes of this host share, like `coord.open`. `async with` starts it,
+    within `timeout` seconds, and can start it again after a stop. With `lazy`, the first awaited call also starts it.
+    `data_dir` is required. `healthcheck` may be a coroutine function."""
+    opened = Opened(
+        name,
+        data_dir=data_dir,
+        bind=bind,
+        advertise=advertise,
+        peers=peers,
+        group=group,
+        options=options,
+        keys=keys,
+        registry=registry,
+        metrics=metrics,
+        insecure=insecure,
+        healthcheck=_on_event_loop(healthcheck, lambda: coordinator),
+        expect=expect,
+        join=join,
+        seeds=seeds,
+        leave_on_stop=leave_on_stop,
+        cache=cache,
+        on_fork=on_fork,
+        mode=mode,
+        lazy=lazy,
+        stop_on_sigterm=stop_on_sigterm,
+        process=process,
+    )
+    coordinator: Coordinator = Coordinator(opened, timeout=timeout)
+    return coordinator
+
+
+def _on_event_loop(
+    healthcheck: Callable[[], object] | None, coordinator: Callable[[], Coordinator]
+) -> Callable[[], object] | None:
+    """Return a synchronous health check that awaits `healthcheck` on the event loop of a coordinator yet to be made."""
+    if healthcheck is None:
+        return None
+    check_callable(healthcheck, "healthcheck")
+    return lambda: block_on(healthcheck(), bridge_of(coordinator()).callbacks.event_loop, "healthcheck")

@@ -1,0 +1,57 @@
+"""Registers for asyncio."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from coord.aio.bridge import Bridge, HasBridge, bridge_of
+from coord.api import register as registers
+from coord.api.register import RegisterEntry
+from coord.machine.values import Value
+
+
+class Register:
+    """Like `coord.Register`, whose methods document the errors. A cancelled write may still take effect.
+    `RegisterUnknown.resolve` blocks, so run it through `Coordinator.call`."""
+
+    def __init__(self, coordinator: HasBridge | Bridge, sync: registers.Register) -> None:
+        """Use `Coordinator.register`."""
+        self.sync = sync
+        self._bridge = bridge_of(coordinator)
+
+    @property
+    def name(self) -> str:
+        return self.sync.name
+
+    async def get(self, default: Any = None, *, timeout: float | None = None) -> Any:
+        """Return the value, or `default`."""
+        return await self._bridge.request(partial(self.sync.get, default), timeout)
+
+    async def entry(self, *, timeout: float | None = None) -> RegisterEntry | None:
+        """Return the value with its version, or None."""
+        return await self._bridge.request(self.sync.entry, timeout)
+
+    async def set(self, value: Value, *, timeout: float | None = None) -> int:
+        """Set the value, and return the version."""
+        return await self._bridge.request(partial(self.sync.set, value), timeout)
+
+    async def compare_and_set(self, value: Value, *, version: int, timeout: float | None = None) -> int:
+        """Set the value if the register is at `version`, and return the new version. Otherwise raise Conflict."""
+        return await self._bridge.request(partial(self.sync.compare_and_set, value, version=version), timeout)
+
+    async def increment(self, amount: int = 1, *, timeout: float | None = None) -> int:
+        """Add to an integer value, and return the sum."""
+        return await self._bridge.request(partial(self.sync.increment, amount), timeout)
+
+    async def delete(self, *, version: int | None = None, timeout: float | None = None) -> bool:
+        """Delete the value, and return whether there was one."""
+        return await self._bridge.request(partial(self.sync.delete, version=version), timeout)
+
+    async def update(self, fn: Callable[[Any], Any], *, default: Any = None, timeout: float | None = None) -> Any:
+        """Set the value to `fn(value)`, and return it. `fn` may be a coroutine function, and may run more than once."""
+        return await self._bridge.update(partial(self.sync.update, default=default), fn, timeout)
+
+    def __repr__(self) -> str:
+        return f"<coord.aio.Register {self.name!r}>"

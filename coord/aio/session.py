@@ -1,0 +1,46 @@
+"""A coordinator's session for asyncio."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from coord.aio.bridge import Bridge
+from coord.api import session
+from coord.system.event_loops import running_event_loop
+
+
+class Session(session.Session):
+    """Like `coord.Session`; nothing is awaited. Until a lazy handle or a forked child has started, the state is
+    SUSPENDED, and reading `id` blocks for the start: await `Coordinator.wait_ready` first."""
+
+    def __init__(self, bridge: Bridge) -> None:
+        super().__init__(bridge.caller)
+        self._bridge = bridge
+
+    @property
+    def state(self) -> str:
+        """One of the four states."""
+        return self.SUSPENDED if self._deferred(self._bridge.caller.running_loop) else super().state
+
+    def remaining(self) -> float:
+        """Return the seconds for which no other session can be granted what this one holds."""
+        return 0.0 if self._deferred(self._bridge.caller.running_loop) else super().remaining()
+
+    def on_change(self, fn: Callable[[str], object]) -> Callable[[str], object]:
+        """Call `fn(state)` after each change, in order, and return `fn`. It may be a coroutine function."""
+        self._bridge.sync.session.on_change(self._bridge.callbacks.queued(fn, "on_change"))
+        return fn
+
+    def beat(self, within: float | None = None) -> None:
+        """Report that the application works, and will report again within `within` seconds."""
+        beat = partial(self._bridge.sync.session.beat, within)
+        if not self._deferred(beat):
+            beat()
+
+    def _deferred(self, first_use: Callable[[], object]) -> bool:
+        """If `first_use` would block an event loop to start the coordinator, run it on a thread and return True."""
+        deferred = self._bridge.is_deferred and running_event_loop() is not None
+        if deferred:
+            self._bridge.submit(first_use)
+        return deferred

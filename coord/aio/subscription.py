@@ -1,0 +1,98 @@
+"""The lifecycle that async watches and observations share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from concurrent.futures import Future
+from typing import Any, Generic, Protocol, TypeVar
+
+from coord.aio.bridge import Bridge
+from coord.system.event_loops import outcome_of, running_event_loop
+from coord.system.logs import Log
+
+_log = Log("coord.config")
+
+
+class Closable(Protocol):
+    @property
+    def closed(self) -> bool: ...
+
+    def close(self) -> None: ...
+
+
+C = TypeVar("C", bound=Closable)
+SubscriptionT = TypeVar("SubscriptionT", bound="Subscription")
+
+
+class Feed(Generic[C]):
+    """Opens a synchronous watch or observation, which may block, and closes it. `close` may come first."""
+
+    def __init__(self, bridge: Bridge, open: Callable[[], C], on_close: Callable[[], None] | None = None) -> None:
+        self._bridge, self._open, self._on_close = bridge, open, on_close
+        self._opening: Future[C] | None = None
+        self.source: C | None = None
+        self.closed = False
+
+    def start(self) -> None:
+        """Open it for a callback. Without a running event loop, block and raise errors; else log them."""
+        if running_event_loop() is None:
+            self._open_now()
+        else:
+            self._begin().add_done_callback(_log_failure)
+
+    async def opened(self) -> C:
+        return self.source if self.source is not None else await outcome_of(self._begin())
+
+    def close(self) -> None:
+        self.closed = True
+        if self.source is not None:
+            self.source.close()
+        if self._on_close is not None:
+            self._on_close()
+
+    def _begin(self) -> Future[C]:
+        if self._opening is None:
+            self._opening = self._bridge.submit(self._open_now)
+        return self._opening
+
+    def _open_now(self) -> C:
+        source = self.source = self._open()
+        if self.closed:
+            source.close()
+        return source
+
+
+def _log_failure(opening: Future[Any]) -> None:
+    if (error := opening.exception()) is not None:
+        _log.error("A watch or observation could not be opened, so its callback will not be called: %s", error)
+
+
+class Subscription:
+    """A watch or an observation. `await` it, or enter it with `async with`, to wait until it is open; both raise the
+    error if it cannot be opened. The end of the `async with` block closes it."""
+
+    def __init__(self, feed: Feed[Any]) -> None:
+        self._feed = feed
+
+    @property
+    def closed(self) -> bool:
+        feed = self._feed
+        return feed.closed or (feed.source is not None and feed.source.closed)
+
+    def close(self) -> None:
+        """End it, and every `async for` over it. Idempotent; never blocks."""
+        self._feed.close()
+
+    def __await__(self: SubscriptionT) -> Generator[Any, None, SubscriptionT]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self: SubscriptionT) -> SubscriptionT:
+        try:
+            await self._feed.opened()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        self.close()

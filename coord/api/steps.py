@@ -1,0 +1,142 @@
+"""The steps of a write and of a linearizable read, which threads and asyncio tasks share.
+
+A procedure that waits is a generator. It yields a `Step`, and receives whether the answer came in time; or it yields a
+function that may block, and receives its result. `run` drives it on a thread, and `coord.aio.bridge` in a task. A
+driver that is interrupted closes the generator, which then withdraws its request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Generic, Protocol, TypeVar
+
+from coord.engine.loop import Loop
+from coord.engine.proposals import EXPIRED, WITHDRAWN, Maker, Proposal
+from coord.engine.reads import Read
+from coord.engine.view import View
+from coord.errors import CoordError
+from coord.machine.replies import DENIED, intent_in
+from coord.system.threads import fresh
+
+T = TypeVar("T")
+
+
+class Told(Protocol):
+    """A waiter, for a thread or for a task: `done` gives it the answer."""
+
+    answer: Any
+
+    def done(self, answer: Any) -> None: ...
+
+
+W = TypeVar("W", bound=Told)
+
+
+@dataclass(slots=True)
+class Step(Generic[W]):
+    """An instruction to wait until `told` has its answer, for at most `seconds`."""
+
+    told: W
+    seconds: float
+
+
+Steps = Generator[Any, Any, T]
+#: Sends a write from the calling thread, and returns the reply; None if the loop has taken the write over.
+InlineCall = Callable[[Loop, Proposal, float], Any]
+
+
+class Sender(Protocol):
+    """The part of `coord.api.caller.Caller` that these steps use."""
+
+    view: View
+
+    def deadline(self, loop: Loop, timeout: float | None) -> float: ...
+    def read_deadline(self, loop: Loop, timeout: float | None) -> float: ...
+    def require_time(self, timeout: float | None) -> None: ...
+    def await_session(self, deadline: float) -> None: ...
+    def no_answer(self, unsent: bool, timeout: float | None) -> CoordError: ...
+    def queue_full(self) -> CoordError: ...
+
+
+def run(steps: Steps[T]) -> T:
+    """Take the steps in this thread, and return their result."""
+    try:
+        step = next(steps)
+        while True:
+            step = steps.send(step.told.wait(step.seconds) if type(step) is Step else step())
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    except BaseException:
+        steps.close()
+        raise
+
+
+def write(
+    caller: Sender,
+    loop: Loop,
+    maker: Maker,
+    arguments: tuple[Any, ...],
+    timeout: float | None,
+    new_waiter: Callable[[], Told],
+    inline: InlineCall | None = None,
+    retry: bool = True,
+) -> Steps[Any]:
+    """Send a command, and return the state machine's reply. Unavailable: the command certainly never takes effect.
+    OutcomeUnknown: it was sent, and no answer came in time.
+
+    retry: while undecided transactions hold the command's keys, wait for their decision and send it again.
+    """
+    deadline = caller.deadline(loop, timeout)
+    caller.require_time(timeout)
+    begin = loop.propose if inline is None else loop.begin
+    while True:
+        if not loop.engine.own.is_open:
+            yield partial(caller.await_session, deadline)
+            if loop.clock() >= deadline:
+                raise caller.no_answer(True, timeout)
+        waiter = new_waiter()
+        proposal = begin(maker, arguments, waiter.done, 0.0)
+        if proposal is None:
+            # This one expires by itself, because a task that is cancelled meanwhile cannot withdraw it.
+            proposal = yield lambda: loop.propose(maker, arguments, waiter.done, deadline - loop.clock(), deadline)  # noqa: B023
+            if proposal is None:
+                raise caller.queue_full()
+            begin, inline = loop.propose, None
+        try:
+            reply = None if inline is None else inline(loop, proposal, deadline)
+            answered = reply is not None or (yield Step(waiter, deadline - loop.clock()))
+        except BaseException:
+            loop.give_up(proposal)
+            raise
+        if reply is None:
+            unsent = not answered and loop.give_up(proposal)
+            reply = waiter.answer  # it may have come just after the timeout
+            if reply is None or reply is EXPIRED or reply is WITHDRAWN:
+                raise caller.no_answer(unsent or reply is WITHDRAWN, timeout)
+            if isinstance(reply, CoordError):
+                raise fresh(reply)
+        if not retry or reply[0] != DENIED:
+            return reply
+        if not (yield partial(caller.view.await_decision, intent_in(reply), deadline)) or loop.clock() >= deadline:
+            return reply
+
+
+def confirm_reads(caller: Sender, loop: Loop, timeout: float | None, new_waiter: Callable[[], Told]) -> Steps[None]:
+    """Wait until the local state includes every write that the group had committed when this was called."""
+    if loop.clock() < loop.engine.reads_until:
+        return
+    deadline = caller.read_deadline(loop, timeout)
+    waiter = new_waiter()
+    read = Read(waiter.done)
+    loop.read(read)
+    try:
+        answered = yield Step(waiter, deadline - loop.clock())
+    finally:
+        read.abandoned = True
+    if not answered:
+        raise caller.no_answer(True, timeout)
+    if waiter.answer is not None:
+        raise fresh(waiter.answer)

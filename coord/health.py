@@ -81,6 +81,9 @@ class Health(ABC):
         """The loop, if there is one: `Caller.running_loop` would start a coordinator that waits for its first use."""
         loop = self._caller.loop
         if loop is None:
+            if self._caller.starter is not None:
+                # A forked worker may get no requests, and so make no calls, until it is ready.
+                self._caller.starter.attach_soon()
             raise Unavailable(f"{self._caller.name!r} is not started")
         loop.check()
         return loop

@@ -13,7 +13,7 @@ from coord.options import Options
 from coord.peer_list import DnsName
 from coord.runtime.member import MemberBackend
 from coord.runtime.member_config import ALONE, MemberConfig
-from coord.runtime.shared import SharedBackend, Starter
+from coord.runtime.shared import SharedBackend
 from coord.security.keys import Keys
 from coord.system import shutdown
 from coord.system.callbacks import check_sync
@@ -100,12 +100,10 @@ class Node(Coordinator):
             seeds=seeds,
             leave_on_stop=leave_on_stop,
         )
-        identity = name or ALONE, group, config.options, self.status
+        super().__init__(Caller(name or ALONE, group, config.options, self.status))
         if mode == "thread" and (data_dir is None or not instead_of_threads()):
-            super().__init__(Caller(*identity))
             self._backend = MemberBackend(self, config, healthcheck)
         else:
-            super().__init__(Starter(*identity))
             # The cache of the whole map keeps plain reads local, as they are on a member.
             self._backend = shared = SharedBackend(self, config, mode=mode, healthcheck=healthcheck, cache=[""])
             shared.take_name_of_member()

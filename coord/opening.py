@@ -6,13 +6,15 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal
 
+from coord.api.caller import Caller
 from coord.api.coordinator import Coordinator
 from coord.client import Client
+from coord.errors import ConfigurationError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Unset
 from coord.options import Options
 from coord.peer_list import DnsName
 from coord.runtime.member_config import ALONE, MemberConfig
-from coord.runtime.shared import SharedBackend, Starter
+from coord.runtime.shared import SharedBackend
 from coord.security.keys import Keys
 from coord.system import shutdown
 from coord.system.callbacks import check_sync
@@ -59,11 +61,16 @@ def open(
     name, peers, registry, metrics: for the member, in whichever process runs it. process: the name by which others see
         this process; None: `NAME-PID`. A forked child has its number behind it.
     healthcheck: as for `coord.Node`; it guards what this process holds. cache, timeout: as for `coord.connect`.
-    on_fork: what happens in a forked child. "raise": every call raises ForkedError. "attach": the child attaches at its
-        first use, as one process more. The parent keeps its locks, and the child stands for the same elections.
+    on_fork: what happens in a forked child. "raise": every call raises ForkedError. "attach": the child attaches with
+        its own session. Watches, callbacks, candidates and party memberships continue there; locks stay with the
+        parent. The child attaches at its first use, or after a second if it has such work and is not a child of
+        `multiprocessing` or `subprocess`.
     mode, stop_on_sigterm: as for `coord.Node`; "auto": "thread", and "process" once threads there compute for 10 s.
     lazy: start at the first use, which then raises the errors of the start. For modules that processes import even if
         they never use the group. To volunteer for an election does not count as a use.
+
+    `start()` does nothing on a running handle. After `stop()`, `start()` or a `with` statement starts it again, with a
+    new session. Decorators and handles keep working then; watches and party memberships have ended.
 
     Raises the errors of a `Node`; Unavailable if no process of this host serves the member within `timeout` seconds.
     """
@@ -117,13 +124,14 @@ class Opened(Client):
             check_sync(healthcheck, "healthcheck")
         config = MemberConfig(name=plain(name), group=plain(group), options=options or Options(), **member)
         shutdown.exit_on_sigterm(stop_on_sigterm)
-        Coordinator.__init__(self, Starter("", config.group, config.options, self.status))
+        if on_fork not in ("raise", "attach"):
+            raise ConfigurationError(f'on_fork={on_fork!r}: expected "raise" or "attach"')
+        Coordinator.__init__(self, Caller("", config.group, config.options, self.status))
         self._backend = backend = SharedBackend(
-            self, config, mode=mode, healthcheck=healthcheck, cache=cache, on_fork=on_fork, process=plain(process)
+            self, config, mode=mode, healthcheck=healthcheck, cache=cache, process=plain(process)
         )
         self._config = backend.config
-        if lazy:
-            backend.start_later()
+        backend.make_restartable(lazy=lazy, attach=on_fork == "attach")
 
     def __repr__(self) -> str:
         return f"coord.open({self._config.name or ALONE!r}, data_dir={self._config.data_dir!r}, group={self.group!r})"

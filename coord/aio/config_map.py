@@ -15,6 +15,7 @@ from coord.api import config_writes as writes
 from coord.api import steps
 from coord.api.config_writes import Entry
 from coord.api.local_view import LocalView
+from coord.api.watching import open_watch
 from coord.engine.proposals import Maker
 from coord.engine.watches import Event
 from coord.errors import CoordError
@@ -180,9 +181,7 @@ class ConfigMap:
         functions."""
         if on_end is not None and prefix:
             commands.check_key(prefix)
-        begin = partial(
-            maps.open_watch, self._bridge.caller, prefix, from_revision, initial, conflate, None, exact=exact
-        )
+        begin = partial(open_watch, self._bridge.caller, prefix, from_revision, initial, conflate, None, exact=exact)
         return Watch(begin, self._bridge, timeout=timeout, callback=callback, on_end=on_end)
 
     # -- internal

@@ -8,8 +8,10 @@ from __future__ import annotations
 import itertools
 import os
 import threading
+from collections import deque
 from collections.abc import Callable, Mapping, MutableSet
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Literal, NoReturn, Protocol
 
@@ -35,6 +37,31 @@ class Completable(Protocol):
 
     def set_result(self, result: Any, /) -> None: ...
     def set_exception(self, exception: BaseException, /) -> None: ...
+
+
+class Registration(Protocol):
+    """A handle or callback with state that belongs to one run of a coordinator. A `coord.open` handle has a new run in
+    each forked child and after each restart."""
+
+    def _carry_over(self, forked: bool) -> None:
+        """Drop the state of the previous run, and pass whatever continues to `Caller.when_started`.
+
+        forked: this is the fork hook of a child, where the locks of other threads may be held forever. The method must
+            not block or call the application then. False: the coordinator was stopped.
+        """
+
+
+class Starter(Protocol):
+    """Starts a coordinator that can run more than once: see `coord.api.lifecycle`."""
+
+    def start_if_waiting(self) -> None:
+        """Start the coordinator if it waits for its first use. ClosedError if it was stopped instead."""
+
+    def attach_soon(self) -> None:
+        """In a forked child that has not attached yet, attach in the background. Never blocks."""
+
+    def continue_in_child(self) -> None:
+        """Prepare the run of a forked child, if the child is to have one. Called by the fork hook."""
 
 
 class Jobs:
@@ -68,19 +95,35 @@ class Caller:
         #: Features that the backend lacks, each with the message of its error.
         self.unsupported: Mapping[Feature, str] = {}
         self.rename(name, owner if owner is not None else name)
-        self._at_each_start: list[Callable[[Loop], None]] = []
-        self.reset()
+        self.starter: Starter | None = None
+        #: The next use starts the coordinator, or waits for the thread that is starting it.
+        self.waits = False
+        self._registrations: forks.Living[Registration] = forks.Living()
+        self._kept: set[Registration] = set()
+        self._reset()
 
     def rename(self, name: str, owner: str) -> None:
         """Change its name, and the name of its sessions' owner. Only before the start."""
         self.name, self.owner = name, owner
 
-    def reset(self) -> None:
-        """Begin anew in this process: not started, and holding nothing."""
+    def register(self, registration: Registration, *, keep: bool = False) -> None:
+        """Have `registration` carried over into each later run. It is referenced weakly unless `keep` is set."""
+        self._registrations.add(registration)
+        if keep:
+            self._kept.add(registration)
+
+    def renew(self, forked: bool) -> None:
+        """Prepare a new run in this process, not started and holding nothing, and carry the registrations over."""
+        registrations = self._registrations.all()
+        self._reset()
+        for registration in registrations:
+            registration._carry_over(forked)
+
+    def _reset(self) -> None:
         self.pid = os.getpid()
         self.loop: Loop | None = None
-        #: Functions to call once there is a loop.
-        self._waiting_for_start = list(self._at_each_start)
+        #: Functions to call once there is a loop, each with its `activity`.
+        self._waiting_for_start: deque[tuple[Callable[[Loop], None], str]] = deque()
         #: Handles that stand for election, or lead, by the election's name.
         self.elections: dict[str, list[Any]] = {}
         #: Shared by the recipes of one coordinator: its memberships in parties, by key, and the numbers for its seats.
@@ -91,23 +134,37 @@ class Caller:
         self.jobs = Jobs()
         #: See `coord.api.transactions.ledger`.
         self.ledgers: dict[Loop, Any] = {}
-        #: The `with` blocks of locks that each thread is in: see `coord.api.hold.blocks_inside`.
-        self.inside = threading.local()
 
-    def when_started(self, act: Callable[[Loop], None]) -> None:
-        """Call `act` with the loop: now, or once the coordinator is started."""
-        if self.loop is None:
-            self._waiting_for_start.append(act)
-        else:
+    def when_started(self, act: Callable[[Loop], None], activity: str = "") -> None:
+        """Call `act` with the loop: now, or once the coordinator is started. Does not block.
+
+        activity: names the work, such as "election 'leader'", if it must run even when the application makes no calls.
+            A forked child attaches in the background for such work.
+        """
+        if self.loop is not None and not self.waits:
             act(self.running_loop())
+            return
+        self._waiting_for_start.append((act, activity))
+        if self.loop is not None and not self.waits:
+            self.started()  # another thread has started it meanwhile
+        elif self.starter is not None:
+            self.starter.attach_soon()
 
-    def at_each_start(self, act: Callable[[Loop], None]) -> None:
-        """As `when_started`, and again whenever the coordinator is started in a forked child."""
-        self._at_each_start.append(act)
-        self.when_started(act)
+    def activities(self) -> list[str]:
+        """Return the activities that wait for the start: see `when_started`."""
+        return sorted({activity for _, activity in self._waiting_for_start.copy() if activity})
+
+    def at_each_start(self, act: Callable[[Loop], None], activity: str = "") -> None:
+        """Like `when_started`, and call `act` again after each restart and in each forked child."""
+        self.when_started(act, activity)
+        self.register(_AtEachStart(self, act, activity), keep=True)
 
     def start_if_waiting(self) -> None:
         """Start a coordinator that waits for its first use."""
+        if os.getpid() != self.pid:
+            forks.catch_up()
+        if self.starter is not None:
+            self.starter.start_if_waiting()
 
     def outlive(self) -> None:
         """The session has something that is to last, though nobody may refer to this coordinator any more."""
@@ -115,16 +172,18 @@ class Caller:
 
     def started(self) -> None:
         """Do what has waited for the start. Called once the loop runs."""
+        self.waits = False
         loop = self.running_loop()
-        waiting, self._waiting_for_start = self._waiting_for_start, []
-        for act in waiting:
-            act(loop)
+        while self._waiting_for_start:
+            with suppress(IndexError):  # another thread has taken the last one
+                self._waiting_for_start.popleft()[0](loop)
 
     def running_loop(self) -> Loop:
         """The loop; ForkedError or ClosedError if there is none to ask."""
-        if os.getpid() != self.pid:
-            forks.catch_up()
-            raise self._forked()
+        if self.waits or self.loop is None or os.getpid() != self.pid:
+            self.start_if_waiting()
+            if os.getpid() != self.pid:
+                raise self._forked()
         if self.loop is None:
             raise ClosedError(f"{self.name!r} is not started; call start(), or use it in a with statement")
         return self.loop
@@ -135,12 +194,14 @@ class Caller:
             "or Hold.sequencer on, and make a coordinator of its own in the other process"
         )
 
-    def let_go_in_child(self) -> None:
+    def _let_go_in_child(self) -> None:
         """Let go of the loop in a forked child, which has no background thread, but all descriptors: the port must not
         stay taken after the parent's end. `loop.check` then raises ForkedError, too."""
         loop = self.loop
         if loop is not None:
             loop.disown(self._forked())
+        if self.starter is not None:
+            self.starter.continue_in_child()
 
     def _forked(self) -> ForkedError:
         return ForkedError(
@@ -193,9 +254,9 @@ class Caller:
     def config(self) -> Reader:
         """The config map, for plain reads."""
         # Without `running_loop`, which asks the system for the process's number: that takes longer than the read
-        # itself. In a forked child `check` raises ForkedError.
-        loop = self.loop or self.running_loop()
-        loop.check()
+        # itself. In a forked child `check` raises ForkedError. A `starter` may have to run first.
+        loop = self.loop if self.starter is None else None
+        (loop or self.running_loop()).check()
         return self.view.config
 
     def config_as_of(
@@ -353,6 +414,16 @@ class _Completion:
             self.future.set_exception(error)
         else:
             self.future.set_result(result)
+
+
+@dataclass(eq=False)
+class _AtEachStart:
+    caller: Caller
+    act: Callable[[Loop], None]
+    activity: str
+
+    def _carry_over(self, forked: bool) -> None:
+        self.caller.when_started(self.act, self.activity)
 
 
 class HandleMaker(Protocol):

@@ -9,11 +9,8 @@ What must not live here: what a command does (`coord.machine`), sending it (`coo
 
 from __future__ import annotations
 
-import weakref
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from concurrent.futures import Future
-from contextlib import suppress
-from functools import partial
 from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -30,7 +27,8 @@ from coord.api.config_writes import (
 )
 from coord.api.hold import give_up, requirement
 from coord.api.lock import Lock
-from coord.engine.watches import Event, Watch, deliver_soon
+from coord.api.watching import watch_keys
+from coord.engine.watches import Event, Watch
 from coord.errors import (
     Conflict,
     CoordError,
@@ -38,7 +36,6 @@ from coord.errors import (
 )
 from coord.machine import commands
 from coord.machine.config_store import STRIDE, ConfigStore
-from coord.machine.records import Change
 from coord.machine.values import Value, decode_value, encode_value
 from coord.system.callbacks import check_result, check_sync
 from coord.system.interpreter import breathe
@@ -46,7 +43,6 @@ from coord.system.logs import blocking_logger
 
 if TYPE_CHECKING:
     from coord.api.hold import Hold
-    from coord.engine.view import View
 
 _log = blocking_logger("coord.config")
 
@@ -378,24 +374,17 @@ class ConfigMap(MutableMapping[str, Any]):
         callbacks, after the last `callback`: with None after `close`, or once nobody keeps a watch that has no
         `callback`; else with the reason, such as `Compacted` or `ClosedError`. It is not called if this call raises.
         """
-        if on_end is not None and not callable(on_end):
-            raise TypeError(f"on_end={on_end!r}: expected a function of one argument, or None")
-        if on_end is not None and prefix:
-            commands.check_key(prefix)  # a client does not subscribe to what cannot be a key, so that would never end
-        dispatcher = self._caller.running_loop().dispatcher
-        notify = None if callback is None else lambda watch: deliver_soon(dispatcher, watch, callback)
-        watch = open_watch(self._caller, prefix, from_revision, initial, conflate, timeout, notify, exact)
-        if on_end is not None:
-            untold = [on_end]
-
-            def tell(error: CoordError | None) -> None:
-                with suppress(IndexError):
-                    dispatcher.run(partial(untold.pop(), error))
-
-            watch.when_over(tell)
-            # Without a callback it also ends by being dropped, as when a `for` over it is left.
-            weakref.finalize(watch, tell, None).atexit = False
-        return watch
+        return watch_keys(
+            self._caller,
+            prefix,
+            from_revision=from_revision,
+            initial=initial,
+            conflate=conflate,
+            timeout=timeout,
+            callback=callback,
+            exact=exact,
+            on_end=on_end,
+        )
 
     # -- within
 
@@ -446,41 +435,6 @@ class ConfigMap(MutableMapping[str, Any]):
 
     def _was_there(self, reply: Any) -> bool:
         return bool(outcome(reply, self._caller.view.config)[2])
-
-
-def open_watch(
-    caller: Caller,
-    prefix: str,
-    from_revision: int | None,
-    initial: bool,
-    conflate: bool,
-    timeout: float | None,
-    notify: Callable[[Watch], None] | None,
-    exact: bool = False,
-) -> Watch:
-    """notify: called when there are events to take, once until all are taken; on any thread; must not block."""
-    loop = caller.running_loop()
-    if from_revision is not None and (type(from_revision) is not int or from_revision < 1):
-        raise ValueError(f"from_revision={from_revision!r}: expected a revision, 1 or more")
-    if exact:
-        commands.check_key(prefix)
-    watch = Watch(
-        prefix,
-        exact=exact,
-        conflate=conflate,
-        timeout=timeout,
-        decode=partial(_event, caller.view),
-        notify=None if notify is None else lambda: notify(watch),
-        on_close=caller.view.unwatch,
-        wait_for=loop.wait_for,
-    )
-    try:
-        caller.view.watch(watch, from_revision, initial)
-    except BaseException:
-        # It may still begin later, with nobody to read it.
-        watch.close()
-        raise
-    return watch
 
 
 def prepare_put(
@@ -584,10 +538,3 @@ def changes_of(transaction: Transaction) -> tuple[Any, ...]:
     transaction._check_open()
     transaction._done = True
     return tuple(transaction._compares), tuple(transaction._operations.values())
-
-
-def _event(view: View, change: Change) -> Event:
-    # Whoever gets the event may read the key next, and a client's cache hears of the change apart from the watch.
-    view.saw(change.revision)
-    value = None if change.record is None else decode_value(change.record.value)
-    return Event(change.kind, change.key, value, change.revision)

@@ -91,7 +91,8 @@ class Coordinator:
 
         A `Client` attaches to a member. Its Unavailable lists the addresses tried and why each one failed. Raises
         IdentityError if the members belong to another group, and AuthenticationError if either side rejects the other's
-        key. The client of `coord.open` also raises the errors of a `Node`.
+        key. The client of `coord.open` also raises the errors of a `Node`. Only that client can be started again after
+        `stop`, and ignores this call while it is running.
         """
         backend_of(self).start(_bounded(timeout))
         return self
@@ -106,7 +107,7 @@ class Coordinator:
         backend_of(self).stop(_bounded(timeout))
 
     def __enter__(self: CoordinatorT) -> CoordinatorT:
-        if self._caller.loop is None:
+        if self._caller.loop is None or self._caller.starter is not None:
             self.start()
         self._caller.running_loop().check()
         return self

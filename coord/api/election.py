@@ -10,7 +10,7 @@ gives its users (`coord.api.leadership`).
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
@@ -104,6 +104,11 @@ class Election(Candidate):
         )
         #: A thread is in `run` or `lead`.
         self._occupied = False
+        #: The coordinator has closed this candidate because it stops. A restart opens it again.
+        self._halted = False
+        #: It stands again after each restart of the coordinator.
+        self._lasting = False
+        self._caller.register(self)
 
     # ----------------------------------------------------------------------------------------------------------------
     # Hooks.
@@ -136,17 +141,19 @@ class Election(Candidate):
     # Standing for election.
 
     def volunteer(self) -> None:
-        """Stand for election until `resign` or `close`; if the coordinator is not started yet, from its start on.
-        Harmless to repeat. Does not block; ClosedError after `close`."""
+        """Stand for election until `resign` or `close`; if the coordinator is not started yet, from its start on, and
+        again after each restart. Idempotent. Does not block; ClosedError after `close`."""
         if self._caller.loop is not None:
             self._caller.running_loop().check()
         with self._condition:
             self._check_open()
             self._volunteered = True
+            if self._caller.loop is None:
+                self._make_lasting()
             if self._wanted:
                 return
             self._want()
-        self._caller.when_started(self._attach)
+        self._caller.when_started(self._attach, f"election {self.name!r}")
 
     def resign(self, to: str | None = None) -> bool:
         """Stop leading, and do not stand again until `volunteer` is called. `to`: the member whose candidate is to lead
@@ -158,11 +165,12 @@ class Election(Candidate):
         """
         if to is not None:
             to = check_name(to, "member", OWNER_BYTES_MAX)
+        self._lasting = False
         return self._give_up(RESIGNED, to or "", self._stop_timeout)
 
     def close(self) -> bool:
         """Resign for good; otherwise as `resign`. Idempotent. `run` then returns, but not before its function."""
-        self._closed = True
+        self._closed, self._lasting = True, False
         return self._give_up(CLOSED, "", self._stop_timeout)
 
     def run(self, fn: Callable[..., T], *args: Any, **kwargs: Any) -> T | None:
@@ -235,14 +243,11 @@ class Election(Candidate):
         """Observe who leads: first the present `Leader`, or None if nobody leads, then each change. Iterate over the
         result, or give a `callback`, which is called on the thread for callbacks. `close()` ends it. This process need
         not stand for election."""
-        loop = self._caller.running_loop()
-        loop.check()
-        return Observation(loop, self._caller.view, ELECTION + self.name, callback)
+        return Observation(self._caller, ELECTION + self.name, callback)
 
     def __repr__(self) -> str:
-        state = (
-            "leads" if self.is_leader else "closed" if self._closed else "stands" if self._wanted else "does not stand"
-        )
+        closed = self._closed or self._halted
+        state = "leads" if self.is_leader else "closed" if closed else "stands" if self._wanted else "does not stand"
         return f"<coord.Election {self.name!r} of {self._caller.name!r}, {state}>"
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -255,8 +260,12 @@ class Election(Candidate):
             return None
         return term.leadership
 
+    def _make_lasting(self) -> None:
+        self._lasting = True
+        self._caller.register(self, keep=True)
+
     def _check_open(self) -> None:
-        if self._closed:
+        if self._closed or self._halted:
             raise ClosedError(f"election {self.name!r}: this candidate was closed; make another")
 
     def _occupy(self) -> Loop:
@@ -357,10 +366,19 @@ class Election(Candidate):
             term.body = None
         loop.post(partial(self._decide, self._task_done, term))
 
-    def _begin_again(self) -> None:
-        """Make this candidate anew in a forked child, where its coordinator begins again. If it stood or led in the
-        parent, it stands here as well; not for `run` and `lead`, whose threads are the parent's."""
-        stands = self._wanted and not self._occupied
+    def _carry_over(self, forked: bool) -> None:
+        """A candidate that stood or led in the parent stands in a forked child too, except for `run` and `lead`, which
+        are the parent's calls. After a restart, only a lasting candidate stands."""
+        stands = self._wanted and not self._occupied if forked else self._lasting
+        if forked:
+            self._forget_parent()
+        self._wanted = self._halted = False
+        if stands:
+            self._want()
+            self._caller.when_started(self._attach, f"election {self.name!r}")
+
+    def _forget_parent(self) -> None:
+        closed, volunteered = self._closed, self._volunteered
         hooks = self._elected_hooks, self._revoked_hooks, self._jeopardy_hooks
         Candidate.__init__(
             self,
@@ -374,12 +392,10 @@ class Election(Candidate):
             ttl=self._ttl,
         )
         self._elected_hooks, self._revoked_hooks, self._jeopardy_hooks = hooks
-        self._occupied = False
-        if stands:
-            self.volunteer()
+        self._closed, self._volunteered, self._occupied = closed, volunteered, False
 
     def _begin_close(self) -> Term | None:
-        self._closed = True
+        self._halted = True
         return self._renounce_all(CLOSED, "")[1]
 
     def _has_stopped(self, term: Term | None, patience: float) -> bool:
@@ -458,6 +474,7 @@ def on_leader(caller: Caller, fn: Callable[..., T]) -> Callable[..., T]:
     election = handles[0] if handles else _Shared(caller, ON_LEADER)
     election.on_elected(fn)
     election.volunteer()
+    election._make_lasting()
     return fn
 
 
@@ -481,10 +498,3 @@ def close_all(caller: Caller, timeout: float) -> bool:
     for election, term in closing:
         stopped &= election._has_stopped(term, deadline - loop.clock())
     return stopped
-
-
-def stand_again(elections: Iterable[Election]) -> None:
-    """In a forked child, whose coordinator begins anew: let the candidates that stood or led in the parent stand here
-    as well, once the coordinator is started."""
-    for election in elections:
-        election._begin_again()

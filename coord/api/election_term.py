@@ -141,8 +141,20 @@ class Candidate:
                 handles.append(self)
 
     def _attach(self, loop: Loop) -> None:
+        if self._loop not in (None, loop) and not self._leave_old_loop():
+            loop.later(_REFUSED_SECONDS, partial(self._attach, loop))
+            return
         self._loop = loop
         loop.post(partial(self._decide, self._advance))
+
+    def _leave_old_loop(self) -> bool:
+        """After a restart, drop the state of the previous run. Return False if the work of its last term still runs."""
+        with self._condition:
+            if self._term is not None:
+                return False
+            self._error = self._refusal = None
+            self._cooling, self._executors = False, {}
+            return True
 
     def _wait_for(self, loop: Loop, condition: Callable[[], bool], seconds: float) -> bool:
         with self._condition:

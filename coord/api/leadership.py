@@ -17,8 +17,10 @@ from typing import TYPE_CHECKING, Any
 
 from coord.api.hold import Hold
 from coord.errors import (
+    ClosedError,
     ConfigurationError,
     CoordError,
+    ForkedError,
     LeadershipLost,
     NotHeld,
     OutcomeUnknown,
@@ -28,6 +30,7 @@ from coord.errors import (
 from coord.machine import replies
 from coord.machine.commands import LOCK_VALUE_BYTES_MAX
 from coord.machine.values import decode_value, encode_value
+from coord.system.callbacks import check_ignored, check_sync
 from coord.system.logs import Log
 from coord.system.threads import Bell, fresh
 
@@ -41,6 +44,8 @@ _log = Log("coord.locks")
 
 #: Why a leadership ended, besides the reasons of any hold: its lease ran out, though its session may come back.
 SUSPENDED = "suspended"
+#: An observation has not reported a leader yet.
+_UNKNOWN = "unknown"
 
 
 @dataclass(slots=True, frozen=True)
@@ -161,22 +166,27 @@ class Observation:
     stopped the member.
     """
 
-    def __init__(self, loop: Loop, view: View, lock: str, callback: Callable[[Leader | None], object] | None) -> None:
-        self._loop = loop
-        self._callback = callback
+    def __init__(self, caller: Caller, lock: str, callback: Callable[[Leader | None], object] | None) -> None:
+        if callback is not None:
+            check_sync(callback, "observe(callback=...)")
+        loop = caller.running_loop()
+        loop.check()
+        self._caller, self._lock, self._callback = caller, lock, callback
         #: No lock guards what follows: see `Bell`.
         self._bell = Bell()
         #: The newest report, until it is read; and the last one, without its age.
         self._news: deque[Sighting | None] = deque(maxlen=1)
-        self._known: tuple[str, int, bytes] | str | None = "nothing yet"
-        #: A task that calls the callback is on its way.
+        self._known: tuple[str, int, bytes] | str | None = _UNKNOWN
+        #: A task that calls the callback is pending or running.
         self._notified = False
+        #: The thread that runs the callback now, or 0.
+        self._calling = 0
         self._error: CoordError | None = None
         self._closed = False
-        # Without a callback only its iterator needs this observation, so the feed does not keep it alive.
-        self._feed = feed = _Feed(view, lock, (lambda: self) if callback is not None else weakref.ref(self))
-        weakref.finalize(self, _end_feed, loop, feed).atexit = False
-        loop.post(self._feed.begin)
+        #: None in a forked child, until it has attached.
+        self._feed: _Feed | None = None
+        self._begin(loop)
+        caller.register(self)
 
     def __iter__(self) -> Observation:
         return self
@@ -185,7 +195,9 @@ class Observation:
         if self._callback is not None:
             raise TypeError("this observation has a callback, which is given the news; there is none to iterate")
         while True:
-            self._loop.wait_for(self._bell, self._is_over_or_new, None)
+            if not self._is_over_or_new():
+                # In a forked child, `running_loop` attaches or raises ForkedError.
+                self._caller.running_loop().wait_for(self._bell, self._is_over_or_new, None)
             if self._closed:
                 raise StopIteration
             with suppress(IndexError):  # another thread may have read it
@@ -205,13 +217,43 @@ class Observation:
         """End the observation. Idempotent; never blocks."""
         self._closed = True
         self._bell.ring()
-        self._loop.post(self._feed.end)
+        if self._feed is not None:
+            _end_feed(self._loop, self._feed)
 
     @property
     def closed(self) -> bool:
         return self._closed
 
     # -- within
+
+    def _begin(self, loop: Loop) -> None:
+        if self._closed:
+            return
+        # Without a callback only its iterator needs this observation, so the feed does not keep it alive.
+        find = weakref.ref(self) if self._callback is None else lambda: self
+        feed = _Feed(self._caller.view, self._lock, find)
+        self._loop, self._feed = loop, feed
+        weakref.finalize(self, _end_feed, loop, feed).atexit = False
+        loop.post(feed.begin)
+
+    def _carry_over(self, forked: bool) -> None:
+        if self._closed or self._error is not None:
+            return
+        if not forked:
+            self._end(ClosedError(f"{self._caller.name!r} has been stopped."))
+            return
+        if self._feed is not None:
+            self._feed.detach()
+            self._feed = None
+        if self._calling == threading.get_ident():
+            # Otherwise the callback would fork again in this child, and in each of its children.
+            self._end(ForkedError("An observation does not continue in a child that its own callback has forked."))
+            return
+        if self._notified or self._news:
+            # The reader has not finished the last report, so it gets the present leader.
+            self._news.clear()
+            self._known, self._notified, self._calling = _UNKNOWN, False, 0
+        self._caller.when_started(self._begin, "" if self._callback is None else f"the observer of {self._lock!r}")
 
     def _is_over_or_new(self) -> bool:
         return bool(self._news) or self._closed or self._error is not None
@@ -243,13 +285,17 @@ class Observation:
                 self._notified = False
                 if not self._news:
                     return
+                self._notified = True
                 continue
             try:
-                self._callback(read(sighting))
+                self._calling = threading.get_ident()
+                check_ignored(self._callback(read(sighting)), "observe(callback=...)")
             except KeyboardInterrupt:
                 raise
             except BaseException:
                 _log.exception("a callback for a change of leader raised; it will be called again for the next")
+            finally:
+                self._calling = 0
 
 
 class _Feed:
@@ -273,6 +319,10 @@ class _Feed:
         self._over = True
         if self._unobserve is not None:
             self._unobserve()
+
+    def detach(self) -> None:
+        """Report nothing more. For a forked child, where the parent's loop must not be used."""
+        self._find = lambda: None
 
     def _news(self, sighting: Sighting | None) -> None:
         observation = self._find()

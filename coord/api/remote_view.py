@@ -16,7 +16,7 @@ import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from coord.api.caller import Caller
 from coord.api.side_caller import side_call, side_write
@@ -52,10 +52,10 @@ from coord.remote.caches import Caches
 from coord.remote.connection import NEVER
 from coord.remote.engine import Remote
 from coord.remote.queries import Query
-from coord.remote.subscriptions import BEGINNING, Mirror, WatchSink
+from coord.remote.subscriptions import BEGINNING, Mirror, Subscription, WatchSink
 from coord.security.permissions import not_allowed
 from coord.system.threads import fresh
-from coord.wire.client_messages import COMPACTED, DENIED, LATE, LIMITS, NOT_LEADER, OK, REFUSED, Answer, KeyRow
+from coord.wire.client_messages import COMPACTED, DENIED, LATE, LIMITS, NOT_LEADER, OK, REFUSED, Answer, KeyRow, Place
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
@@ -67,6 +67,13 @@ _NANOSECONDS = 1_000_000_000
 _RANGE_TRIES = 10
 #: The longest pause between two attempts to ask the leader, in seconds.
 _LOOK_SECONDS = 0.1
+
+
+class Position(NamedTuple):
+    """How far a watch had come when its process forked."""
+
+    cluster_id: str
+    stream: Subscription
 
 
 class RemoteView:
@@ -209,16 +216,7 @@ class RemoteView:
     def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:
         if not is_possible(watch.prefix):
             return  # no key can start like that
-        loop, waiter = self._loop, self._loop.waiter()
-        numbers: list[int] = []
-
-        def drop() -> None:
-            for number in numbers:
-                self.remote.subscriptions.drop(number)
-
-        def lost() -> None:
-            if loop.running:
-                loop.post(drop)
+        waiter = self._loop.waiter()
 
         def begun(error: CoordError | None) -> None:
             if error is not None:
@@ -228,23 +226,53 @@ class RemoteView:
             self.remote.defer(self.caches.doubt)
             self.remote.defer(waiter.done, None)
 
-        sink = WatchSink(watch, initial, watch.conflates, begun, lost)
         place = BEGINNING
         if from_revision is not None:
             watch.begin_at(from_revision)
             place = (from_revision - 1, "", False)
-
-        def begin() -> None:
-            stream = self.remote.subscriptions.watch(watch.prefix, place, sink)
-            if stream is not None:
-                numbers.append(stream.number)
-                self._numbers[watch] = stream.number
-
-        loop.post(begin)
+        self._loop.post(partial(self._subscribe, watch, place, initial, begun))
         if not waiter.wait(self._caller.default_timeout):
             raise self._caller.no_answer(True, None)
         if isinstance(waiter.answer, CoordError):
             raise fresh(waiter.answer)
+
+    def detach(self, watch: Watch) -> Position | None:
+        """In a forked child, take `watch` out of the parent's client. Return None if it has no subscription."""
+        stream = self.remote.subscriptions.detach(self._numbers.pop(watch, 0))
+        return None if stream is None else Position(self.remote.identity.cluster_id, stream)
+
+    def resume(self, watch: Watch, position: Position) -> None:
+        """Continue `watch` from `position`, in the same way as after a change of the home. Does not block."""
+
+        def begin() -> None:
+            if position.cluster_id != self.remote.identity.cluster_id:
+                watch.end(IdentityError("The group was created again after the fork. Open a new watch."))
+            else:
+                self._subscribe(watch, position.stream.place, False, None, position.stream)
+
+        self._loop.post(begin)
+
+    def _subscribe(
+        self,
+        watch: Watch,
+        place: Place,
+        initial: bool,
+        begun: Callable[[CoordError | None], None] | None,
+        previous: Subscription | None = None,
+    ) -> None:
+        """On the loop's thread."""
+        loop, subscriptions = self._loop, self.remote.subscriptions
+        number = 0
+
+        def lost() -> None:
+            if loop.running:
+                loop.post(partial(subscriptions.drop, number))
+
+        stream = subscriptions.watch(watch.prefix, place, WatchSink(watch, initial, watch.conflates, begun, lost))
+        if stream is not None:
+            number = self._numbers[watch] = stream.number
+            if previous is not None:
+                stream.continue_from(previous)
 
     def unwatch(self, watch: Watch) -> None:
         def end() -> None:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.engine import lease as leases
 from coord.engine.lease import Lease
+from coord.system.callbacks import check_ignored, check_sync
 from coord.system.logs import Log
 
 if TYPE_CHECKING:
@@ -59,12 +60,14 @@ class Session:
 
     def on_change(self, fn: Callable[[str], object]) -> Callable[[str], object]:
         """Call `fn(state)` whenever the state changes, in order, on the thread for callbacks; its exceptions are
-        logged. May be used as a decorator, and before the coordinator is started. Returns `fn`."""
+        logged. May be used as a decorator, and before the coordinator is started. On a `coord.open` handle it also
+        reports the sessions after a restart, and in a forked child. Returns `fn`; TypeError for an async function."""
+        check_sync(fn, "session.on_change")
 
         def watch(loop: Loop) -> None:
+            self._caller.outlive()
             self._watch(lambda lease, state: loop.dispatcher.run(lambda: _call(fn, state)))
 
-        self._caller.outlive()
         self._caller.at_each_start(watch)
         return fn
 
@@ -104,7 +107,7 @@ class Session:
 
 def _call(fn: Callable[[str], object], state: str) -> None:
     try:
-        fn(state)
+        check_ignored(fn(state), "session.on_change")
     except Exception:
         _log.exception("a callback for the session's state %s raised; it will be called again for the next", state)
 

@@ -5,7 +5,7 @@ for each key when it conflates, a fixed number when it does not. If the reader o
 too far behind, it gets `Compacted`; no event is skipped silently.
 
 What must not live here: where changes come from (`coord.machine.history`), threads that run callbacks
-(`coord.engine.loop`).
+(`coord.api.watching`).
 """
 
 from __future__ import annotations
@@ -15,24 +15,16 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from coord.engine.prefixes import PrefixIndex
-from coord.errors import ClosedError, Compacted, CoordError
-from coord.system.logs import blocking_logger
+from coord.errors import Compacted, CoordError
 from coord.system.threads import Bell, WaitFor, wait_for
-
-if TYPE_CHECKING:
-    from coord.system.threads import Dispatcher
 
 PUT, DELETE = "put", "delete"
 
 #: Events a watch that does not conflate holds for its reader.
 BACKLOG = 10_000
-#: Events one watch's callback gets before those of other watches have their turn.
-_EVENTS_PER_TASK = 100
-
-_log = blocking_logger("coord.config")
 
 
 @dataclass(slots=True, frozen=True)
@@ -118,9 +110,7 @@ class Watch:
     def close(self) -> None:
         """End the watch. Idempotent; never blocks."""
         self._closed = True
-        self._first = iter(())
-        self._latest.clear()
-        self._backlog.clear()
+        self._drop_events()
         self._bell.ring()
         self._on_close(self)
         self._finish(None)
@@ -192,6 +182,27 @@ class Watch:
     def end(self, error: CoordError) -> None:
         self._error = self._error or error
         self._tell()
+
+    def abort(self, error: CoordError) -> None:
+        """Like `end`, but drop the events that were not read."""
+        self._drop_events()
+        self._notified = False
+        self.end(error)
+
+    def notify_again(self) -> None:
+        """Call `notify` in a forked child, where the task that was to take the events does not exist."""
+        self._notified = False
+        self._tell()
+
+    def _drop_events(self) -> None:
+        self._first = iter(())
+        self._latest.clear()
+        self._backlog.clear()
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the watch was closed, or its end was reported."""
+        return bool(self._over)
 
     @property
     def has_callback(self) -> bool:
@@ -332,32 +343,3 @@ class Watches:
 
     def __len__(self) -> int:
         return len(self._watches)
-
-
-def deliver_soon(dispatcher: Dispatcher, watch: Watch, callback: Callable[[Event], object]) -> None:
-    """Have the thread for callbacks deliver what is there."""
-    dispatcher.run(lambda: _deliver(dispatcher, watch, callback))
-
-
-def _deliver(dispatcher: Dispatcher, watch: Watch, callback: Callable[[Event], object]) -> None:
-    """Give a callback the events that are there, on the thread for callbacks. After _EVENTS_PER_TASK of them, other
-    watches have their turn."""
-    for _ in range(_EVENTS_PER_TASK):
-        try:
-            event = watch.take()
-        except ClosedError:
-            watch.close()
-            return
-        except CoordError as error:
-            _log.warning("the watch of %r has ended: %s", watch.prefix, error)
-            watch.close()
-            return
-        if event is None:
-            return
-        try:
-            callback(event)
-        except KeyboardInterrupt:
-            raise
-        except BaseException:
-            _log.exception("the callback of the watch of %r raised; the watch goes on", watch.prefix)
-    deliver_soon(dispatcher, watch, callback)

@@ -89,6 +89,10 @@ class Subscription:
         """Whether the home has answered the last request for this subscription."""
         return self.asked_at == float("inf")
 
+    def continue_from(self, previous: Subscription) -> None:
+        """Take over what `previous` knows. That subscription has begun, and has ended at this one's place."""
+        self.ready, self.known, self._found = True, previous.known, previous._found
+
     def take(self, message: Changes) -> bool:
         """Take a message from the home. False: the subscription is over."""
         if not self._fits(message):
@@ -144,15 +148,17 @@ class Subscription:
 class WatchSink:
     """Feeds a `Watch`. One without a callback is useless once nobody iterates it, so it is not kept alive."""
 
-    def __init__(self, watch: Watch, initial: bool, conflates: bool, begun: Callable[[Any], None], lost: Any) -> None:
-        """begun: called once, with None when the watch has begun, or with the error if it cannot. lost: called from any
-        thread when nobody holds the watch any more."""
+    def __init__(
+        self, watch: Watch, initial: bool, conflates: bool, begun: Callable[[Any], None] | None, lost: Any
+    ) -> None:
+        """begun: called once, with None when the watch has begun, or with the error if it cannot; None if it has
+        begun already. lost: called from any thread when nobody holds the watch any more."""
         self._find: Callable[[], Watch | None] = (
             (lambda: watch) if watch.has_callback else weakref.ref(watch, lambda _: lost())
         )
         self._initial = initial
         self._conflates = conflates
-        self._begun: Callable[[Any], None] | None = begun
+        self._begun = begun
 
     @property
     def wanted(self) -> bool:
@@ -326,6 +332,12 @@ class Subscriptions:
         """End a subscription. Harmless to repeat."""
         if self._remove(number):
             self._say(Unwatch(number))
+
+    def detach(self, number: int) -> Subscription | None:
+        """Remove and return a subscription to keys, without a message to the home or to its sink."""
+        stream = self._streams.get(number)
+        self._remove(number)
+        return stream
 
     def _remove(self, number: int) -> bool:
         self._unanswered.pop(number, None)

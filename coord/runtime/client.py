@@ -7,11 +7,12 @@ import random
 import socket
 import warnings
 import weakref
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal
 
 from coord.api.caller import caller_of
 from coord.api.coordinator import Coordinator
+from coord.api.lifecycle import Lifecycle
 from coord.api.once import end_work
 from coord.api.remote_view import RemoteView
 from coord.api.status import Member, Status
@@ -35,6 +36,8 @@ from coord.wire.frame import Identity, sender_name
 
 #: Seconds that a client has to end its session if nobody refers to it any more.
 _FORGOTTEN_SECONDS = 5.0
+#: Timeout of the stop after a start that failed, in seconds.
+GIVE_UP_SECONDS = 5.0
 
 
 class ClientBackend:
@@ -46,6 +49,8 @@ class ClientBackend:
     _member_name = ""
     #: Whether all work of elected leaders had ended when this client was stopped.
     _work_over = True
+    #: None: the coordinator runs only once.
+    _lifecycle: Lifecycle | None = None
 
     def __init__(
         self,
@@ -72,17 +77,31 @@ class ClientBackend:
         self._instance = random.SystemRandom().getrandbits(32)
         self._caller.rename(own, owner_of(own, self._instance))
 
+    def make_restartable(self, *, lazy: bool, attach: bool) -> None:
+        """Give the coordinator the life cycle of `coord.open`. The arguments are those of `Lifecycle`."""
+        self._lifecycle = Lifecycle(self._caller, self, lazy=lazy, attach=attach)
+
     def start(self, timeout: float) -> None:
-        if self._caller.loop is not None:
+        if self._lifecycle is not None:
+            self._lifecycle.start(timeout)
+        elif self._caller.loop is None:
+            self._caller.pid = os.getpid()  # it may be made before a fork, and started in the child
+            self.begin_run(timeout)
+        else:
             self._caller.running_loop().check()
-            raise ConfigurationError(
-                f"client {self._caller.name!r} is started already; a second one takes a second Client"
-            )
-        self._caller.pid = os.getpid()
+            raise ConfigurationError(f"{self._caller.name!r} is started already. Create another one if you need two.")
+
+    def stop(self, timeout: float = 5.0) -> None:
+        if self._lifecycle is not None:
+            self._lifecycle.stop(timeout)
+        elif os.getpid() == self._caller.pid:
+            self.end_run(timeout)
+
+    def begin_run(self, timeout: float) -> None:
         loop = self._make_loop()
         self._caller.view = self._make_view(loop)
         self._caller.loop = loop
-        forks.mind(self)
+        forks.mind(self._caller)
         shutdown.mind(self)
         deadline = loop.clock() + timeout
         try:
@@ -91,20 +110,23 @@ class ClientBackend:
                 raise self._caller.no_answer(True, timeout)
             self._caller.started()
         except BaseException:
-            self.stop()
+            self.end_run(GIVE_UP_SECONDS)
             raise
-        weakref.finalize(self._caller, _stop_forgotten, loop).atexit = False
+        weakref.finalize(self._caller, _stop_forgotten, weakref.ref(loop)).atexit = False
 
-    def stop(self, timeout: float = 5.0) -> None:
+    def end_run(self, timeout: float) -> None:
         loop = self._caller.loop
-        if os.getpid() != self._caller.pid or loop is None:
+        if loop is None:
             return
         deadline = loop.clock() + timeout
-        stopped = self._work_over = end_work(self._caller, timeout)
+        # After a failed start there is no work yet, and the candidates keep waiting for the next attempt.
+        stopped = self._work_over = self._caller.waits or end_work(self._caller, timeout)
         # Work that still runs keeps its lock until the session expires, so that nobody else begins.
         loop.stop(max(0.0, deadline - loop.clock()), end_session=stopped)
-        forks.forget(self)
         shutdown.forget(self)
+
+    def forget_run(self, forked: bool) -> None:
+        self._take_name(self._caller.name)
 
     def status(self) -> Status:
         loop = self._caller.running_loop()
@@ -149,9 +171,6 @@ class ClientBackend:
         assert isinstance(view, RemoteView)
         return view
 
-    def _let_go_in_child(self) -> None:
-        self._caller.let_go_in_child()
-
     def health(self) -> Health:
         return ClientHealth(self._caller, self._caller.group, lambda: self._view, self._member_name)
 
@@ -185,9 +204,10 @@ class ClientBackend:
         return remote
 
 
-def _stop_forgotten(loop: Loop) -> None:
+def _stop_forgotten(find: Callable[[], Loop | None]) -> None:
     """Nobody refers to a client any more, or to anything that it has made, and its session holds nothing."""
-    if loop.running:
+    loop = find()
+    if loop is not None and loop.running:
         loop.stop_soon(_FORGOTTEN_SECONDS)  # first, because the warning may be raised as an error
         warnings.warn(
             f"client {loop.name!r} was never stopped; use it in a with statement", ResourceWarning, stacklevel=2

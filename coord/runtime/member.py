@@ -119,6 +119,7 @@ class MemberBackend:
             encrypted=self._keys is not None,
         )
         self._caller.view, self._caller.loop = LocalView(self._caller, loop), loop
+        forks.mind(self._caller)
         forks.mind(self)
         shutdown.mind(self)
         try:
@@ -171,6 +172,7 @@ class MemberBackend:
         if stopped and self._life is not None:
             self._life.release()
         self._control.close(max(0.0, deadline - loop.clock()))
+        forks.forget(self._caller)
         forks.forget(self)
         shutdown.forget(self)
         forgotten.let_go(self, self._place())
@@ -179,11 +181,8 @@ class MemberBackend:
         return MemberHealth(self._caller, self.group)
 
     def _let_go_in_child(self) -> None:
-        self._caller.let_go_in_child()
         if self._release_storage is not None:
             self._release_storage()
-        if self._life is not None:
-            self._life.release_in_child()
 
     @property
     def home(self) -> str:

@@ -14,6 +14,7 @@ import os
 import random
 from contextlib import suppress
 
+from coord.system.descriptors import Descriptors
 from coord.system.ownership import keep_owner
 
 #: What the names of their files begin with.
@@ -33,14 +34,14 @@ class LifeLock:
         """name: unique to this process lifetime. version: the newest protocol version that a worker supports."""
         self._pid = os.getpid()
         self._path = f"{directory}/{PREFIX}{name}"
-        self._descriptor = -1
+        self._files, self._descriptor = Descriptors(), -1
         try:
             # Whoever looks for it before it is locked may remove it: then this life is one that nobody knows of.
-            self._descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | _FLAGS, 0o600)
+            self._descriptor = self._files.open(self._path, os.O_RDWR | os.O_CREAT | _FLAGS, 0o600)
             keep_owner(self._path, self._descriptor)
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
-            self.release_in_child()
+            self._unlock()
             return
         if version is not None:
             with suppress(OSError):  # on a full disk this worker counts as an older one, which is safe
@@ -50,20 +51,18 @@ class LifeLock:
         """Nothing that this life began is left. Idempotent."""
         if self._descriptor >= 0 and os.getpid() == self._pid:
             _remove(self._path)
-        self.release_in_child()
+        self._unlock()
 
-    def release_in_child(self) -> None:
-        """In a forked child: let go of the lock, which the parent goes on holding."""
+    def _unlock(self) -> None:
         descriptor, self._descriptor = self._descriptor, -1
-        if descriptor >= 0:
-            _close(descriptor)
+        _close(self._files, descriptor)
 
 
 def is_over(directory: str, name: str) -> bool:
     """Whether the life of that name is certainly over. Its file is removed then."""
-    path = f"{directory}/{PREFIX}{name}"
+    path, files = f"{directory}/{PREFIX}{name}", Descriptors()
     try:
-        descriptor = os.open(path, os.O_RDONLY | _FLAGS)
+        descriptor = files.open(path, os.O_RDONLY | _FLAGS)
     except OSError:
         return False
     try:
@@ -75,7 +74,7 @@ def is_over(directory: str, name: str) -> bool:
         _remove(path)
         return True
     finally:
-        _close(descriptor)
+        _close(files, descriptor)
 
 
 def begin_member(directory: str) -> tuple[LifeLock, bool]:
@@ -122,9 +121,9 @@ def _names(directory: str) -> list[str]:
     return [name.removeprefix(PREFIX) for name in found if name.startswith(PREFIX)]
 
 
-def _close(descriptor: int) -> None:
+def _close(files: Descriptors, descriptor: int) -> None:
     with suppress(OSError):  # it is closed all the same
-        os.close(descriptor)
+        files.close(descriptor)
 
 
 def _remove(path: str) -> None:

@@ -9,17 +9,24 @@ What must not live here: what a child has to let go of.
 
 from __future__ import annotations
 
+import _thread
 import os
+import sys
 import threading
+import time
 import weakref
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Generic, Protocol, TypeVar
 
-from coord.system import interpreter
+from coord.system import green_threads, interpreter
 
 T = TypeVar("T")
 
 #: Seconds that a fork waits at most for each lock: the thread that holds it may hang on a disk.
 _PATIENCE = 1.0
+#: Seconds that `postponed` waits for another thread, which may hang on a disk or be interrupted by a signal handler.
+_POSTPONING_SECONDS = 0.25
 
 
 class Lets(Protocol):
@@ -29,22 +36,24 @@ class Lets(Protocol):
 
 
 class Living(Generic[T]):
-    """The objects added that still exist. Unlike a `WeakSet`, it lets threads add some while others go through it."""
+    """Weakly references objects, in order of addition. Unlike a `WeakSet`, it lets threads add objects while others
+    iterate."""
 
     def __init__(self) -> None:
-        self._references: set[weakref.ref[T]] = set()
+        self._references: dict[weakref.ref[T], None] = {}
 
     def add(self, one: T) -> None:
-        self._references.add(weakref.ref(one, self._references.discard))
+        references = self._references
+        references[weakref.ref(one, lambda gone: references.pop(gone, None))] = None
 
     def discard(self, one: T) -> None:
-        self._references.discard(weakref.ref(one))
+        self._references.pop(weakref.ref(one), None)
 
     def clear(self) -> None:
         self._references.clear()
 
     def all(self) -> list[T]:
-        # No other thread runs while a set of weak references is copied.
+        # No other thread runs while the keys are copied.
         return [one for reference in list(self._references) if (one := reference()) is not None]
 
 
@@ -56,6 +65,8 @@ _taken: dict[int, list[Any]] = {}
 _minding = False
 #: The process that has minded the objects in `_started`.
 _pid = 0
+#: This process is a child of `subprocess`, between its fork and its exec.
+_execs = False
 
 
 class Guard:
@@ -65,6 +76,22 @@ class Guard:
         # Re-entrant: a signal handler may have interrupted the thread that holds it.
         self.lock = threading.RLock()
         _guarded.add(self)
+
+
+#: The guard of `postponed`. Threads take it while they hold other guards, so a fork takes it last.
+_innermost = Guard()
+
+
+@contextmanager
+def postponed() -> Iterator[None]:
+    """Keep other threads from forking during a short step, such as opening a file and recording its descriptor."""
+    lock = _innermost.lock
+    taken = lock.acquire(timeout=_POSTPONING_SECONDS)
+    try:
+        yield
+    finally:
+        if taken:
+            lock.release()
 
 
 def mind(one: Lets) -> None:
@@ -100,9 +127,31 @@ def forget(one: Lets) -> None:
     _started.discard(one)
 
 
+def call_later_in_child(seconds: float, function: Callable[[], None]) -> None:
+    """From the fork hook of a child, call `function` after `seconds` on another thread, unless the child is about to
+    exec. Starts no thread for a `preexec_fn`, which may make calls that require a single-threaded process."""
+    if _execs:
+        return
+    call = green_threads.on_this_hub(function)
+
+    def wait_and_call() -> None:
+        time.sleep(seconds)
+        call()
+
+    # `Thread.start` would wait for the thread. Under gevent, that would run the parent's greenlets inside the hook.
+    _thread.start_new_thread(wait_and_call, ())
+
+
+def is_multiprocessing_child() -> bool:
+    """Return whether `multiprocessing` has started this process. Celery's pool does not use that module."""
+    process = sys.modules.get("multiprocessing.process")
+    parent = None if process is None else process.parent_process()
+    return parent is not None and parent.pid == os.getppid()
+
+
 def _hold_still() -> None:
     taken = _taken[threading.get_ident()] = []
-    for guard in _guarded.all():
+    for guard in sorted(_guarded.all(), key=lambda guard: guard is _innermost):
         lock = guard.lock
         if lock.acquire(timeout=_PATIENCE):
             taken.append(lock)
@@ -114,8 +163,11 @@ def _go_on() -> None:
 
 
 def _let_go() -> None:
-    global _pid
+    global _pid, _execs
     _pid = os.getpid()
+    # The hook gets no arguments, so only its caller shows who has forked. There is no caller if C code has.
+    with suppress(ValueError):
+        _execs = sys._getframe(1).f_globals.get("__name__") == "subprocess"
     _taken.clear()
     interpreter.forget_all()
     for guard in _guarded.all():

@@ -48,7 +48,10 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "coord.wire.frame": ("coord.wire.version",),
     "coord.wire.peer_codec": ("coord.raft", "coord.wire.frame", "coord.wire.version"),
     "coord.engine.counters": ("coord.wire.frame", "coord.raft.roles"),
-    "coord.storage": ("coord.storage", "coord.raft", "coord.errors", "coord.system.threads", "coord.system.ownership"),
+    "coord.storage": (
+        *("coord.storage", "coord.raft", "coord.errors"),
+        *("coord.system.threads", "coord.system.ownership", "coord.system.descriptors"),
+    ),
     "coord.transports": (
         *("coord.transports", "coord.errors"),
         *("coord.system.logs", "coord.system.green_threads", "coord.system.paths", "coord.system.ownership"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import quote
 from weakref import WeakSet
@@ -34,7 +35,7 @@ class Barrier:
 
     def __init__(self, coordinator: HandleMaker | Caller, name: str) -> None:
         """ConfigurationError for a name that is not 1 to 200 bytes in UTF-8. Sends nothing to the group."""
-        check_name(name, "barrier", NAME_BYTES_MAX)
+        name = check_name(name, "barrier", NAME_BYTES_MAX)
         self.name = name
         self._caller = caller_of(coordinator)
         self._config = ConfigMap(coordinator)
@@ -100,19 +101,28 @@ class DoubleBarrier(Keeper):
     def __init__(self, coordinator: HandleMaker | Caller, name: str, count: int) -> None:
         """ConfigurationError for a name that is not 1 to 200 bytes in UTF-8, or a count that is not 1 to 127. Sends
         nothing to the group."""
-        check_name(name, "double barrier", NAME_BYTES_MAX)
+        name = check_name(name, "double barrier", NAME_BYTES_MAX)
         if not isinstance(count, int) or isinstance(count, bool) or not 1 <= count <= COUNT_MAX:
             raise ConfigurationError(f"count={count!r}: expected a whole number from 1 to {COUNT_MAX}")
         caller = caller_of(coordinator)
         super().__init__(caller, f"coord/double-barrier/{name}/")
         self.name = name
         self.count = count
-        number = next(caller.seats)
-        self._seat = f"{quote(caller.owner, safe='')}:{number}"
+        caller.register(self)
+
+    def _reset(self) -> None:
+        super()._reset()
+        self._seat = f"{quote(self._caller.owner, safe='')}:{next(self._caller.seats)}"
         self._mode = _OUT
         #: The seats that were let through together with this one; after it has left, those that are still taken.
         self._round: set[tuple[str, int]] = set()
         self._renewal_due = False
+
+    def _carry_over(self, forked: bool) -> None:
+        # A seat belongs to a session, so this handle becomes a new participant, which is not inside.
+        if forked:
+            self._condition = threading.Condition()
+        self._reset()
 
     def enter(self, timeout: float | None = None) -> bool:
         """Wait until `count` participants have come; True: the round has begun. -1: for ever.

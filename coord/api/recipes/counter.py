@@ -21,7 +21,7 @@ class Counter:
         ConfigurationError for a default that is no whole number of 64 bits, or a name that is not 1 to 200 bytes in
         UTF-8. Sends nothing to the group.
         """
-        check_name(name, "counter", NAME_BYTES_MAX)
+        name = check_name(name, "counter", NAME_BYTES_MAX)
         if type(default) is not int or not INTEGER_MIN <= default <= INTEGER_MAX:
             raise ConfigurationError(f"default={default!r}: expected a whole number of 64 bits, with its sign")
         self.name = name

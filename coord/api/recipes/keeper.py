@@ -41,8 +41,13 @@ class Keeper:
         self._caller = caller
         self._config = ConfigMap(caller)
         self._prefix = prefix
-        #: Guards what is wanted, and these two: why the group refused it, and why this coordinator has stopped.
+        #: Guards what is wanted, `_refusal` and `_ended`.
         self._condition = threading.Condition()
+        self._reset()
+
+    def _reset(self) -> None:
+        """Set the state that belongs to one run of the coordinator."""
+        #: Why the group refused what is wanted, and why this coordinator has stopped.
         self._refusal: CoordError | None = None
         self._ended: CoordError | None = None
         # The loop's thread alone touches these.

@@ -10,16 +10,17 @@ from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import NAME_BYTES_MAX, check_name
 from coord.api.config_map import ConfigMap
 from coord.api.recipes.keeper import Command, Keeper
-from coord.engine.watches import Event, Watch
+from coord.engine.watches import PUT, Event, Watch
 from coord.errors import CoordError, OutcomeUnknown
 from coord.machine import commands
+from coord.machine.records import Change, Record
 from coord.machine.values import Value, decode_value, encode_value
+from coord.system.callbacks import check_ignored, check_sync
 from coord.system.threads import fresh
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
     from coord.engine.view import Reader
-    from coord.machine.records import Record
 
 
 class _Membership(Keeper):
@@ -33,11 +34,25 @@ class _Membership(Keeper):
         self.claims: dict[Party, bytes] = {}
         #: The key in the group is as the claims want it.
         self._settled = False
+        #: The claims come from the parent of this forked child. The parent may still have the key.
+        self._inherited = False
+        caller.register(self)
+
+    def inherit(self, party: Party, value: bytes) -> None:
+        """Join with a handle that had joined in the parent of this forked child, once the child has attached."""
+        self.claims[party], self._inherited = value, True
+        self._caller.when_started(self._wake, f"party {party.name!r}")
+
+    def _carry_over(self, forked: bool) -> None:
+        claims, self.claims = self.claims, {}
+        if forked:
+            for party, value in claims.items():
+                party._get_membership().inherit(party, value)
 
     def join(self, loop: Loop, party: Party, value: bytes, deadline: float) -> bool | None:
         """Join with the handle `party`. False if that takes too long; the attempt is then withdrawn. None if this
         membership has just ended, so that the caller needs a new one."""
-        is_new, joined = party not in self.claims, False
+        is_new, joined = party not in self.claims or self._inherited, False
         refusal: CoordError | None = None
 
         def is_decided() -> bool:
@@ -51,7 +66,7 @@ class _Membership(Keeper):
                 if not self._is_registered():
                     return None
                 self.claims.setdefault(party, value)
-                self._settled, self._refusal = False, None
+                self._settled, self._refusal, self._inherited = False, None, False
             self._wake(loop)
             self._wait(loop, is_decided, deadline)
             if refusal is not None and not joined:
@@ -90,6 +105,8 @@ class _Membership(Keeper):
             return None
         if wanted is None:
             return commands.delete, (self._key,)
+        if self._inherited and record is not None and record.session not in (0, session):
+            return None  # take the name over when the other process has left
         return commands.put, (self._key, wanted, True)
 
 
@@ -100,6 +117,9 @@ class Party:
     The party lists each coordinator by its name, or by another one that the handle gives, with a value such as an
     address. It lists each name once, however many of a coordinator's handles join by it: until the last of them has
     left, with the value of the one that joined last. A `with` statement joins, and leaves at the end.
+
+    A forked child of a `coord.open(on_fork="attach")` handle joins under its own name. If the handle gives a name, the
+    child takes it over when the process that has it leaves. After a restart, call `join` again.
 
     Reads are plain reads, see `ConfigMap`: a process that died is listed until its session has ended, and a member that
     is cut off sees nobody come or go.
@@ -113,9 +133,9 @@ class Party:
 
         ConfigurationError for a name that is not 1 to 200 bytes in UTF-8. Sends nothing to the group.
         """
-        check_name(name, "party", NAME_BYTES_MAX)
+        name = check_name(name, "party", NAME_BYTES_MAX)
         if member is not None:
-            check_name(member, "member of a party", NAME_BYTES_MAX)
+            member = check_name(member, "member of a party", NAME_BYTES_MAX)
         self.name = name
         self._member = member
         self._caller = caller_of(coordinator)
@@ -135,10 +155,9 @@ class Party:
         deadline = self._caller.deadline(loop, timeout)
         self._caller.require_time(timeout)
         self._caller.await_session(deadline)
-        key, joined = self._key(), None
+        joined = None
         while joined is None:
-            membership = self._caller.memberships.setdefault(key, _Membership(self._caller, key))
-            joined = membership.join(loop, self, self._value, deadline)
+            joined = self._get_membership().join(loop, self, self._value, deadline)
         if not joined:
             raise self._late("joined in time; it is withdrawn, but may be seen until the group has heard of that")
 
@@ -182,25 +201,27 @@ class Party:
     def watch(self, callback: Callable[[dict[str, Any]], object]) -> Watch:
         """Call `callback(members)` now, and whenever the members have changed, on the thread for callbacks. Changes
         that come while it runs are told as one. Its exceptions are logged, and the watch goes on. `close` ends it."""
-        loop = self._caller.running_loop()
+        check_sync(callback, "party.watch")
         told: list[tuple[str, bytes]] | None = None
-        read_at = 0
-
-        def tell() -> None:
-            nonlocal told, read_at
-            read_at, rows = self._caller.view.config.range(self._prefix)
-            present = self._present(rows)
-            if told != present:
-                told = present
-                callback({member: decode_value(value) for member, value in present})
+        read_at = -1
 
         def on_change(event: Event) -> None:
+            nonlocal told, read_at
             # One read of the party covers all earlier events. A read for each would be quadratic when many leave.
-            if event.revision > read_at:
-                tell()
+            if event.revision <= read_at:
+                return
+            revision, rows = self._caller.view.config.range(self._prefix)
+            present = self._present(rows)
+            try:
+                if told != present:
+                    check_ignored(callback({member: decode_value(value) for member, value in present}), "party.watch")
+            finally:
+                # Only now: a child that is forked during the callback gets this event again.
+                told, read_at = present, revision
 
         watch = self._config.watch(self._prefix, initial=False, callback=on_change)
-        loop.dispatcher.run(lambda: None if watch.closed else tell())
+        # An event for the first report, which is due even if the party is empty.
+        watch.begin_with(iter([Change(PUT, self._prefix, None, 0, False)]))
         return watch
 
     def __enter__(self) -> Party:
@@ -221,6 +242,12 @@ class Party:
     def _key(self) -> str:
         # Names of parties may contain slashes, so the last part of the key must not.
         return self._prefix + quote(self._member or self._caller.name, safe="")
+
+    def _get_membership(self) -> _Membership:
+        """Return the coordinator's membership under this handle's name, and create it if there is none."""
+        key = self._key()
+        membership: _Membership = self._caller.memberships.setdefault(key, _Membership(self._caller, key))
+        return membership
 
     def _membership(self) -> _Membership | None:
         """Return the membership that this handle has joined, or None."""

@@ -19,6 +19,7 @@ from coord.member.replica import Replica
 from coord.participants.adapt import Mode, check_mode
 from coord.participants.base import BEST_EFFORT
 from coord.security.permissions import TRANSACTIONS
+from coord.system.callbacks import check_sync
 from coord.system.logs import Log
 
 _log = Log("coord.transactions")
@@ -57,6 +58,9 @@ class Transactions:
         check_mode(mode)
         if not callable(connect) or hasattr(connect, "cursor"):
             raise TypeError(f"connect={connect!r}: expected a function that returns a new connection")
+        check_sync(connect, "transactions.register(connect=...)")
+        if work is not None:
+            check_sync(work, "transactions.register(work=...)")
         if mode == "best effort":
             raise ConfigurationError('nothing can be recovered with mode="best effort"; leave this call out')
         new = Resource(name, connect, mode)
@@ -70,7 +74,7 @@ class Transactions:
             Resolver(self._caller, resource, loop, host.is_orphan if isinstance(host, SiteHost) else lambda id: False)
 
         if resource is new:
-            self._caller.at_each_start(begin)
+            self._caller.at_each_start(begin, f"the recovery of {name!r}")
 
     def in_doubt(self, *, timeout: float | None = None) -> list[TransactionStatus]:
         """The intents, and the commits with a branch that is not acknowledged, oldest first. Those under way are among

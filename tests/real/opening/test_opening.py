@@ -352,16 +352,9 @@ def test_after_stop(opened: Opener) -> None:
     first = opened("a")
     first.stop()
     first.stop()
-    for act in (first.status, first.config.snapshot, lambda: first.start(1.0)):
+    for act in (first.status, first.config.snapshot):
         with pytest.raises(coord.ClosedError):
             act()
-
-
-def test_started_twice(opened: Opener) -> None:
-    first = opened("a")
-    with pytest.raises(coord.ConfigurationError, match="started already"):
-        first.start()
-    first.config["x"] = 1
 
 
 def test_a_broken_disk_is_not_tried_over_and_over(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,184 @@
+"""The life cycle of a `coord.open` handle: its start at the first use, its restart, and its new run in a forked child.
+
+A run lasts from a start to a stop, in one process. A restart and a fork both prepare the next run with `Caller.renew`.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from typing import Protocol
+
+from coord.api.caller import Caller
+from coord.errors import ClosedError, Unavailable
+from coord.system import forks
+from coord.system.clock import clock
+from coord.system.logs import Log
+from coord.system.threads import Bell
+
+_log = Log("coord.host")
+
+#: Timeouts in seconds: of a start at the first use, and of a stop that was requested during a start.
+_START_SECONDS, _STOP_SECONDS = 30.0, 5.0
+#: Seconds after which a forked child attaches in the background. A child that exits or calls exec sooner starts
+#: nothing, and a server has time to set up its worker: to change the user, close files, or apply gevent's patches.
+_ATTACH_DELAY = 1.0
+#: The longest pause between two attempts to attach in the background, in seconds.
+_RETRY_MAX = 30.0
+
+
+class Runs(Protocol):
+    """The backend, which carries out each run."""
+
+    def begin_run(self, timeout: float) -> None:
+        """Start, and call `Caller.started`. On an error, leave nothing running."""
+
+    def end_run(self, timeout: float) -> None:
+        """Stop the current run, if there is one. Idempotent."""
+
+    def forget_run(self, forked: bool) -> None:
+        """Drop the state of the previous run, and take a new identity."""
+
+
+class Lifecycle:
+    """Decides when a coordinator runs. Implements `coord.api.caller.Starter`."""
+
+    def __init__(self, caller: Caller, runs: Runs, *, lazy: bool, attach: bool) -> None:
+        """lazy: start at the first use. attach: if the coordinator is running at a fork, it continues in the child."""
+        self._caller, self._runs, self._attaches = caller, runs, attach
+        #: `stop` was called, and `start` has not been called since.
+        self._stopped = False
+        #: The parent of this forked child had started the coordinator, so the application treats it as running.
+        self._inherited = False
+        self._forget_threads()
+        caller.starter, caller.waits = self, lazy
+        forks.mind(caller)
+
+    def _forget_threads(self) -> None:
+        self._starting = self._attaching = False
+        #: One item for each call of `stop` in progress.
+        self._stops: list[None] = []
+        self._stop_ended = Bell()
+        #: The lock for starts, which its first user creates: gevent may patch `threading` after a fork.
+        self._locks: dict[str, threading.RLock] = {}
+
+    def _lock(self) -> threading.RLock:
+        return self._locks.setdefault("start", threading.RLock())
+
+    def start(self, timeout: float) -> None:
+        """Start or restart the coordinator, unless it is running."""
+        forks.catch_up()
+        deadline, lock = clock() + timeout, self._lock()
+        if not lock.acquire(timeout=min(max(0.0, timeout), threading.TIMEOUT_MAX)):
+            raise self._busy("starting", timeout)
+        try:
+            if self._stopped and not self._starting:
+                if not self._stop_ended.wait_for(lambda: not self._stops, deadline - clock()):
+                    raise self._busy("stopping", timeout)
+                self._renew(forked=False)
+            if self._caller.loop is None and not self._starting:
+                self._begin(timeout)
+        finally:
+            lock.release()
+        self._caller.running_loop().check()
+
+    def start_if_waiting(self) -> None:
+        caller = self._caller
+        if caller.waits:
+            with self._lock():
+                if caller.waits and not self._starting and not self._stopped:
+                    self._begin(_START_SECONDS)
+        if self._stopped and caller.loop is None:
+            raise ClosedError(f"{caller.name!r} has been stopped. Call start(), or use it in a with statement.")
+
+    def stop(self, timeout: float) -> None:
+        """Stop the coordinator. If it is being started, return immediately: the starting thread stops it."""
+        forks.catch_up()
+        caller = self._caller
+        if os.getpid() != caller.pid:
+            return  # it belongs to the parent
+        self._stops.append(None)
+        try:
+            self._stopped, self._inherited = True, False
+            if self._starting and caller.waits:
+                return
+            caller.waits = False
+            self._runs.end_run(timeout)
+            if caller.loop is None:
+                caller.renew(forked=False)  # ends the watches that were waiting for the start
+        finally:
+            self._stops.pop()
+            self._stop_ended.ring()
+
+    def _begin(self, timeout: float) -> None:
+        """Start a run. If that fails, return to the previous state, with the registrations still waiting."""
+        caller = self._caller
+        waited, was_stopped = caller.waits, self._stopped
+        self._starting = caller.waits = True
+        self._stopped = False
+        try:
+            self._runs.begin_run(timeout)
+        except BaseException:
+            if caller.waits:
+                caller.loop, caller.waits = None, waited
+            self._stopped |= was_stopped or caller.loop is not None
+            raise
+        finally:
+            self._starting = False
+            if self._stopped:
+                self.stop(_STOP_SECONDS)
+
+    def _renew(self, forked: bool) -> None:
+        self._inherited = False  # so that carrying a registration over does not count as a use
+        self._runs.forget_run(forked)
+        self._caller.renew(forked)
+
+    def _busy(self, what: str, timeout: float) -> Unavailable:
+        return Unavailable(f"Another call is still {what} {self._caller.name!r} after {timeout:g} s. Retry start().")
+
+    # -- in a forked child
+
+    def continue_in_child(self) -> None:
+        caller = self._caller
+        self._forget_threads()
+        running = caller.loop is not None and not caller.waits and not self._stopped
+        if running and not self._attaches:
+            return
+        inherited = running or self._inherited
+        self._renew(forked=True)
+        caller.waits = (caller.waits or running) and not self._stopped
+        self._inherited = inherited
+        forks.mind(caller)
+        if inherited and caller.activities():
+            forks.call_later_in_child(_ATTACH_DELAY, self._resume_activities)
+
+    def attach_soon(self) -> None:
+        if self._inherited and self._caller.waits and not self._attaching:
+            self._attaching = True
+            threading.Thread(target=self._attach, name=f"coord-attach-{self._caller.name}", daemon=True).start()
+
+    def _resume_activities(self) -> None:
+        if not self._caller.waits or not (activities := self._caller.activities()):
+            return
+        if not forks.is_multiprocessing_child():
+            self.attach_soon()
+        elif not self._starting:
+            # Such a child usually does a task for its parent. It should not become a leader or run the member unasked.
+            _log.warning(
+                "%s: paused until this multiprocessing child uses its coord.open handle: %s. "
+                "Call start() in the child to resume them, or stop() if the child does not need them.",
+                self._caller.name,
+                ", ".join(activities),
+            )
+
+    def _attach(self) -> None:
+        caller, pause = self._caller, _ATTACH_DELAY
+        while caller.waits and not self._stopped:
+            try:
+                self.start_if_waiting()
+            except Exception as error:
+                if not self._stopped:
+                    _log.warning("%s: cannot attach after the fork, retrying in %g s: %s", caller.name, pause, error)
+                    time.sleep(pause)
+                    pause = min(2 * pause, _RETRY_MAX)

@@ -1,0 +1,230 @@
+"""Opens watches, runs their callbacks, and resumes them in a forked child."""
+
+from __future__ import annotations
+
+import math
+import threading
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from numbers import Real
+
+from coord.api.caller import Caller
+from coord.api.remote_view import Position, RemoteView
+from coord.engine.loop import Loop
+from coord.engine.view import View
+from coord.engine.watches import Event, Watch
+from coord.errors import ClosedError, CoordError, ForkedError
+from coord.machine import commands
+from coord.machine.records import Change
+from coord.machine.values import decode_value
+from coord.system import forks
+from coord.system.callbacks import check_ignored, check_sync
+from coord.system.logs import blocking_logger
+from coord.system.texts import plain
+from coord.system.threads import Task, Waits, attempt
+
+#: Events that one watch's callback gets before the callbacks of other watches run.
+_EVENTS_PER_TASK = 100
+
+_log = blocking_logger("coord.config")
+
+#: Held while an event moves from its watch to `_Source._delivering`, so that a forked child finds it in one of them.
+_taking = forks.Guard()
+
+
+class _Source:
+    """Connects one watch to the current run of its coordinator. The watch keeps this object alive."""
+
+    def __init__(self, caller: Caller, callback: Callable[[Event], object] | None) -> None:
+        self._caller, self._callback = caller, callback
+        #: None in a forked child, until it has attached.
+        self._loop: Loop | None = caller.running_loop()
+        self._view: View = caller.view
+        self._find: Callable[[], Watch | None] = lambda: None
+        #: Where the parent's subscription was at the fork, or why the watch cannot continue.
+        self._position: Position | CoordError | None = None
+        #: The event that the callback has not finished yet, and the thread that runs the callback.
+        self._delivering: tuple[Event, int] | None = None
+
+    def open(
+        self,
+        prefix: str,
+        from_revision: int | None,
+        initial: bool,
+        conflate: bool,
+        timeout: float | None,
+        notify: Callable[[Watch], None] | None,
+        exact: bool,
+    ) -> Watch:
+        prefix = plain(prefix)
+        _check_arguments(prefix, from_revision, timeout)
+        if exact:
+            commands.check_key(prefix)
+        watch = Watch(
+            prefix,
+            exact=exact,
+            conflate=conflate,
+            timeout=timeout,
+            decode=self._decode,
+            notify=None if notify is None else lambda: notify(watch),
+            on_close=self._unwatch,
+            wait_for=self._wait_for,
+        )
+        self._find = weakref.ref(watch)
+        try:
+            self._view.watch(watch, from_revision, initial)
+        except BaseException:
+            # It may still begin later, with nobody to read it.
+            watch.close()
+            raise
+        self._caller.register(self)
+        return watch
+
+    def run(self, task: Task) -> None:
+        """Run `task` on the thread for callbacks, or on this thread if there is no such thread."""
+        if (loop := self._loop) is None:
+            attempt(task)
+        else:
+            loop.dispatcher.run(task)
+
+    def deliver_soon(self, watch: Watch) -> None:
+        self.run(partial(self._deliver, watch))
+
+    def _deliver(self, watch: Watch) -> None:
+        assert self._callback is not None
+        thread = threading.get_ident()
+        for _ in range(_EVENTS_PER_TASK):
+            try:
+                with _taking.lock:
+                    event = watch.take() if self._delivering is None else self._delivering[0]
+                    if event is None:
+                        return
+                    self._delivering = event, thread
+            except CoordError as error:
+                if not isinstance(error, ClosedError):
+                    _log.warning("the watch of %r has ended: %s", watch.prefix, error)
+                watch.close()
+                return
+            try:
+                check_ignored(self._callback(event), "watch(callback=...)")
+            except KeyboardInterrupt:
+                raise
+            except BaseException:
+                _log.exception("the callback of the watch of %r raised; the watch goes on", watch.prefix)
+            finally:
+                self._delivering = None
+        self.deliver_soon(watch)
+
+    def _decode(self, change: Change) -> Event:
+        # The reader may get the key next, and a client's cache receives the change separately from the watch.
+        self._view.saw(change.revision)
+        value = None if change.record is None else decode_value(change.record.value)
+        return Event(change.kind, change.key, value, change.revision)
+
+    def _unwatch(self, watch: Watch) -> None:
+        if self._loop is None:
+            self._delivering = None
+        else:
+            self._view.unwatch(watch)
+
+    def _wait_for(self, waits: Waits, predicate: Callable[[], bool], seconds: float | None) -> object:
+        # In a forked child, `running_loop` attaches or raises ForkedError.
+        return predicate() or self._caller.running_loop().wait_for(waits, predicate, seconds)
+
+    def _carry_over(self, forked: bool) -> None:
+        watch = self._find()
+        if watch is None or watch.is_over:
+            return
+        if not forked:
+            if self._loop is None:
+                self._end(watch, ClosedError(f"{self._caller.name!r} has been stopped."))
+            return
+        if self._loop is not None:
+            assert isinstance(self._view, RemoteView), "only coord.open continues in a child"
+            self._loop, self._position = None, self._view.detach(watch)
+        if self._delivering is not None and self._delivering[1] == threading.get_ident():
+            # Otherwise the callback would fork again in this child, and in each of its children.
+            self._position = ForkedError("A watch does not continue in a child that its own callback has forked.")
+        resumes = self._callback is not None and not isinstance(self._position, CoordError)
+        self._caller.when_started(partial(self._resume, watch), f"the watch of {watch.prefix!r}" if resumes else "")
+
+    def _resume(self, watch: Watch, loop: Loop) -> None:
+        view = self._caller.view
+        assert isinstance(view, RemoteView)
+        self._loop, self._view = loop, view
+        position, self._position = self._position, None
+        if isinstance(position, CoordError):
+            self._end(watch, position)
+        elif not watch.closed:
+            watch.notify_again()
+            if position is not None:
+                view.resume(watch, position)
+
+    def _end(self, watch: Watch, error: CoordError) -> None:
+        """End a watch that was not resumed. The events that it has inherited are the parent's to deliver."""
+        self._delivering = None
+        watch.abort(error)
+
+
+def _check_arguments(prefix: object, from_revision: object, timeout: object) -> None:
+    if not isinstance(prefix, str):
+        raise TypeError(f"prefix={prefix!r}: expected a str")
+    if from_revision is not None and (type(from_revision) is not int or not 1 <= from_revision <= commands.SIGNED_MAX):
+        raise ValueError(f"from_revision={from_revision!r}: expected a revision, 1 or more and below 2**63")
+    if timeout is not None and (not isinstance(timeout, Real) or math.isnan(timeout)):
+        raise ValueError(f"timeout={timeout!r}: expected seconds, or None for no limit")
+
+
+def open_watch(
+    caller: Caller,
+    prefix: str,
+    from_revision: int | None,
+    initial: bool,
+    conflate: bool,
+    timeout: float | None,
+    notify: Callable[[Watch], None] | None,
+    exact: bool = False,
+) -> Watch:
+    """Open a watch whose reader calls `Watch.take`.
+
+    notify: called on any thread when there are events, once until all are taken. It must not block.
+    """
+    return _Source(caller, None).open(prefix, from_revision, initial, conflate, timeout, notify, exact)
+
+
+def watch_keys(
+    caller: Caller,
+    prefix: str,
+    *,
+    from_revision: int | None,
+    initial: bool,
+    conflate: bool,
+    timeout: float | None,
+    callback: Callable[[Event], object] | None,
+    exact: bool,
+    on_end: Callable[[CoordError | None], object] | None,
+) -> Watch:
+    """Implement `ConfigMap.watch`."""
+    if callback is not None:
+        check_sync(callback, "watch(callback=...)")
+    if on_end is not None:
+        check_sync(on_end, "watch(on_end=...)")
+        if prefix:
+            commands.check_key(prefix)  # a client does not subscribe to what cannot be a key, so that would never end
+    source = _Source(caller, callback)
+    notify = None if callback is None else source.deliver_soon
+    watch = source.open(prefix, from_revision, initial, conflate, timeout, notify, exact)
+    if on_end is not None:
+        pending = [on_end]
+
+        def report(error: CoordError | None) -> None:
+            with suppress(IndexError):
+                fn = pending.pop()
+                source.run(lambda: check_ignored(fn(error), "watch(on_end=...)"))
+
+        watch.when_over(report)
+        # A watch without a callback also ends when it is dropped, as when a `for` over it is left.
+        weakref.finalize(watch, report, None).atexit = False
+    return watch

@@ -1,0 +1,200 @@
+"""`start()` on a running `coord.open` handle, and a restart after `stop()`."""
+
+from __future__ import annotations
+
+import sqlite3
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from queue import Queue
+
+import pytest
+
+import coord
+from coord.api.lock import ELECTION
+from coord.runtime.client import ClientBackend
+from node.group import PATIENCE, until
+from opening.conftest import SMALL, Opener
+
+
+@pytest.mark.parametrize("lazy", [False, True])
+def test_start_does_nothing_on_a_running_handle(opened: Opener, lazy: bool) -> None:
+    here = opened(lazy=lazy)
+    hold = here.lock("x").acquire()
+    session = here.session.id
+    assert here.start() is here
+    assert here.session.id == session
+    assert hold.held()
+
+
+def test_restart_opens_a_new_session_and_old_holds_stay_lost(opened: Opener) -> None:
+    here = opened()
+    config, lock, name = here.config, here.lock("x"), here.name
+    config["k"] = 1
+    old, session = lock.acquire(), here.session.id
+    token = old.token
+    here.stop()
+    with pytest.raises(coord.ClosedError):
+        config["k"]
+    with here:
+        assert (config["k"], here.name) == (1, name)
+        assert here.session.id != session
+        with lock as hold:
+            assert hold.token > token
+            assert not old.held()
+    with pytest.raises(coord.ClosedError):
+        config["k"] = 2
+
+
+@pytest.mark.parametrize("lazy", [False, True])
+def test_decorators_work_in_every_run(opened: Opener, lazy: bool) -> None:
+    here = opened(lazy=lazy)
+    terms: Queue[coord.Leadership] = Queue()
+    here.on_leader(terms.put)
+    job = here.once("job", key="none")(lambda: "ran")
+    locked = here.locked("x")(lambda: "locked")
+    leading = here.leader_only("jobs")(lambda: "led")
+    for run in range(3):
+        with here:
+            assert terms.get(timeout=PATIENCE).held()
+            assert (job(key=str(run)), locked(), until(leading, "it leads")) == ("ran", "locked", "led")
+        for call in (job, locked, leading):
+            with pytest.raises(coord.ClosedError):
+                call()
+    assert terms.empty()
+
+
+def test_session_callback_health_check_and_recovery_continue(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(coord.Options, "keepalive", 0.05)  # the interval of the health check
+    checked, connected = threading.Event(), threading.Event()
+    states: Queue[str] = Queue()
+    here = opened(healthcheck=lambda: checked.set() or True)
+    here.session.on_change(states.put)
+    here.transactions.register("db", connect=lambda: connected.set() or sqlite3.connect(":memory:"))
+    assert connected.wait(PATIENCE)
+    for _ in range(2):
+        here.config["k"] = 1
+        here.stop()
+        until(lambda: states.get(timeout=PATIENCE) == here.session.EXPIRED, "the end of the session is reported")
+        checked.clear()
+        connected.clear()
+        here.start()
+        assert checked.wait(PATIENCE)
+        assert connected.wait(PATIENCE)
+
+
+def test_watches_and_memberships_end_at_stop_and_handles_can_be_used_again(opened: Opener) -> None:
+    here = opened()
+    ends: Queue[coord.CoordError | None] = Queue()
+    events: list[coord.Event] = []
+    here.config.watch("k", callback=events.append, on_end=ends.put)
+    party, barrier, election = here.party("p"), here.double_barrier("b", 1), here.election("e")
+    observation = election.observe()
+    assert next(observation) is None
+    party.join()
+    assert barrier.enter()
+    here.stop()
+    assert isinstance(ends.get(timeout=PATIENCE), coord.ClosedError)
+    here.start()
+    here.config["k"] = 1
+    with pytest.raises(coord.ClosedError):
+        next(observation)
+    assert (party.joined, party.members(), events) == (False, {}, [])
+    party.join()
+    assert list(party) == [here.name]
+    assert barrier.enter() and barrier.leave()
+
+
+def test_only_candidates_that_volunteered_before_the_start_stand_again(opened: Opener) -> None:
+    here = opened(lazy=True)
+    early, late, resigned, closed = (here.election(name) for name in ("early", "late", "resigned", "closed"))
+    for election in (early, resigned, closed):
+        election.volunteer()
+    with here:
+        late.volunteer()
+        until(lambda: late.is_leader, "it leads")
+        resigned.resign()
+        closed.close()
+    with here:
+        until(lambda: early.is_leader, "it leads again")
+        assert [repr(one).rpartition(", ")[2] for one in (late, resigned)] == ["does not stand>"] * 2
+        with late.lead(PATIENCE) as leadership:
+            assert leadership.held()
+        with pytest.raises(coord.ClosedError):
+            closed.volunteer()
+
+
+def test_a_candidate_stands_again_only_after_the_work_of_the_previous_run(opened: Opener) -> None:
+    here = opened(lazy=True)
+    election, finish = here.election("e", lock_delay=0.0), threading.Event()
+    terms: Queue[coord.Leadership] = Queue()
+    election.on_elected(lambda leadership: (terms.put(leadership), finish.wait(PATIENCE)))
+    election.volunteer()
+    here.start()
+    terms.get(timeout=PATIENCE)
+    here.stop(0.1)
+    here.start()
+    here.config["k"] = 1  # a request for the election's lock would have come first
+    assert not here._caller.view.lock(ELECTION + "e").queue
+    finish.set()
+    until(lambda: here._caller.view.lock(ELECTION + "e").queue, "it waits for the lock of the old session")
+
+
+def test_a_lazy_handle_that_was_stopped_before_its_first_use_can_be_started(opened: Opener) -> None:
+    here = opened(lazy=True)
+    leading = here.leader_only("jobs")(lambda: "led")
+    here.stop()
+    with pytest.raises(coord.ClosedError):
+        leading()
+    with here:
+        assert until(leading, "it leads") == "led"
+
+
+def test_a_failed_restart_leaves_the_handle_stopped(opened: Opener, directory: Path) -> None:
+    here = opened(lazy=True)
+    here.stop()
+    (directory / "data").write_text("not a directory")
+    with pytest.raises(coord.ConfigurationError):
+        here.start()
+    (directory / "data").unlink()
+    with pytest.raises(coord.ClosedError):
+        here.config["k"] = 1
+    here.start().config["k"] = 1
+
+
+def test_a_lazy_handle_retries_after_its_client_has_failed_to_attach(
+    opened: Opener, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    here, led = opened(lazy=True), threading.Event()
+    here.on_leader(lambda leadership: led.set())
+    with monkeypatch.context() as patch:
+        patch.setattr(ClientBackend, "_await_home", lambda *arguments: False)
+        with pytest.raises(coord.Unavailable):
+            here.config["k"] = 1
+    here.config["k"] = 1
+    assert led.wait(PATIENCE)
+
+
+def test_start_waits_for_a_stop_in_progress(opened: Opener) -> None:
+    here, finish = opened(), threading.Event()
+    terms: Queue[coord.Leadership] = Queue()
+    here.on_leader(lambda leadership: (terms.put(leadership), finish.wait(PATIENCE)))
+    first = terms.get(timeout=PATIENCE)
+    with ThreadPoolExecutor(2) as threads:
+        stopping = threads.submit(here.stop, PATIENCE)
+        assert first.stopping.wait(PATIENCE)
+        with pytest.raises(coord.Unavailable, match="still stopping"):
+            here.start(0.01)
+        starting = threads.submit(here.start, PATIENCE)
+        finish.set()
+        stopping.result(PATIENCE)
+        starting.result(PATIENCE)
+    assert terms.get(timeout=PATIENCE).held()
+
+
+def test_a_node_in_a_process_of_its_own_runs_only_once(directory: Path) -> None:
+    node = coord.Node(data_dir=directory / "data", mode="process", options=SMALL, registry=None)
+    with node, pytest.raises(coord.ConfigurationError, match="started already"):
+        node.start()
+    with pytest.raises(coord.ClosedError):
+        node.start()

@@ -194,6 +194,7 @@ class Loop:
         """In a forked child, which lacks this loop's thread: let go of its sockets, and fail all calls with `error`."""
         if self._engine is not None:
             self._engine.failure = error
+        self._closed = True
         self.transport.abandon()
         for act in self.at_end:
             act()
@@ -250,7 +251,8 @@ class Loop:
 
     def _wake(self) -> None:
         """Have the thread look at what it was given; or answer that, if the thread has ended."""
-        if not self._many:
+        # In a forked child, no thread would restore the switch interval.
+        if not self._many and not self._closed:
             hurry(self)
         self.transport.wake()
         if self._ended.is_set():

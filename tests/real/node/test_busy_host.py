@@ -130,3 +130,16 @@ def test_a_fork_while_somebody_waits(tmp_path):
         finally:
             interpreter.relax(tmp_path)
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
+
+
+def test_a_forked_child_that_posts_to_the_loop_of_its_parent_keeps_the_switch_interval(tmp_path):
+    """Finalizers do that."""
+    with coord.Node("a", data_dir=tmp_path, registry=None) as node:
+        loop = node._caller.running_loop()
+        child = os.fork()
+        if child == 0:
+            try:
+                loop.post(lambda: None)
+            finally:
+                os._exit(0 if sys.getswitchinterval() == USUAL else 1)
+        assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0

@@ -1,80 +1,59 @@
-"""A member in a process of its own, beside the process that starts it: `mode="process"`.
+"""The helper process, as seen by the worker that starts it. It runs the member with `mode="process"`, under gevent, and
+after an automatic move.
 
-For hosts whose threads keep the interpreter busy: the member has its own interpreter, so the host cannot delay it. Its
-process is started by exec, never by a fork of the host, and ends when the host's process does, however that ends.
-Everything else is as with a member on a thread: the process that starts the member attaches to it, like every other
-process of this host.
+The helper has its own interpreter, so the application's threads cannot delay the member. It ends when the worker does,
+however that ends. The worker attaches to the member like every other process of the machine.
+
+Workers of earlier releases exchange the same messages with `coord.cli.helper`, so their format must stay compatible.
 """
 
 from __future__ import annotations
 
 import logging
 import os
-import subprocess
-import sys
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import asdict, fields
 from queue import Empty, SimpleQueue
-from typing import Any, BinaryIO
+from typing import Any
 
 import msgpack
 
 import coord.errors as errors
 from coord.api.status import Member, Status
 from coord.engine.counters import Counters, Durations
-from coord.errors import ClosedError, ConfigurationError, CoordError, Unavailable
+from coord.errors import ClosedError, CoordError, Unavailable
 from coord.metrics.register import expose
 from coord.options import Options
 from coord.peer_list import DnsName
 from coord.runtime.member import Source
 from coord.runtime.member_config import MemberConfig
 from coord.security.keys import Keys
-from coord.system import forks
+from coord.system import logs
+from coord.system.clock import clock
 from coord.system.processes import this_process
-from coord.system.threads import Event
+from coord.system.spawn import PythonProcess, SpawnError
+from coord.system.threads import Event, start_thread
 
 #: Seconds that the process may take to stop beyond the timeout it was given.
 _SLACK = 2.0
 #: Seconds for which a scrape waits for its metrics.
 _PATIENCE = 1.0
+#: Seconds that `stop` waits for the log handlers.
+_FLUSH_SECONDS = 0.5
 #: Kinds of the messages to the process, and from it: (kind, ...).
 START, STOP, REPORT = "start", "stop", "report"
-LOADED, READY, FAILED, ENDED, LOG, REPORTED = "loaded", "ready", "failed", "ended", "log", "reported"
-#: What that process runs: it looks for modules where the host does, in the same order.
-_START = "import sys; sys.path[:] = sys.argv[1:]; from coord.runtime.helper_main import main; sys.exit(main())"
+READY, FAILED, ENDED, LOG, REPORTED = "ready", "failed", "ended", "log", "reported"
 
 
-def _interpreter() -> str:
-    """A Python as this one. A program that has Python built in, as uWSGI, says that it is the interpreter itself."""
-    version = f"python{sys.version_info[0]}.{sys.version_info[1]}"
-    beside = [os.path.join(sys.exec_prefix, "bin", name) for name in (version, "python3", "python")]
-    known = sys.executable if os.path.basename(sys.executable or "").startswith(("python", "pypy")) else ""
-    return next((path for path in (known, *beside) if path and os.access(path, os.X_OK)), sys.executable)
-
-
-def send(stream: BinaryIO, *message: Any) -> None:
-    """Write one message to a pipe without a buffer; a forked child could not close one that has a buffer."""
-    data = msgpack.packb(message)
-    while data:
-        data = data[stream.write(data) :]
-
-
-def receive(stream: BinaryIO) -> Callable[[], Any]:
-    """A function that returns the next message, or None at the end of the stream, which has no buffer."""
+def receive(read: Callable[[int], bytes]) -> Iterator[Any]:
+    """Yield the messages of a stream until it ends or fails. `read(n)` returns up to n bytes."""
     unpacker = msgpack.Unpacker(use_list=False)
-
-    def following() -> Any:
-        while True:
-            try:
-                return unpacker.unpack()
-            except msgpack.OutOfData:
-                data = stream.read(1 << 16)
-                if not data:
-                    return None
-                unpacker.feed(data)
-
-    return following
+    with suppress(OSError):
+        while data := read(1 << 16):
+            unpacker.feed(data)
+            yield from unpacker
 
 
 def describe(error: BaseException) -> tuple[Any, ...]:
@@ -101,13 +80,15 @@ def to_row(config: MemberConfig) -> dict[str, Any]:
     if isinstance(config.peers, DnsName):
         row["peers"] = asdict(config.peers)
         row["dns"] = True
+    elif isinstance(config.peers, Mapping):
+        row["peers"] = dict(config.peers)
     return row
 
 
 def from_row(row: dict[str, Any]) -> MemberConfig:
-    """Decode the result of `to_row`."""
-    arguments: dict[str, Any] = {**row, "options": Options(**row["options"]), "registry": None}
-    if row["keys"] is not None:
+    """Decode the result of `to_row`. Earlier releases omit the arguments that are None."""
+    arguments: dict[str, Any] = {**row, "options": Options(**row.get("options", {})), "registry": None}
+    if row.get("keys") is not None:
         arguments["keys"] = Keys.from_row(row["keys"])
     if arguments.pop("dns", False):
         arguments["peers"] = DnsName(**row["peers"])
@@ -147,69 +128,64 @@ class Helper:
         self.group = config.group
         self._registry = config.registry
         self._unexpose: Callable[[], None] | None = None
-        self._row = attach, to_row(config)
-        self._process: subprocess.Popen[bytes] | None = None
-        self._loaded, self._answered, self._over = Event(), Event(), Event()
+        self._row = {"attach": attach, **to_row(config)}
+        self._process: PythonProcess | None = None
+        self._answered, self._over = Event(), Event()
         self._error: CoordError | None = None
         #: Held while a message is written, because several threads may call `stop`.
         self._writing = threading.Lock()
-        #: Its answers to REPORT; one thread asks at a time.
-        self._reports: SimpleQueue[tuple[Any, ...]] = SimpleQueue()
-        self._asking = threading.Lock()
+        #: Answers to REPORT. At most one is outstanding, so requests to a paused helper cannot fill the socket.
+        self._reports: SimpleQueue[list[Any]] = SimpleQueue()
+        self._asking, self._asked = threading.Lock(), False
         self.counters = Counters()
 
-    @property
-    def begun(self) -> bool:
-        return self._process is not None
-
-    def load(self, timeout: float) -> None:
-        """Start the process, and wait until it can run the member: that takes longest. Raises ConfigurationError if
-        there can be none, Unavailable if it takes too long."""
-        self._begin()
-        if not self._loaded.wait(timeout) or self._over.is_set():
-            self.stop(0.0)
-            raise Unavailable(f"the process of member {self.name!r} was not there within {timeout:g} s")
+    def load(self, timeout: float, *, detached: bool = False) -> None:
+        """Start the process and wait until it has imported coord. Raises SpawnError if it cannot run, and Unavailable
+        after `timeout` seconds. See `PythonProcess` for `detached`."""
+        deadline = clock() + timeout
+        process = PythonProcess("coord.runtime.helper_main", detached=detached)
+        listener = threading.Thread(target=self._listen, args=(process,), name=f"coord-helper-{self.name}", daemon=True)
+        try:
+            process.wait_imported(deadline - clock())
+            start_thread(listener, deadline)
+        except BaseException as error:
+            process.close(kill=not isinstance(error, SpawnError))
+            if isinstance(error, TimeoutError):
+                raise Unavailable(f"the process of member {self.name!r} did not start within {timeout:g} s") from None
+            raise
+        self._process = process
 
     def start(self, timeout: float) -> None:
-        """As `coord.Node.start`, and with its errors."""
-        if self._process is None:
-            self._begin()
-        self._tell(START, tuple(this_process() or ()), timeout, *self._row)
-        if not self._answered.wait(timeout):
-            self.stop(0.0)
-            raise Unavailable(f"the process of member {self.name!r} was not ready within {timeout:g} s")
-        if self._error is not None:
-            self._over.wait(_SLACK)
-            self._reap(0.0)
-            raise self._error
-        self._unexpose = expose(self, self._registry)
-
-    def _begin(self) -> None:
+        """Start the member, after `load`. Raises the errors of `coord.Node.start`."""
         try:
-            process = self._process = subprocess.Popen(
-                [_interpreter(), "-c", _START, *map(os.path.abspath, sys.path)],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                bufsize=0,
-            )
-        except OSError as error:
-            raise ConfigurationError(
-                f"mode='process': no process could be started ({error}); mode='thread' needs none"
-            ) from error
-        forks.mind(self)
-        threading.Thread(target=self._listen, args=(process,), name=f"coord-helper-{self.name}", daemon=True).start()
+            self._tell(START, tuple(this_process() or ()), timeout, self._row)
+            if not self._answered.wait(timeout):
+                raise Unavailable(f"the process of member {self.name!r} was not ready within {timeout:g} s")
+            if self._error is not None:
+                raise self._error
+            self._unexpose = expose(self, self._registry)
+        except BaseException:
+            self.stop(0.0)
+            raise
 
     def status(self) -> Status:
-        """What its member knows now, without the state's hash; renews `counters`, too. Unavailable if there is no
+        """Return the member's status without the state hash, and update `counters`. Raises Unavailable if there is no
         answer in time."""
         with self._asking:
-            while not self._reports.empty():
-                self._reports.get()  # an answer that came too late for an earlier call
-            self._tell(REPORT)
+            if not self._reports.empty():
+                self._reports.get()  # it came too late for an earlier call
+                self._asked = False
+            if not self._asked:
+                self._tell(REPORT)
+                self._asked = True
             try:
-                status, self.counters = read_report(*self._reports.get(timeout=_PATIENCE))
+                answer = self._reports.get(timeout=_PATIENCE)
             except Empty:
                 raise Unavailable(f"the process of member {self.name!r} is silent for {_PATIENCE:g} s") from None
+            self._asked = False
+            if not answer:
+                raise Unavailable(f"member {self.name!r} did not report its status: it is overloaded or stopping")
+            status, self.counters = read_report(*answer)
             return status
 
     def stop(self, timeout: float = 5.0) -> None:
@@ -220,9 +196,8 @@ class Helper:
             self._unexpose()
         self._error = self._error or ClosedError(f"member {self.name!r} has been stopped")
         self._tell(STOP, timeout)
-        self._over.wait(timeout + _SLACK)
-        self._reap(_SLACK)
-        forks.forget(self)
+        self._process.close(kill=not self._over.wait(timeout + _SLACK))
+        logs.flush(_FLUSH_SECONDS)
 
     def outlast(self) -> None:
         """Block until the process has ended, then raise the reason."""
@@ -230,59 +205,29 @@ class Helper:
         raise self._error or CoordError(f"the process of member {self.name!r} has died")
 
     def _tell(self, *message: Any) -> None:
-        process = self._process
-        assert process is not None and process.stdin is not None
-        with self._writing:
-            try:
-                send(process.stdin, *message)  # type: ignore[arg-type]
-            except (OSError, ValueError):
-                return  # the process is gone, which `_listen` notices, too
+        assert self._process is not None, "it was loaded"
+        with self._writing, suppress(OSError):  # the process is gone, which `_listen` notices too
+            self._process.write(msgpack.packb(message))
 
-    def _reap(self, patience: float) -> None:
-        process = self._process
-        assert process is not None
+    def _listen(self, process: PythonProcess) -> None:
         try:
-            process.wait(patience)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
-        with self._writing:
-            for stream in (process.stdin, process.stdout):
-                if stream is not None:
-                    try:
-                        stream.close()
-                    except OSError:
-                        continue
-
-    def _listen(self, process: subprocess.Popen[bytes]) -> None:
-        assert process.stdout is not None
-        following = receive(process.stdout)  # type: ignore[arg-type]
-        try:
-            while (message := following()) is not None:
-                kind, *rest = message
+            for kind, *rest in receive(process.channel.recv):
                 if kind == LOG:
-                    name, level, text = rest
-                    logging.getLogger(name).log(level, "%s", text)
+                    _forward(*rest)
                 elif kind == REPORTED:
-                    self._reports.put(tuple(rest))
+                    self._reports.put(rest)
                 elif kind in (FAILED, ENDED):
                     self._error = self._error or rebuild(*rest)
-                if kind == LOADED:
-                    self._loaded.set()
                 if kind in (READY, FAILED):
                     self._answered.set()
-        except (OSError, ValueError, TypeError):
-            process.kill()  # its messages make no sense, or the pipe was closed here
         finally:
             self._error = self._error or CoordError(f"the process of member {self.name!r} died")
             self._over.set()
-            self._loaded.set()
             self._answered.set()
 
-    def _let_go_in_child(self) -> None:
-        """Close the pipes, which are the parent's: the member's process has to see them end when the parent does."""
-        process = self._process
-        if process is not None:
-            for stream in (process.stdin, process.stdout):
-                if stream is not None:
-                    stream.close()
+
+def _forward(name: str, level: int, text: str) -> None:
+    """Log a record of the helper. The application's handlers run on another thread, since they may block or raise."""
+    log = logs.Log(name)
+    write = log.error if level >= logging.ERROR else log.warning if level >= logging.WARNING else log.info
+    write("%s", text)

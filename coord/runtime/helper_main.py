@@ -1,9 +1,6 @@
-"""The process that runs a member for its host's process: `mode="process"`. Not a command for people; see
-`coord.runtime.helper`.
+"""The program of the helper process. `coord.runtime.helper` starts it.
 
-It takes orders on stdin, and reports on stdout. It ends when it is told to, when its member ends, or when the process
-that started it ends. It ignores SIGINT, SIGTERM and SIGHUP: they may be sent to the whole process group, and the
-process that started it decides what to do.
+It ends when it is asked to, when its member ends, or when the worker that started it ends.
 """
 
 from __future__ import annotations
@@ -12,111 +9,117 @@ import logging
 import os
 import select
 import signal
-import sys
 import threading
-from typing import BinaryIO
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import msgpack
 
 from coord.errors import CoordError
-from coord.runtime.helper import (
-    ENDED,
-    FAILED,
-    LOADED,
-    LOG,
-    READY,
-    REPORT,
-    REPORTED,
-    STOP,
-    describe,
-    from_row,
-    receive,
-    report,
-    send,
-)
+from coord.runtime.helper import ENDED, FAILED, LOG, READY, REPORTED, STOP, describe, from_row, receive, report
 from coord.runtime.host import HostMember
+from coord.runtime.member import Source
 from coord.system.processes import Process, open_process
 
-#: Seconds for stopping the member, if the process that started this one cannot say how many.
+#: Seconds for stopping the member, if the worker gives no timeout.
 _STOP_SECONDS = 5.0
+#: These may be sent to the whole process group. The application decides what they mean.
+_IGNORED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+
+#: Returns the status and counters of a member: see `report`.
+Reporter = Callable[[Source], tuple[dict[str, Any], dict[str, Any]]]
 
 
-class _Speaker(logging.Handler):
-    """Hands log records to the process that started this one, for its handlers."""
+class Sender(logging.Handler):
+    """Sends messages to the worker, including log records for its handlers."""
 
-    def __init__(self, stream: BinaryIO) -> None:
+    def __init__(self, fd: int) -> None:
         super().__init__()
-        self._stream = stream
+        self._fd = fd
+        self._writing = threading.Lock()
 
-    def say(self, *message: object) -> None:
-        with self.lock:  # type: ignore[union-attr]  # it is made by `createLock`
-            try:
-                send(self._stream, *message)
-            except (OSError, ValueError):
-                return  # the other process is gone, which `_wait` notices
+    def send(self, *message: object) -> None:
+        data = msgpack.packb(message, unicode_errors="backslashreplace")
+        with self._writing, suppress(OSError):  # the worker is gone, which `serve` notices
+            while data:
+                data = data[os.write(self._fd, data) :]
 
     def emit(self, record: logging.LogRecord) -> None:
-        self.say(LOG, record.name, record.levelno, self.format(record))
+        self.send(LOG, record.name, record.levelno, self.format(record))
 
 
-def main() -> int:
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+def main(channel: int) -> int:
+    """Serve the worker at the other end of the socket `channel`, and return the exit status."""
+    os.set_blocking(channel, True)
+    return serve(channel, Sender(channel), report)
+
+
+def serve(incoming: int, sender: Sender, reporter: Reporter) -> int:
+    """Run the member as the messages on the file descriptor `incoming` request, and return the exit status."""
+    for number in _IGNORED:
         signal.signal(number, signal.SIG_IGN)
-    # Messages get a copy of stdout for themselves. Anything else that is printed goes to stderr, not between them.
-    speaker = _Speaker(os.fdopen(os.dup(1), "wb", buffering=0))
-    os.dup2(2, 1)
     logger = logging.getLogger("coord")
-    logger.addHandler(speaker)
+    logger.addHandler(sender)
     logger.setLevel(logging.INFO)
-    speaker.say(LOADED)
-    following = receive(os.fdopen(0, "rb", buffering=0))
-    order = following()
-    if order is None or order[0] == STOP:
+    requests = receive(partial(os.read, incoming))
+    first = next(requests, None)
+    if first is None or first[0] == STOP:
         return 0
-    _, parent, timeout, attach, row = order
+    _, worker, timeout, row = first
     try:
-        member = HostMember(attach, from_row(row))
+        member = HostMember(row.pop("attach"), from_row(row))
         member.start(timeout)
     except Exception as error:
-        speaker.say(FAILED, *describe(error))
+        sender.send(FAILED, *describe(error))
         return 1
-    speaker.say(READY)
+    sender.send(READY)
     asleep, wake = os.pipe()
-    seconds = [_STOP_SECONDS]
+    timeouts = [_STOP_SECONDS]
 
     def outlast() -> None:
         try:
             member.outlast()
         except CoordError as error:
-            speaker.say(ENDED, *describe(error))
+            sender.send(ENDED, *describe(error))
         os.write(wake, b".")
 
-    def obey() -> None:
-        while (order := following()) is not None and order[0] == REPORT:
-            speaker.say(REPORTED, *report(member.source))
-        if order is not None:
-            seconds.append(order[1])
-        os.write(wake, b".")
+    def answer() -> None:
+        try:
+            timeouts.append(_answer_until_stop(requests, sender, partial(reporter, member.source)))
+        finally:
+            os.write(wake, b".")
 
-    for work in (outlast, obey):
+    for work in (outlast, answer):
         threading.Thread(target=work, name=f"coord-{work.__name__}", daemon=True).start()
-    _wait(asleep, Process(*parent) if parent else None)
-    member.stop(seconds[-1])
+    _wait(asleep, Process(*worker) if worker else None)
+    member.stop(timeouts[-1])
     return 0
 
 
-def _wait(descriptor: int, parent: Process | None) -> None:
-    """Wait until there is something to read, or the parent is dead."""
-    descriptors = [descriptor]
-    if parent is not None:
-        # A forked child of the parent may keep our stdin open, so we cannot rely on its end to tell that the parent is
-        # dead.
+def _answer_until_stop(requests: Iterator[Any], sender: Sender, read: Callable[[], tuple[Any, ...]]) -> float:
+    """Answer each REPORT. Returns the timeout for stopping the member."""
+    for kind, *rest in requests:
+        if kind == STOP:
+            return float(rest[0])
         try:
-            descriptors.append(open_process(parent))
+            sender.send(REPORTED, *read())
+        except CoordError:
+            sender.send(REPORTED)
+    return _STOP_SECONDS
+
+
+def _wait(fd: int, worker: Process | None) -> None:
+    """Wait until `fd` is readable or the worker is dead."""
+    poll = select.poll()
+    poll.register(fd, select.POLLIN)
+    if worker is not None:
+        # The end of the stream is not enough: a child that C code forked may keep the worker's socket open.
+        try:
+            poll.register(open_process(worker), select.POLLIN)
         except ProcessLookupError:
             return
         except OSError as error:
-            logging.getLogger("coord.host").info("the process that wants this one cannot be watched: %s", error)
-    select.select(descriptors, [], [])
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+            logging.getLogger("coord.host").info("the worker that started this process cannot be watched: %s", error)
+    poll.poll()

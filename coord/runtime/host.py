@@ -43,6 +43,7 @@ from coord.system import forks, shutdown
 from coord.system.clock import clock
 from coord.system.interpreter import Rivals
 from coord.system.logs import Log
+from coord.system.spawn import Noticeable, SpawnError
 from coord.system.threads import Event, is_awaited, start_thread
 from coord.transports.address import look_up, parse_peer
 from coord.transports.base import Transport
@@ -71,6 +72,8 @@ _LOOK_SECONDS, _BUSY_LOOKS = 2.0, 5
 _MOVE_SECONDS = 2.0
 #: Seconds within which a member has to be ready after a takeover.
 _START_SECONDS = 60.0
+#: Seconds that a helper process may take to import coord, before the member runs on a thread instead.
+_LOAD_SECONDS = 15.0
 
 
 class HostMember(MemberBackend):
@@ -156,7 +159,9 @@ class Host:
         self._make, self._apart, self._wanted, self._lost = make, apart, wanted, lost
         #: Whose directory it was when this process began; 0: not known.
         self._incarnation = 0
-        self._path = path
+        self._path, self._attach = path, attach
+        #: Why the member did not move the last time, so that each reason is logged once.
+        self._obstacle = ""
         self._target = look_up(parse_peer(attach, "data_dir"))[0]
         #: The member, while it runs in this process.
         self.member: HostMember | Helper | None = None
@@ -284,25 +289,38 @@ class Host:
             self._failed(error, "ended")
 
     def _move(self, member: HostMember, apart: Callable[[], Helper]) -> None:
-        """Have the member run in a process of its own from now on. Those attached to it take that for a takeover, and
-        lose nothing."""
-        self._apart = None
+        """Move the member to a helper process, unless the application could notice. For attached processes this is a
+        takeover, and they lose nothing. If the helper ends, the member starts on a thread again."""
+        if member.config.metrics is not None and member.config.registry is not None:
+            self._apart = None
+            self._stay(member, "a helper process could not serve the application's registry on the metrics port")
+            return
         helper = apart()
         try:
-            helper.load(_START_SECONDS)  # the member serves meanwhile
-        except CoordError as error:
-            _log.warning("%s: threads of this process keep the interpreter busy, and: %s", member.name, error)
+            helper.load(_START_SECONDS, detached=True)  # the member serves meanwhile
+        except (SpawnError, Unavailable) as error:
+            if not isinstance(error, Noticeable):  # which may pass, so it is checked again
+                self._apart = None
+            self._stay(member, str(error))
             return
-        _log.info("%s: threads of this process keep the interpreter busy; the member moves to its own", member.name)
+        _log.info("%s: threads of this process are CPU-bound, so the member moves to a helper process", member.name)
         self.hand_over(_MOVE_SECONDS)
         with self._changing:
             if self._leaving.is_set():
                 helper.stop(0.0)
                 return
-            self._make = apart
             self.member = None
         member.stop(_MOVE_SECONDS)
         self._try(helper)
+
+    def _stay(self, member: HostMember, obstacle: str) -> None:
+        if obstacle != self._obstacle:
+            self._obstacle = obstacle
+            _log.warning(
+                "%s: CPU-bound threads of this process delay the member, but it stays on its thread: %s. Pass "
+                'mode="process" to run it in a child process, or mode="thread" to silence this warning.',
+                *(member.name, obstacle),
+            )
 
     def _try(self, made: Helper | None = None) -> None:
         """Take the lock, if it is free, and run the member."""
@@ -325,9 +343,10 @@ class Host:
         if is_locked(self._path):
             self._dying_since = None
             return False
-        member = self._candidate = made or self._make()
+        deadline = clock() + timeout
+        member = self._candidate = made or self._new_member(timeout)
         try:
-            member.start(timeout)
+            member.start(max(0.0, deadline - clock()))
         except (IdentityError, ConfigurationError) as error:
             self._candidate = None
             if not self._will_pass(error):
@@ -345,6 +364,25 @@ class Host:
                 return True
         member.stop(_REST_MIN)
         return False
+
+    def _new_member(self, timeout: float) -> HostMember | Helper:
+        """Return a member that is ready to start: on a thread if it needs a helper process and none can run."""
+        member = self._make()
+        if isinstance(member, HostMember):
+            return member
+        try:
+            member.load(min(timeout, _LOAD_SECONDS))
+        except (SpawnError, Unavailable) as error:
+            if isinstance(error, Unavailable) and timeout <= _LOAD_SECONDS:
+                raise  # the caller's time is up
+            _log.warning(
+                "%s: cannot start a helper process: %s. The member runs on a thread of this process instead, where "
+                "CPU-bound threads or greenlets can delay it.",
+                *(member.name, error),
+            )
+            self._apart = None
+            return HostMember(self._attach, self._wanted.config)
+        return member
 
     def _tell_if_lost(self) -> bool:
         """Whether the directory is certainly not the one any more that this process began with."""
@@ -372,7 +410,7 @@ class Host:
         self.problem = error
         now = clock()
         self._failures = self._failures + 1 if now < self._not_before + 2 * _REST_MAX else 1
-        rest = min(_REST_MAX, _REST_MIN * (1 << min(self._failures - 1, 10))) * random.uniform(0.5, 1.0)
+        rest = min(_REST_MAX, _REST_MIN * (1 << min(self._failures - 1, 10))) * _jitter()
         self._not_before = now + rest
         _log.warning("the member of %s %s: %s; this process tries again in %.1f s", self._path, what, error, rest)
 
@@ -381,7 +419,7 @@ class Host:
         longest = _PAUSE_MAX if clock() < self._silent_since + _STOPPED_SECONDS else _PAUSE_STOPPED
         pause = min(longest, _PAUSE_MIN * (1 << min(self._fruitless, 10)))
         self._fruitless += 1
-        return pause * random.uniform(0.5, 1.0)
+        return pause * _jitter()
 
     def _compare(self) -> None:
         """Check whose directory this is, as the member's own start would with the lock."""
@@ -428,6 +466,11 @@ def attach_address(path: str) -> str:
     """The address at which the member with the data directory `path`, absolute, serves its host. ConfigurationError if
     there is no place for the socket."""
     return f"ipc://{place_of(path, ATTACH)}"
+
+
+def _jitter() -> float:
+    """Return a random factor for a delay, without advancing the application's random generator."""
+    return random.SystemRandom().uniform(0.5, 1.0)
 
 
 def _holder(path: str) -> str:

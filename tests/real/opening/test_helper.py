@@ -15,12 +15,12 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
-from coord.runtime import helper as member_process
 from coord.runtime import host as host_member
 from coord.runtime.helper import Helper, from_row, to_row
 from coord.runtime.host import HostMember
 from coord.runtime.member_config import MemberConfig
 from coord.security.keys import Keys
+from coord.system import spawn
 from coord.system.processes import open_process, this_process
 from opening.conftest import Opener
 from opening.lab import SMALL, ManyProcesses, until
@@ -96,6 +96,7 @@ def computing() -> Iterator[None]:
 
 def test_the_member_moves_out_of_a_busy_host(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host_member, "_LOOK_SECONDS", 0.05)
+    monkeypatch.setattr(spawn, "why_noticeable", lambda: "")  # other tests may have left child processes
     one, other = opened("a"), opened("a")
     assert isinstance(one._backend._host.member, HostMember), "it begins on a thread"
     hold = one.lock("l").acquire()
@@ -115,10 +116,11 @@ def test_it_stays_where_it_is_if_there_can_be_no_process(
     opened: Opener, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(host_member, "_LOOK_SECONDS", 0.05)
-    monkeypatch.setattr(member_process, "_interpreter", lambda: "/nowhere/python")
+    monkeypatch.setattr(spawn, "_interpreter", lambda: "/nowhere/python")
+    monkeypatch.setattr(spawn, "why_noticeable", lambda: "")
     one = opened("a")
     with computing():
-        until(lambda: "keep the interpreter busy" in caplog.text, "it has tried")
+        until(lambda: "stays on its thread: the new interpreter could not load" in caplog.text, "it has tried")
         one.config["k"] = 1
     assert isinstance(one._backend._host.member, HostMember)
 
@@ -135,7 +137,7 @@ def test_a_process_that_gets_no_member_ends(opened: Opener, monkeypatch: pytest.
 
 def test_nobody_starts_one_just_to_find_that_there_is_one(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
     opened("a", mode="process").config["k"] = 1
-    monkeypatch.setattr(Helper, "start", None)
+    monkeypatch.setattr(Helper, "load", None)
     assert opened("a", mode="process").config["k"] == 1
 
 

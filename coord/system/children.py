@@ -1,0 +1,53 @@
+"""Checks whether coord can start a process without the application noticing.
+
+A detached process is started through a shell that exits immediately. For that moment the shell is a child of this
+process, and afterwards the nearest subreaper or PID 1 adopts the detached process. Both steps must stay invisible.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+
+_PR_GET_CHILD_SUBREAPER = 37
+
+
+def why_noticeable() -> str:
+    """Return why the application could notice a detached process that starts now, or "" if it cannot."""
+    try:
+        if _is_subreaper():
+            return "this process is a subreaper, so it would adopt the helper process"
+        # As in a container whose command is gunicorn or Celery. An init process has a process group of its own.
+        if os.getpgid(1) == os.getpgrp():
+            return "PID 1 is part of this application and would adopt the helper process (try docker run --init)"
+        if _receives_sigchld():
+            return "this process handles SIGCHLD"
+        if _has_children():
+            return "this process has child processes and may be waiting for them"
+    except (OSError, ImportError, AttributeError) as error:
+        return f"coord cannot check on this system whether the application would notice a helper process ({error})"
+    return ""
+
+
+def _is_subreaper() -> bool:
+    import ctypes  # optional in some Python builds
+
+    flag, unused = ctypes.c_int(), ctypes.c_ulong()
+    if ctypes.CDLL(None, use_errno=True).prctl(_PR_GET_CHILD_SUBREAPER, ctypes.byref(flag), unused, unused, unused):
+        raise OSError(ctypes.get_errno(), "prctl failed")
+    return bool(flag.value)
+
+
+def _receives_sigchld() -> bool:
+    """Ask the kernel, which also knows handlers set in C. A blocked signal may be read with sigwait or signalfd."""
+    with open("/proc/self/status", "rb") as file:
+        masks = [int(line.split()[1], 16) for line in file if line.startswith((b"SigCgt:", b"SigBlk:"))]
+    return any(mask >> (signal.SIGCHLD - 1) & 1 for mask in masks)
+
+
+def _has_children() -> bool:
+    try:
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)  # reaps nothing
+    except ChildProcessError:
+        return False
+    return True

@@ -153,6 +153,11 @@ class Decisions:
         self._known: dict[str, tuple[float, bytes]] = {}
         #: Replaced by each `forget`, so that an answer from before it is not kept.
         self._era = object()
+        caller.register(self)
+
+    def _carry_over(self, forked: bool) -> None:
+        """The next run may be in another group."""
+        self._known, self._era = {}, object()
 
     def decide(self, name: str, value: Value, timeout: float | None, ttl: float | None = None) -> Any:
         check_ttl(ttl)

@@ -99,7 +99,10 @@ class EtcdBackend(ClientBackend):
 
 class EtcdConfigMap(ConfigMap):
     def entries(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[Entry]:
-        return cast(EtcdReader, self._caller.config_as_of(linearizable, timeout)).entries(prefix)
+        reader = self._caller.config_as_of(linearizable, timeout)
+        if isinstance(reader, EtcdReader):
+            return reader.entries(prefix)
+        return super().entries(prefix, linearizable=linearizable, timeout=timeout)  # under `coord.testing.in_memory`
 
 
 class _EtcdHealth(Health):

@@ -1,7 +1,6 @@
-"""Tools for tests: a whole group in one process, faults for it, and checkers that judge what it did.
+"""Tools for tests: an in-memory group for an application's handle, a group with faults, and checkers of histories.
 
-`Group` is for your own tests: see docs/testing.md. For pytest there are the fixtures of `coord.testing.plugin`.
-What must not live here: anything that a production process needs. Nothing in `coord` outside this package imports it.
+See docs/testing.md. `coord.testing.plugin` has the pytest fixtures. Nothing else in `coord` imports this package.
 """
 
 from __future__ import annotations
@@ -10,15 +9,16 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from coord.testing.group import QUICK, Group
+    from coord.testing.isolation import in_memory
     from coord.testing.participants import check_participant
 
-__all__ = ["QUICK", "Group", "check_participant"]
+__all__ = ["QUICK", "Group", "check_participant", "in_memory"]
 
 
 def __getattr__(name: str) -> Any:
-    """Import `coord.testing.group` on first use: every run of pytest loads this package, even if no test needs it."""
+    """Import the tools on first use: every run of pytest loads this package, even on Windows or if no test needs it."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from coord.testing import group, participants
+    from coord.testing import group, isolation, participants
 
-    return getattr(participants if name == "check_participant" else group, name)
+    return getattr({"check_participant": participants, "in_memory": isolation}.get(name, group), name)

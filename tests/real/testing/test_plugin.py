@@ -199,7 +199,8 @@ def test_a_marker_with_a_mistake(tmp_path: Path) -> None:
 
 
 def test_the_code_in_the_documentation_runs(tmp_path: Path) -> None:
-    found = blocks(DOCS)
+    # Blocks that start with a file name form one project, which test_in_memory.py runs.
+    found = [block for block in blocks(DOCS) if not block.startswith("# ")]
     for number, block in enumerate(found):
         # One that is no test runs as it is, when it is imported.
         extra = "" if "def test_" in block else "\ndef test_it_was_imported():\n    pass\n"

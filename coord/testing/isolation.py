@@ -1,0 +1,56 @@
+"""Points an application's coordinator at an empty group in memory, so that tests leave the real group alone."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+from coord.aio import coordinator as aio
+from coord.api.caller import caller_of
+from coord.api.coordinator import Coordinator, backend_of, set_backend
+from coord.node import Node
+from coord.options import for_member
+from coord.runtime.client import ClientBackend
+from coord.runtime.host import attach_address
+from coord.wire.client_messages import CLIENT_NAME_BYTES_MAX
+
+
+@contextmanager
+def in_memory(coordinator: Coordinator | aio.Coordinator) -> Iterator[Node]:
+    """Make `coordinator` a client of a new, empty group in memory for the duration of the block.
+
+    Its decorators, hooks and handles use that group. It starts at its first use, and may be stopped and started again
+    without losing the group's data. The block receives the group's only member, which can play another worker.
+
+    A running coordinator is stopped first. After the block it is stopped and has its own settings again, so a stray
+    call raises `ClosedError` instead of reaching the real group. Raises TypeError if it is not a coordinator.
+    """
+    handle = coordinator.sync if isinstance(coordinator, aio.Coordinator) else coordinator
+    if not isinstance(handle, Coordinator):
+        raise TypeError(f"in_memory expects the result of coord.open, coord.connect or coord.Node, not {handle!r}.")
+    with ExitStack() as stack:
+        address = attach_address(stack.enter_context(tempfile.TemporaryDirectory(prefix="coord-")))
+        member = Node("test", bind=address, group=handle.group, options=for_member(handle.options), registry=None)
+        stack.enter_context(member)
+        stack.enter_context(_redirected(handle, address))
+        yield member
+
+
+@contextmanager
+def _redirected(handle: Coordinator, address: str) -> Iterator[None]:
+    caller, backend = caller_of(handle), backend_of(handle)
+    handle.stop()
+    name, owner, starter = caller.name, caller.owner, caller.starter
+    client = ClientBackend(handle, (address,), name=name[:CLIENT_NAME_BYTES_MAX].replace("~", "-"))
+    client.make_restartable(lazy=True, attach=True)
+    caller.renew(forked=False)
+    set_backend(handle, client)
+    try:
+        yield
+    finally:
+        client.stop()
+        caller.renew(forked=False)
+        caller.rename(name, owner)
+        caller.starter = starter
+        set_backend(handle, backend)

@@ -1,0 +1,119 @@
+"""`coord.testing.in_memory` gives a module-level handle an empty group for each test."""
+
+import asyncio
+import os
+import subprocess
+import sys
+import threading
+
+import pytest
+
+import coord
+import coord.aio
+from checkout import search_path
+from coord.testing import in_memory
+from pages import blocks, read
+
+TIMEOUT = 60.0
+#: Nothing listens there.
+NOWHERE = "127.0.0.1:1"
+HANDLES = {
+    "open": lambda path: coord.open(data_dir=path, registry=None),
+    "lazy open": lambda path: coord.open(data_dir=path, registry=None, lazy=True, on_fork="attach"),
+    "node": lambda path: coord.Node("n" * 100, data_dir=path, registry=None).start(),
+    "client": lambda path: coord.Client(f"tcp://{NOWHERE}", group="orders", cache=["db/"]),
+    "etcd": lambda path: coord.Client(f"etcd://{NOWHERE}"),
+}
+
+
+@pytest.mark.parametrize("kind", HANDLES)
+def test_each_block_has_an_empty_group(kind, tmp_path):
+    here = HANDLES[kind](tmp_path / "data")
+    name, lock = here.name, here.lock("lock")
+    job = here.once("daily", key="today")(lambda: "ran")
+    for _ in range(2):
+        with in_memory(here) as other:
+            assert here.config.entries() == []
+            assert (job(), job()) == ("ran", None)
+            here.config["k"] = 1
+            assert other.config["k"] == 1
+            assert lock.acquire(timeout=TIMEOUT)
+            assert other.lock("lock").acquire(blocking=False) is None
+        with pytest.raises(coord.ClosedError):
+            here.config.get("k")
+    assert here.name == name
+
+
+def test_hooks_run_in_each_block_and_decisions_are_not_remembered(tmp_path):
+    here, elected = HANDLES["lazy open"](tmp_path / "data"), threading.Semaphore(0)
+
+    @here.on_leader
+    def lead(leadership):
+        elected.release()
+        leadership.stopping.wait()
+
+    for number in range(2):
+        with in_memory(here):
+            assert here.decide("winner", number) == number
+            assert elected.acquire(timeout=TIMEOUT)
+    assert not (tmp_path / "data").exists()
+
+
+def test_the_real_group_is_unchanged_and_usable_afterwards(tmp_path):
+    here = HANDLES["open"](tmp_path / "data")
+    job = here.once("daily", key="today")(lambda: "ran")
+    here.config["k"] = "real"
+    with in_memory(here):
+        here.config["k"] = "test"
+        assert job() == "ran"
+    with here:
+        assert here.config["k"] == "real"
+        assert job() == "ran"
+
+
+def test_an_async_handle_keeps_its_data_across_lifespans(tmp_path):
+    here = coord.aio.open(data_dir=tmp_path / "data", registry=None)
+
+    @here.once("daily", key="today")
+    async def job():
+        return "ran"
+
+    async def lifespan():
+        async with here:
+            return await job()
+
+    for _ in range(2):
+        with in_memory(here):
+            assert [asyncio.run(lifespan()) for _ in range(2)] == ["ran", None]
+    assert not (tmp_path / "data").exists()
+
+
+def test_it_takes_a_coordinator():
+    with pytest.raises(TypeError, match="in_memory expects"), in_memory("here"):
+        pass
+
+
+@pytest.mark.parametrize("runner", ["pytest", "django"])
+def test_the_documented_setup(runner, tmp_path):
+    pytest.importorskip(runner)
+    for block in blocks(read("testing")):
+        if block.startswith("# "):
+            (tmp_path / block.split()[1]).write_text(block)
+    (tmp_path / "settings.py").write_text("SECRET_KEY = 'test'")
+    command = {
+        "pytest": ["-p", "no:cacheprovider", "test_reports.py"],
+        "django": ["test", "--settings", "settings", "tests"],
+    }[runner]
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+    done = subprocess.run(
+        [sys.executable, "-m", runner, *command],
+        cwd=tmp_path,
+        env={**environment, "PYTHONPATH": search_path()},
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "2 passed" in done.stdout or "Ran 1 test" in done.stderr
+    assert not (tmp_path / "state").exists()

@@ -16,8 +16,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-with suppress(ImportError):
+try:
     import ctypes
+except ImportError:  # Python may be built without libffi
+    _HAS_CTYPES = False
+else:
+    _HAS_CTYPES = True
 
 #: Bytes that one call moves at most, so that it takes microseconds.
 PIECE_BYTES = 128 << 10
@@ -28,7 +32,7 @@ NO_SIGNAL = int(getattr(socket, "MSG_NOSIGNAL", 0))
 def find(library: str | None, name: str) -> Any:
     """That C function of the library, or of one that it is linked with; None if there is none. Its arguments are not
     declared, which would double the cost of a call: pass bytes, ctypes' own types, and small positive numbers."""
-    if sys.platform != "linux" or "ctypes" not in globals():
+    if sys.platform != "linux" or not _HAS_CTYPES:
         return None
     try:
         return ctypes.PyDLL(library)[name]

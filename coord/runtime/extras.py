@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
-from importlib import import_module
-from importlib.util import find_spec, module_from_spec
+from contextlib import contextmanager, suppress
+from importlib.util import module_from_spec
 
 import coord._version as version
 from coord.errors import ConfigurationError
@@ -31,8 +30,12 @@ def loading_etcd() -> Iterator[None]:
 
 
 def _check_urllib3() -> None:
-    if find_spec("urllib3") is None or not hasattr(import_module("urllib3").HTTPResponse, "read1"):
-        raise ConfigurationError("a group in etcd needs urllib3 2.2 or later: pip install 'coord[etcd]'")
+    with suppress(ImportError):
+        from urllib3 import HTTPResponse
+
+        if hasattr(HTTPResponse, "read1"):
+            return
+    raise ConfigurationError("a group in etcd needs urllib3 2.2 or later: pip install 'coord[etcd]'")
 
 
 def _check_release() -> None:

@@ -58,18 +58,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     ),
     "coord.metrics": ("coord.metrics", "coord.engine.counters"),
     "coord.metrics.register": ("coord.metrics", "coord.errors", "coord.system", "coord.transports.address"),
-    #: The one that may reach for the command line, and only once a command has come.
-    "coord.control.listener": (
-        *(
-            "coord.control.server",
-            "coord.system.clock",
-            "coord.errors",
-            "coord.system.forks",
-            "coord.system.logs",
-            "coord.engine.loop",
-        ),
-        *("coord.node", "coord.transports"),
-    ),
+    "coord.control.listener": ("coord.errors", "coord.transports"),
     "coord.cli": ("coord",),
     "coord.__main__": ("coord.cli",),
     "coord.testing": ("coord",),
@@ -117,7 +106,11 @@ WALL_CLOCK_USERS = {
     "coord/etcd/view.py": "the same",
 }
 #: The only doors to these libraries.
-DOORS = {"zmq": ("coord.transports",), "prometheus_client": ("coord.metrics",), "urllib3": ("coord.etcd.gateway",)}
+DOORS = {
+    "zmq": ("coord.transports",),
+    "prometheus_client": ("coord.metrics",),
+    "urllib3": ("coord.etcd.gateway", "coord.runtime.extras"),
+}
 FORBIDDEN_IMPORTS = {"pickle", "cPickle", "marshal", "shelve", "dill", "yaml", "imp"}
 FORBIDDEN_CALLS = {"eval", "exec", "compile", "__import__"}
 
@@ -243,6 +236,34 @@ def test_imports_make_no_circle() -> None:
     """What only a type checker sees is included: a part that needs the whole for its type cannot be read without it."""
     ours = {name: {target for target in imports(path) if target in SOURCES} for name, path in SOURCES.items()}
     assert len(list(TopologicalSorter(ours).static_order())) == len(SOURCES)
+
+
+#: Ways to import without a statement, or to change a module or an object's class at run time.
+HIDDEN = {"import_module", "__import__", "__builtins__", "__class__", "globals"}
+
+
+def hidden(source: ast.AST) -> set[str]:
+    used = {getattr(node, "id", None) or getattr(node, "attr", None) for node in ast.walk(source)}
+    used |= {node.name for node in ast.walk(source) if isinstance(node, ast.alias)}
+    from_modules = {
+        node.slice.value
+        for node in ast.walk(source)
+        if isinstance(node, ast.Subscript)
+        and dotted(node.value) == "sys.modules"
+        and isinstance(node.slice, ast.Constant)
+    }
+    return used & HIDDEN | {name for name in from_modules if within(name, "coord")}
+
+
+def test_every_import_is_a_statement() -> None:
+    """Otherwise the tests of arrows and cycles would miss it."""
+    for line in ("from importlib import import_module as load", "globals().update(x)", "sys.modules['coord.node']"):
+        assert hidden(ast.parse(line))
+    assert not offenders({name: hidden(tree(path)) for name, path in SOURCES.items()})
+
+
+def test_there_are_few_top_level_modules() -> None:
+    assert len(list((ROOT / "coord").glob("*.py"))) <= 12
 
 
 def test_no_module_reaches_into_another() -> None:

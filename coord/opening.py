@@ -65,7 +65,8 @@ def open(
         its own session. Watches, callbacks, candidates and party memberships continue there; locks stay with the
         parent. The child attaches at its first use, or after a second if it has such work and is not a child of
         `multiprocessing` or `subprocess`.
-    mode, stop_on_sigterm: as for `coord.Node`; "auto": "thread", and "process" once threads there compute for 10 s.
+    mode, stop_on_sigterm: as for `coord.Node`; "auto" starts on a thread, and moves the member to a helper process
+        after 10 s of CPU-bound threads, unless the application could notice that process.
     lazy: start at the first use, which then raises the errors of the start. For modules that processes import even if
         they never use the group. To volunteer for an election does not count as a use.
 

@@ -1,0 +1,42 @@
+"""The helper process for running workers of earlier releases, after the package was upgraded in place. Not a command.
+
+Those workers start this module by name, talk to it over stdin and stdout, and have no other way to run the member with
+`mode="process"` or gevent. Workers with protocol 1 run it with `python -m`; those with protocol 2 call `main()`.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import Any
+
+from coord.runtime.helper import report
+from coord.runtime.helper_main import Sender, serve
+from coord.runtime.member import Source
+
+#: The counters that workers with protocol 1 know, and those with protocol 2. Both fail on any other name.
+_COUNTERS_1 = frozenset(
+    """elections leader_changes step_downs frames_sent frames_unsent frames_received frames_dropped transport_dropped
+    clients_shed insecure proposals_answered proposals_given_up entries_applied persists bytes_written snapshots_taken
+    snapshots_installed snapshots_failed disk_full turns loop_lag_max loop_lag fsync commit busy sessions_expired
+    lock_wait lock_hold locks_lost hook_errors figures round_trips""".split()  # noqa: SIM905
+)
+_COUNTERS_2 = _COUNTERS_1 | {"jobs", "transactions", "registers"}
+
+
+def main(known: frozenset[str] = _COUNTERS_2) -> int:
+    """Run the member for the parent process, and return the exit status. `known`: the counters to report."""
+
+    def report_known(source: Source) -> tuple[dict[str, Any], dict[str, Any]]:
+        status, counters = report(source)
+        return status, {name: value for name, value in counters.items() if name in known}
+
+    # Anything that is printed goes to stderr, not between the messages.
+    sender = Sender(os.dup(1))
+    os.dup2(2, 1)
+    sender.send("loaded")
+    return serve(0, sender, report_known)
+
+
+if __name__ == "__main__":
+    sys.exit(main(_COUNTERS_1))

@@ -20,7 +20,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Protocol
 
-from coord.errors import CoordError, Unavailable
+from coord.errors import CoordError, ForkedError, Unavailable
 from coord.system.clock import clock
 from coord.system.interpreter import hurry, relax
 from coord.system.logs import Log
@@ -244,6 +244,7 @@ class Dispatcher:
 
     def __init__(self, name: str) -> None:
         self._name = name
+        self.pid = os.getpid()
         self._tasks: queue.SimpleQueue[Task | None] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None
         #: Taken for good by whoever has started the thread, or has closed this before there was one.
@@ -392,7 +393,21 @@ class LoopFuture(Future[Any]):
         return True
 
     def result(self, timeout: float | None = None) -> Any:
-        return self._result if self._state == FINISHED and self._exception is None else super().result(timeout)
+        if self._state == FINISHED and self._exception is None:
+            return self._result
+        self._fail_if_inherited()
+        return super().result(timeout)
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        self._fail_if_inherited()
+        return super().exception(timeout)
+
+    def _fail_if_inherited(self) -> None:
+        if self._state != FINISHED and self._dispatcher.pid != os.getpid():
+            raise ForkedError(
+                f"This write was pending when process {self._dispatcher.pid} forked, and only that process learns its "
+                "outcome. Wait for the future before the fork, or read the key."
+            )
 
     def done(self) -> bool:
         return self._state == FINISHED

@@ -9,6 +9,7 @@ from concurrent.futures import FIRST_EXCEPTION, Future, TimeoutError, as_complet
 
 import pytest
 
+from coord.errors import ForkedError
 from coord.system.threads import Dispatcher, LoopFuture
 
 PATIENCE = 60
@@ -124,3 +125,13 @@ def test_callbacks_run_once_elsewhere_and_in_order(dispatcher: Dispatcher) -> No
     answer.add_done_callback(lambda future: call(2))
     assert last.wait(PATIENCE)
     assert calls == [(number, "answers") for number in range(3)]
+
+
+def test_future_that_was_pending_at_a_fork_raises_in_the_child(dispatcher: Dispatcher) -> None:
+    pending, finished = LoopFuture(dispatcher), LoopFuture(dispatcher)
+    finished.set_result(1)
+    dispatcher.pid += 1
+    for outcome in (pending.result, pending.exception):
+        with pytest.raises(ForkedError):
+            outcome(0)
+    assert (finished.result(), finished.exception()) == (1, None)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.config_writes import (
     Entry,
+    check_prefix,
     check_revision,
     delete_arguments,
     entry_of,
@@ -133,7 +134,7 @@ class ConfigMap(MutableMapping[str, Any]):
     def entries(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[Entry]:
         """The `Entry` of each key that starts with `prefix`, in order, all at one revision. `linearizable`, `timeout`:
         as for `get`."""
-        records = self._caller.config_as_of(linearizable, timeout).range(prefix)[1]
+        records = self._caller.config_as_of(linearizable, timeout).range(check_prefix(prefix))[1]
         now = self._caller.view.group_time()
         found: list[Entry] = []
         for key, record in records:
@@ -146,7 +147,7 @@ class ConfigMap(MutableMapping[str, Any]):
         self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
     ) -> list[str]:
         """The keys that start with `prefix`, in order. `linearizable`, `timeout`: as for `get`."""
-        return self._caller.config_as_of(linearizable, timeout).keys(prefix)
+        return self._caller.config_as_of(linearizable, timeout).keys(check_prefix(prefix))
 
     def items(  # type: ignore[override]
         self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
@@ -154,7 +155,7 @@ class ConfigMap(MutableMapping[str, Any]):
         """The keys that start with `prefix` and their values, in order, all at one revision. `linearizable`, `timeout`:
         as for `get`."""
         found: list[tuple[str, Any]] = []
-        for piece in self._pieces(prefix, linearizable, timeout):
+        for piece in self._pieces(check_prefix(prefix), linearizable, timeout):
             found += piece
         return found
 
@@ -306,7 +307,7 @@ class ConfigMap(MutableMapping[str, Any]):
 
     def popitem(self) -> tuple[str, Any]:
         """Delete the first key and return it with what it held; KeyError when there is none."""
-        while keys := self.keys():
+        while keys := self.keys() or self.keys(linearizable=True):
             try:
                 return keys[0], self.pop(keys[0])
             except KeyError:

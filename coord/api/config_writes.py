@@ -6,14 +6,16 @@ What must not live here: sending commands, and waiting (`coord.api.config_map`, 
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, SupportsFloat
 
 from coord.engine.moved import moved
 from coord.errors import Conflict, CoordError, LeadershipLost, LockLost, OutcomeUnknown, QuotaExceeded, Unavailable
 from coord.machine import commands, replies
 from coord.machine.values import Value, decode_value, encode_value
 from coord.security.permissions import not_allowed
+from coord.system.texts import plain
 
 if TYPE_CHECKING:
     from coord.engine.view import Reader
@@ -69,6 +71,18 @@ def prefix_arguments(prefix: str) -> tuple[str]:
 def delete_arguments(key: str, revision: int | None) -> tuple[Any, ...]:
     commands.check_key(key)
     return (key,) if revision is None else (key, check_revision(revision))
+
+
+def check_prefix(prefix: str | None) -> str:
+    """Return the prefix of a range read as a plain string. None means all keys."""
+    if prefix is not None and not isinstance(prefix, str):
+        raise TypeError(f"A key prefix must be a str, not {type(prefix).__name__}.")
+    return plain(prefix or "")
+
+
+def check_max_age(max_age: float) -> None:
+    if not isinstance(max_age, SupportsFloat) or math.isnan(max_age):
+        raise ValueError(f"max_age={max_age!r}: expected seconds, or None")
 
 
 def check_revision(revision: int) -> int:

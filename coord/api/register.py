@@ -39,6 +39,7 @@ from coord.paxos.operations import (
     SETTLE,
     UNSENT,
 )
+from coord.system.callbacks import check_result, check_sync
 
 NAME_BYTES_MAX = 500
 #: Seconds for which a process answers with a decision that it knows; so many of them, and of so many bytes each.
@@ -63,7 +64,7 @@ class Register:
     """
 
     def __init__(self, caller: Caller, name: str) -> None:
-        check_name(name, "register", NAME_BYTES_MAX)
+        name = check_name(name, "register", NAME_BYTES_MAX)
         self.name = name
         self._caller = caller
         self._call = partial(_call, caller, REGISTER + name)
@@ -99,11 +100,12 @@ class Register:
     def update(self, fn: Callable[[Any], Value], *, default: Any = None, timeout: float | None = None) -> Any:
         """Set it to `fn(value)`, or `fn(default)`; returns the new value. `fn` is called again whenever somebody else
         writes in between, so it must have no other effect. Unavailable if that goes on until the timeout."""
+        check_sync(fn, "update")
         loop = self._caller.running_loop()
         deadline, pause = self._caller.deadline(loop, timeout), 0.002
         while True:
             found, version = self.entry(timeout=max(0.0, deadline - loop.clock())) or (default, 0)
-            value = fn(found)
+            value = check_result(fn(found), "update")
             if (left := deadline - loop.clock()) > 0:
                 with suppress(Conflict):
                     return self._call(SET, _encoded(value), version, left, partial(self._updated, value))
@@ -133,7 +135,7 @@ class Register:
 
 def names(caller: Caller, prefix: str, decisions: bool, timeout: float | None) -> list[str]:
     if prefix != "":
-        check_name(prefix, "register", NAME_BYTES_MAX)
+        prefix = check_name(prefix, "register", NAME_BYTES_MAX)
     loop, key = caller.running_loop(), (DECISION if decisions else REGISTER) + prefix
     deadline, after, more = caller.deadline(loop, timeout), "", True
     found: list[str] = []
@@ -187,7 +189,7 @@ class Decisions:
         return decode_value(found) if found else default
 
     def forget(self, name: str, timeout: float | None) -> bool:
-        check_name(name, "decision", NAME_BYTES_MAX)
+        name = check_name(name, "decision", NAME_BYTES_MAX)
         try:
             return bool(_call(self._caller, DECISION + name, SET, b"", ANY, timeout, lambda answer: bool(answer[1])))
         finally:
@@ -195,7 +197,7 @@ class Decisions:
             self._known.pop(name, None)
 
     def _ask(self, name: str, kind: int, value: bytes, timeout: float | None) -> bytes:
-        check_name(name, "decision", NAME_BYTES_MAX)
+        name = check_name(name, "decision", NAME_BYTES_MAX)
         loop, era = self._caller.running_loop(), self._era
         loop.check()
         began, (until, found) = loop.clock(), self._known.get(name, (0.0, b""))

@@ -25,7 +25,9 @@ from coord.participants.adapt import Mode, adapt
 from coord.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
 from coord.participants.orm import is_in_use
 from coord.security.permissions import TRANSACTIONS
+from coord.system.callbacks import check_result
 from coord.system.logs import Log, clean_up
+from coord.system.texts import plain
 
 _log = Log("coord.transactions")
 
@@ -35,9 +37,12 @@ _ROUND_SECONDS = 5.0
 _UNLOCKED_EVERY = 12
 
 
-def check_name(name: object) -> None:
+def check_name(name: object) -> str:
+    """Return the name of a resource as a plain string. Raises ConfigurationError if it is invalid."""
+    name = plain(name)
     if not isinstance(name, str) or not commands.fits(f"{name}@any", commands.BRANCH):
         raise ConfigurationError(f"name={name!r:.100}: expected 1 to 64 ASCII letters, digits and _.:/-")
+    return name
 
 
 class Branch:
@@ -106,7 +111,7 @@ class Resource:
 
     @contextmanager
     def connection(self) -> Iterator[Any]:
-        connection = self.connect()
+        connection = check_result(self.connect(), "transactions.register(connect=...)")
         if is_in_use(connection):  # an ORM has one for each thread, and closing it would undo that thread's work
             raise ConfigurationError("connect= has returned the connection of this thread, which is in a transaction")
         try:

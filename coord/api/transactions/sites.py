@@ -21,6 +21,7 @@ from coord.member.replica import member_of
 from coord.participants.adapt import Mode, adapt
 from coord.participants.base import RECOVERABLE, may_pass
 from coord.paxos.three_phase import ABORT, COMMIT
+from coord.system.callbacks import check_result
 from coord.system.logs import Log
 
 _log = Log("coord.transactions")
@@ -127,7 +128,7 @@ class SiteHost:
         stack.callback(branch.participant.release, False)
         branch.participant.tpc_begin(branch.xid(branch_id(self._loop, id)))
         for argument in arguments:
-            resource.work(connection, argument)
+            check_result(resource.work(connection, argument), "transactions.register(work=...)")
         return branch
 
     def _finish(self, decided: dict[str, bool]) -> tuple[str, ...]:

@@ -20,6 +20,7 @@ from coord.errors import (
     QuotaExceeded,
     TransactionAborted,
     TransactionInDoubt,
+    Unsupported,
 )
 from coord.machine.values import Value, decode_value, encode_value
 from coord.member.replica import Replica
@@ -28,6 +29,7 @@ from coord.paxos.operations import VALUE_BYTES_MAX
 from coord.paxos.sites import RECORDS_MAX
 from coord.paxos.three_phase import ABORT, COMMIT, YES
 from coord.system.logs import Log, clean_up
+from coord.system.texts import plain
 
 T = TypeVar("T")
 
@@ -35,6 +37,10 @@ _log = Log("coord.transactions")
 
 #: The share of the timeout within which all must have voted.
 _FOR_VOTES = 0.7
+
+
+class _NeedsDurableMember(Unsupported, ConfigurationError):
+    """Also a ConfigurationError, which existing programs catch."""
 
 
 class ThreePhaseTransaction:
@@ -47,17 +53,18 @@ class ThreePhaseTransaction:
         self, caller: Caller, transactions: Transactions, participants: Sequence[str], timeout: float | None
     ) -> None:
         self._caller, self._transactions, self._timeout = caller, transactions, timeout
-        self._loop = caller.running_loop()
-        member = self._loop.engine
+        # A handle that waits for its first use is not a member, and is not started just to find that out.
+        member = None if caller.waits else caller.running_loop().engine
         if not isinstance(member, Replica) or member.registers.volatile:
-            raise ConfigurationError(
+            raise _NeedsDurableMember(
                 "the coordinator of a three-phase commit keeps its vote on disk, so it is a coord.Node with a data_dir "
                 'and mode="thread"; use protocol="2pc" here'
             )
+        self._loop = caller.running_loop()
         check_frames(caller, "three-phase commits")
         self._registers = member.registers
         #: By member and resource: the arguments for its work.
-        self._work: dict[str, dict[str, Any]] = {name: {} for name in (caller.name, *participants)}
+        self._work: dict[str, dict[str, Any]] = {plain(name): {} for name in (caller.name, *participants)}
         if isinstance(participants, str) or len(self._work) < 3:
             raise ConfigurationError(
                 f"participants={participants!r}: with this member they must be three or more, or no majority could go "
@@ -75,6 +82,7 @@ class ThreePhaseTransaction:
     def enlist(self, resource: T, *, name: str) -> T:
         """As `DistributedTransaction.enlist`, for a resource that can prepare, and that this member has registered."""
         self._check_open()
+        name = plain(name)
         if not is_registered(self._transactions, name) or any(branch.name == name for branch in self._branches):
             raise ConfigurationError(f"enlist {name!r} once, after transactions.register({name!r}, connect=...)")
         branch = Branch(name, adapt(resource))
@@ -87,7 +95,7 @@ class ThreePhaseTransaction:
         """At the commit, have another participant call the `work` that it has registered for the resource `name`, with
         `argument`. QuotaExceeded beyond 64 KiB for one member. Does not block."""
         self._check_open()
-        check_name(name)
+        member, name = plain(member), check_name(name)
         if member not in self._work or member == self._caller.name:
             raise ConfigurationError(
                 f"{member!r} is none of the other participants; this member's resources are enlisted"

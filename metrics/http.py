@@ -69,12 +69,19 @@ class Coordinator(Protocol):
     def health(self) -> Health: ...
 
 
-def wsgi(coordinator: Coordinator, registry: CollectorRegistry = GLOBAL) -> WsgiApp:
+class AsyncCoordinator(Protocol):
+    """A coordinator of `coord.aio`."""
+
+    @property
+    def sync(self) -> Coordinator: ...
+
+
+def wsgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistry = GLOBAL) -> WsgiApp:
     """All pages as a WSGI app, to mount under any path or to serve by itself. A request takes a second at most."""
-    return _wsgi(coordinator.health(), registry)
+    return _wsgi((coordinator.sync if hasattr(coordinator, "sync") else coordinator).health(), registry)
 
 
-def asgi(coordinator: Coordinator, registry: CollectorRegistry = GLOBAL) -> AsgiApp:
+def asgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistry = GLOBAL) -> AsgiApp:
     """All pages as an ASGI app. Requests are answered on the event loop's executor, so none blocks the loop."""
     served = wsgi(coordinator, registry)
 

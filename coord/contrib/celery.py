@@ -18,6 +18,7 @@ from celery.beat import Scheduler
 from celery.utils.imports import import_from_cwd, symbol_by_name
 from celery.utils.log import get_logger
 
+import coord.aio
 from coord.api.caller import caller_of
 from coord.api.coordinator import Coordinator
 from coord.api.election import Election
@@ -43,12 +44,15 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
             return  # celery only wants to print it
         found = app.conf.get("coordinator")
         # As celery looks for the app itself: in the folder that it is started in, too.
-        self._coordinator = symbol_by_name(found, imp=import_from_cwd) if isinstance(found, str) else found
+        found = symbol_by_name(found, imp=import_from_cwd) if isinstance(found, str) else found
+        self._coordinator = found.sync if isinstance(found, coord.aio.Coordinator) else found
         if not isinstance(self._coordinator, Coordinator):
             raise TypeError('app.conf.coordinator: expected a coordinator, or where it is: "module:name"')
         election = self._election = self._coordinator.election(f"celery-beat/{app.main}", lock_delay=0.0)
         election.on_elected(self._elected)
         election.on_revoked(self._revoked)
+        if caller_of(self._coordinator).loop is None and found is not self._coordinator:
+            self._coordinator.start()  # beat has no event loop in which `async with` would start it
         caller_of(self._coordinator).start_if_waiting()
         election.volunteer()
 

@@ -12,11 +12,12 @@ import socket
 from typing import TYPE_CHECKING
 
 from coord.api.caller import caller_of
+from coord.api.coordinator import Coordinator
 from coord.errors import ConfigurationError
 from coord.system.logs import Log
 
 if TYPE_CHECKING:
-    from coord.api.coordinator import Coordinator
+    import coord.aio
     from coord.engine.loop import Loop
 
 _log = Log("coord.host")
@@ -25,16 +26,21 @@ _log = Log("coord.host")
 _PAUSE = 1.0
 
 
-def notify(coordinator: Coordinator) -> None:
-    """Tell systemd how `coordinator`, a `coord.Node` or any other, is doing: from now on, or from its start. Never
-    blocks; does nothing unless systemd asks for it. See sd_notify(3) and sd_watchdog_enabled(3)."""
+def notify(coordinator: Coordinator | coord.aio.Coordinator) -> None:
+    """Report the state of `coordinator`, synchronous or async, to systemd whenever it is running. Never blocks; does
+    nothing unless systemd asks for it. See sd_notify(3) and sd_watchdog_enabled(3)."""
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address:
         return
     if address[0] not in "/@":
         raise ConfigurationError(f"NOTIFY_SOCKET={address!r}: expected a path, or @ and a name; systemd sets it")
-    teller = _Teller(coordinator, address, _watchdog_seconds())
-    caller_of(coordinator).when_started(lambda loop: loop.post(lambda: teller.look(loop)))
+    sync = coordinator if isinstance(coordinator, Coordinator) else coordinator.sync
+
+    def begin(loop: Loop) -> None:
+        teller = _Teller(sync, address, _watchdog_seconds())
+        loop.post(lambda: teller.look(loop))
+
+    caller_of(sync).at_each_start(begin)
 
 
 def _watchdog_seconds() -> float:

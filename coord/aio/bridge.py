@@ -47,7 +47,7 @@ class Bridge:
     @property
     def is_deferred(self) -> bool:
         """Whether the next use may block to start the coordinator: it is lazy, or this is a forked child."""
-        return getattr(self.caller, "waits", False) or self.caller.pid != os.getpid()
+        return self.caller.waits or self.caller.pid != os.getpid()
 
     async def running_loop(self) -> Loop:
         """Like `Caller.running_loop`."""

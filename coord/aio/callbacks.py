@@ -84,6 +84,8 @@ class Pump:
         self._callbacks.busy.add(self)
         if (loop := self._callbacks.event_loop) is not None:
             tell(loop, self._start)
+        else:
+            _log.warning("The async function passed to %s waits for an event loop to use the coordinator.", self._what)
 
     def _start(self) -> None:
         loop, task = asyncio.get_running_loop(), self._task

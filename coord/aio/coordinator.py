@@ -43,10 +43,10 @@ class Coordinator:
     hooks run on the event loop that started it, or, once that loop has ended, on the next loop that uses it.
     """
 
-    def __init__(self, sync: coordinators.Coordinator, *, timeout: float = 30.0) -> None:
+    def __init__(self, sync: coordinators.Coordinator | Coordinator, *, timeout: float = 30.0) -> None:
         """Wrap `sync`, whether or not it is running. timeout: seconds that `async with` allows for the start."""
-        self.sync = sync
-        self._bridge = Bridge(sync)
+        self.sync: coordinators.Coordinator = sync.sync if isinstance(sync, Coordinator) else sync
+        self._bridge = Bridge(self.sync)
         # With `_caller`, the constructors of synchronous handles accept this coordinator.
         self.caller = self._caller = self._bridge.caller
         self.config = ConfigMap(self)

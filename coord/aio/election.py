@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 import weakref
 from collections.abc import Awaitable, Callable
@@ -124,8 +125,9 @@ class Observation(Subscription):
         self, bridge: Bridge, election: elections.Election, callback: Callable[[Leader | None], object] | None
     ) -> None:
         """Use `Election.observe`."""
-        #: The wait for the next report. It outlasts a cancelled reader, so that no report is lost.
-        self._next: Future[Leader | bool | None] | None = None
+        #: The wait for the next report. It outlasts a cancelled reader, so that no report is lost. By process,
+        #: because a forked child lacks the parent's thread.
+        self._next: dict[int, Future[Leader | bool | None]] = {}
         if callback is None:
             super().__init__(Feed(bridge, election.observe))
             weakref.finalize(self, self._feed.close).atexit = False
@@ -139,9 +141,10 @@ class Observation(Subscription):
 
     async def __anext__(self) -> Leader | None:
         observation: leaderships.Observation = await self._feed.opened()
-        pending = self._next = self._next or spawn(partial(next, observation, False))
-        leader = await outcome_of(pending)
-        self._next = None
+        if (pid := os.getpid()) not in self._next:
+            self._next[pid] = spawn(partial(next, observation, False))
+        leader = await outcome_of(self._next[pid])
+        self._next.clear()
         if isinstance(leader, bool) or self.closed:
             raise StopAsyncIteration
         return leader
@@ -174,7 +177,7 @@ class Lead:
     ) -> None:
         interrupted = self._interruption.end(error)
         self._left.set()
-        if self._interruption.task.get_loop().is_closed():
+        if self._interruption.loop.is_closed():
             return  # the block's coroutine is being garbage-collected, and cannot await
         try:
             await outcome_of(self._served)

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+import sys
 import weakref
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from types import TracebackType
 from typing import Any
 
+from coord.aio import blocks
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.api import lock as locks
 from coord.api.callables import Decorated
 from coord.api.hold import Hold, end_of, give_up, leave
 from coord.api.lock import LockInfo
-from coord.errors import LockTimeout
-from coord.system.event_loops import Interruption, TaskWaiter, this_task
+from coord.errors import AlreadyHeld, LockTimeout
+from coord.system.event_loops import TaskWaiter, this_task
 
 
 class Lock:
@@ -28,8 +29,11 @@ class Lock:
         """Use `Coordinator.lock`."""
         self.sync = lock
         self._bridge = bridge_of(coordinator)
-        #: The `async with` statements that tasks are in, with what each holds.
-        self._entered: list[tuple[Hold, Interruption]] = []
+        self._blocks = blocks.of_lock(self._bridge.caller, lock.name)
+        #: The result of the last `acquire`.
+        self._acquired: Hold | None = None
+        #: Calls of `__aexit__` that could not be matched to one of several open blocks.
+        self._unmatched_exits = 0
 
     @property
     def name(self) -> str:
@@ -58,12 +62,13 @@ class Lock:
 
     async def acquire(self, blocking: bool = True, timeout: float | None = -1) -> Hold | None:
         """Acquire the lock. Returns None if it was not granted in time. Cancellation withdraws the request."""
-        return await acquire(self._bridge, self.sync, blocking, timeout)
+        hold = self._acquired = await acquire(self._bridge, self.sync, blocking, timeout)
+        return hold
 
     async def release(self) -> None:
-        """Release the lock that this handle, or this task's block, holds. Completes even if the task is cancelled."""
-        here = self._innermost()
-        await self._bridge.finish(self.sync.release if here is None or end_of(here[0]) else here[0].release)
+        """Release the hold of the enclosing block, or else of this handle. Completes even if the task is cancelled."""
+        holds = [block.hold for block in self._blocks.enclosing() if block.handle is self]
+        await self._bridge.finish(holds[-1].release if holds else self.sync.release)
 
     async def describe(self) -> LockInfo:
         """Return the lock's holders and queue."""
@@ -74,35 +79,69 @@ class Lock:
         return await self._bridge.call(self.sync.locked)
 
     async def __aenter__(self) -> Hold:
-        hold = await acquire(self._bridge, self.sync, True, self.timeout, in_block=True)
+        if any(block.handle is self for block in self._blocks.enclosing()):
+            raise AlreadyHeld(
+                f"This handle on lock {self.name!r} holds it already, and locks are not re-entrant. Use one handle per "
+                "holder."
+            )
+        # Only a hold from `acquire` belongs to a task. The blocks of this handle wait for each other.
+        user = weakref.ref(this_task()) if self._acquired is not None and not end_of(self._acquired) else None
+        hold = await _acquire(self._bridge, self.sync, True, self.timeout, user, True)
         if hold is None:
             raise LockTimeout(f"lock {self.name!r} was not granted in time; lock.describe() says who has it")
-        self._entered.append((hold, Interruption(hold.lost)))
+        self._blocks.append(blocks.Block(self, hold, sys._getframe(1)))
         return hold
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        # Without a block of its own, this task leaves one that another task has entered.
-        entry = self._innermost() or self._entered[-1]
-        self._entered.remove(entry)
-        await _leave(self._bridge, *entry, error)
-
-    def _innermost(self) -> tuple[Hold, Interruption] | None:
-        """The innermost `async with` statement of this handle that the present task is in."""
-        task = this_task()
-        return next((entry for entry in reversed(self._entered) if entry[1].task is task), None)
+        own = [block for block in self._blocks[:] if block.handle is self]
+        if not own:
+            # `acquire()` followed by `AsyncExitStack.push_async_exit(lock)`.
+            assert self._acquired is not None, "left without having been entered"
+            await self._bridge.finish(leave, self._acquired, self, error)
+            return
+        block = blocks.ending(own, sys._getframe(1))
+        if block is None:
+            self._unmatched_exits += 1
+        else:
+            own.remove(block)
+        # Any of the other blocks may still be running, so their holds are released only when all have exited.
+        if self._unmatched_exits >= len(own):
+            self._unmatched_exits = 0
+            for other in own:
+                self._blocks.remove(other)
+                other.interruption.end(None)
+                give_up(other.hold)
+        if block is not None:
+            await _leave(self._bridge, self._blocks, block, error)
 
     def __repr__(self) -> str:
         return f"<coord.aio.Lock of {self.sync!r}>"
 
 
-async def acquire(
-    bridge: Bridge, lock: locks.Lock, blocking: bool, timeout: float | None, *, in_block: bool = False
-) -> Hold | None:
+async def acquire(bridge: Bridge, lock: locks.Lock, blocking: bool, timeout: float | None) -> Hold | None:
     """Like `coord.Lock.acquire`, in this task."""
+    return await _acquire(bridge, lock, blocking, timeout, weakref.ref(this_task()), False)
+
+
+async def _acquire(
+    bridge: Bridge,
+    lock: locks.Lock,
+    blocking: bool,
+    timeout: float | None,
+    user: weakref.ref[Any] | None,
+    in_block: bool,
+) -> Hold | None:
     await bridge.running_loop()
-    acquisition = locks.Acquisition(lock, blocking, timeout, weakref.ref(this_task()), in_block=in_block)
+    if blocking and timeout == -1 and lock.permits == 1:
+        inside = blocks.of_lock(bridge.caller, lock.name).enclosing()
+        if any(not (lock.shared and block.hold.shared) for block in inside):
+            raise AlreadyHeld(
+                f"This task is inside a block that holds lock {lock.name!r}, and would wait for itself. Locks are not "
+                "re-entrant, and a shared lock cannot be made exclusive. Leave the block first, or use a timeout."
+            )
+    acquisition = locks.Acquisition(lock, blocking, timeout, user, in_block=in_block)
     try:
         await bridge.run(acquisition.steps(lambda loop: TaskWaiter()))
         return acquisition.hold
@@ -111,31 +150,21 @@ async def acquire(
         raise
 
 
-@asynccontextmanager
-async def holding(bridge: Bridge, hold: Hold) -> AsyncIterator[None]:
-    """Release `hold` at the end of the block. If it is lost, cancel the block and raise LockLost."""
-    interruption = Interruption(hold.lost)
-    try:
-        yield
-    except BaseException as error:
-        await _leave(bridge, hold, interruption, error)
-        raise
-    await _leave(bridge, hold, interruption, None)
-
-
-async def _leave(bridge: Bridge, hold: Hold, interruption: Interruption, error: BaseException | None) -> None:
-    """Release `hold`. Raises LockLost if it was lost, unless the block has raised an error of its own."""
-    interrupted = interruption.end(error)
-    if interruption.task.get_loop().is_closed():
-        give_up(hold)  # the block's coroutine is being garbage-collected, and cannot await
+async def _leave(bridge: Bridge, open: blocks.OpenBlocks, block: blocks.Block, error: BaseException | None) -> None:
+    """Release the block's hold. Raises LockLost if it was lost, unless the block has raised an error of its own."""
+    open.remove(block)
+    interrupted = block.interruption.end(error)
+    if block.interruption.loop.is_closed() and isinstance(error, GeneratorExit):
+        give_up(block.hold)  # the block's coroutine is being garbage-collected, and cannot await
     else:
-        await bridge.finish(leave, hold, hold, None if interrupted else error)
+        await bridge.finish(leave, block.hold, block.hold, None if interrupted else error)
 
 
 def locked(
     bridge: Bridge, name: Any, *, timeout: float | None, on_busy: Any, **options: Any
 ) -> Callable[[Callable[..., Any]], Any]:
     """See `Coordinator.locked`."""
+    # Checks the arguments.
     bridge.sync.locked(name, timeout=timeout, on_busy=on_busy, **options)
 
     def decorate(fn: Callable[..., Any]) -> Any:
@@ -148,8 +177,15 @@ def locked(
                 if on_busy == "skip":
                     return None
                 raise LockTimeout(f"lock {lock.name!r} was not granted in time, so {function.label} was not called")
-            async with holding(bridge, hold):
-                return await function.call_async(arguments, keywords, hold=hold)
+            open, block = blocks.of_lock(bridge.caller, lock.name), blocks.Block(lock, hold, sys._getframe())
+            open.append(block)
+            try:
+                result = await function.call_async(arguments, keywords, hold=hold)
+            except BaseException as error:
+                await _leave(bridge, open, block, error)
+                raise
+            await _leave(bridge, open, block, None)
+            return result
 
         return function.wrap(call)
 

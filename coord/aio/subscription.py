@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from typing import Any, Generic, Protocol, TypeVar
@@ -29,7 +30,8 @@ class Feed(Generic[C]):
 
     def __init__(self, bridge: Bridge, open: Callable[[], C], on_close: Callable[[], None] | None = None) -> None:
         self._bridge, self._open, self._on_close = bridge, open, on_close
-        self._opening: Future[C] | None = None
+        #: By process, because a forked child lacks the thread that completes the parent's.
+        self._openings: dict[int, Future[C]] = {}
         self.source: C | None = None
         self.closed = False
 
@@ -41,7 +43,11 @@ class Feed(Generic[C]):
             self._begin().add_done_callback(_log_failure)
 
     async def opened(self) -> C:
-        return self.source if self.source is not None else await outcome_of(self._begin())
+        if self.source is None:
+            return await outcome_of(self._begin())
+        if self._bridge.is_deferred:
+            await self._bridge.running_loop()  # resumes it in a forked child, or raises ForkedError
+        return self.source
 
     def close(self) -> None:
         self.closed = True
@@ -51,9 +57,9 @@ class Feed(Generic[C]):
             self._on_close()
 
     def _begin(self) -> Future[C]:
-        if self._opening is None:
-            self._opening = self._bridge.submit(self._open_now)
-        return self._opening
+        if (pid := os.getpid()) not in self._openings:
+            self._openings[pid] = self._bridge.submit(self._open_now)
+        return self._openings[pid]
 
     def _open_now(self) -> C:
         source = self.source = self._open()

@@ -100,8 +100,7 @@ def write(
         waiter = new_waiter()
         proposal = begin(maker, arguments, waiter.done, 0.0)
         if proposal is None:
-            # This one expires by itself, because a task that is cancelled meanwhile cannot withdraw it.
-            proposal = yield lambda: loop.propose(maker, arguments, waiter.done, deadline - loop.clock(), deadline)  # noqa: B023
+            proposal = yield partial(_propose_when_there_is_room, loop, maker, arguments, waiter, deadline)
             if proposal is None:
                 raise caller.queue_full()
             begin, inline = loop.propose, None
@@ -122,6 +121,13 @@ def write(
             return reply
         if not (yield partial(caller.view.await_decision, intent_in(reply), deadline)) or loop.clock() >= deadline:
             return reply
+
+
+def _propose_when_there_is_room(
+    loop: Loop, maker: Maker, arguments: tuple[Any, ...], waiter: Told, deadline: float
+) -> Proposal | None:
+    # The proposal expires by itself, because a task that is cancelled during this wait cannot withdraw it.
+    return loop.propose(maker, arguments, waiter.done, deadline - loop.clock(), deadline)
 
 
 def confirm_reads(caller: Sender, loop: Loop, timeout: float | None, new_waiter: Callable[[], Told]) -> Steps[None]:

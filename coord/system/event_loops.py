@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import weakref
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, Generic, TypeVar
@@ -11,6 +12,8 @@ from typing import Any, Generic, TypeVar
 from coord.system.threads import Event
 
 T = TypeVar("T")
+
+_NEVER_SECONDS = 1e9
 
 
 class Landing(Generic[T]):
@@ -97,30 +100,49 @@ def this_task() -> asyncio.Task[Any]:
 
 
 class Interruption:
-    """Cancels the task that made it, from any thread. At the block's end, another error replaces the CancelledError."""
+    """Cancels the task that made it, from any thread. At the block's end, another error replaces the CancelledError.
+
+    The task stays alive only as long as its event loop is open. If the loop is closed without cancelling the task, the
+    garbage collector ends the block, which releases its lock.
+    """
 
     def __init__(self, event: threading.Event | None = None) -> None:
         """event: interrupt when this is set."""
-        self.task = this_task()
-        self._loop = asyncio.get_running_loop()
+        task = this_task()
+        self.loop = task.get_loop()
+        self._task = weakref.ref(task)
+        # A timer is the one reference that a loop keeps until it closes.
+        self._anchor = weakref.ref(self.loop.call_later(_NEVER_SECONDS, id, task))
         self._over = self.came = False
         self._unsubscribe = None if event is None else when_set(event, self.interrupt)
 
+    @property
+    def task(self) -> asyncio.Task[Any] | None:
+        """None once it has been garbage-collected."""
+        return self._task()
+
+    def is_current(self) -> bool:
+        """Return whether the running code is in the task that this would cancel."""
+        return running_event_loop() is self.loop and asyncio.current_task() is self._task() is not None
+
     def interrupt(self) -> None:
-        tell(self._loop, self._cancel)
+        tell(self.loop, self._cancel)
 
     def _cancel(self) -> None:
-        if not self._over:
+        if not self._over and (task := self._task()) is not None:
             self._over = self.came = True
-            self.task.cancel()
+            task.cancel()
 
     def end(self, error: BaseException | None) -> bool:
         """The block has ended with `error`; returns whether only this interruption caused that."""
         self._over = True
+        task = self._task()
+        if (anchor := self._anchor()) is not None:
+            anchor.cancel()
         if self._unsubscribe is not None:
             self._unsubscribe()
         if not self.came:
             return False
         # Before Python 3.11, a task cannot tell whether others have cancelled it, too.
-        others = self.task.uncancel() if hasattr(self.task, "uncancel") else 0
+        others = task.uncancel() if task is not None and hasattr(task, "uncancel") else 0
         return isinstance(error, asyncio.CancelledError) and not others

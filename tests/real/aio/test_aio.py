@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -13,24 +12,8 @@ import pytest
 
 import coord
 import coord.aio
-from coord.machine import commands
-from coord.raft.batch import encode_entry
+from aio.support import lose_session, one, run, soon
 from node.group import PATIENCE, STEADY, until
-
-
-def run(main: Coroutine[Any, Any, None]) -> None:
-    asyncio.run(asyncio.wait_for(main, 2 * PATIENCE))
-
-
-async def soon(condition: Callable[[], Any]) -> Any:
-    """As `until`, while the event loop goes on."""
-    return await asyncio.get_running_loop().run_in_executor(None, until, condition)
-
-
-@asynccontextmanager
-async def one() -> AsyncIterator[coord.aio.Coordinator]:
-    async with coord.aio.Node(options=STEADY, registry=None) as node:
-        yield node
 
 
 def test_the_config_map() -> None:
@@ -226,16 +209,6 @@ def test_a_cancelled_acquire_leaves_nothing_in_the_queue() -> None:
             await soon(lambda: not node.sync.lock("x").describe().holders)
 
     run(main())
-
-
-def lose_session(node: coord.aio.Coordinator) -> None:
-    """As if the group had not heard of it for too long."""
-    loop = node.sync._caller.loop
-    assert loop is not None
-    replica = loop.engine
-    session, term = replica.lease.session, replica.core.term
-    entry = encode_entry(commands.expire_session(session, term))
-    loop.call(lambda: replica.core.propose(loop.clock(), [entry]), PATIENCE)
 
 
 def test_a_job_of_a_coroutine_function_is_done_once() -> None:

@@ -1,0 +1,82 @@
+"""The open `async with` blocks of locks: which hold each one has, and which one an `__aexit__` ends.
+
+The task does not identify a block, because an async generator or an `AsyncExitStack` can be entered by one task and
+left by another. As in `coord.api.blocks`, the caller's frame does. Only its id is kept, so that an abandoned coroutine
+or generator is still collected, which ends its block.
+"""
+
+from __future__ import annotations
+
+import sys
+import weakref
+from inspect import CO_ASYNC_GENERATOR
+from types import FrameType
+
+from coord.api.caller import Caller
+from coord.api.hold import Hold, end_of
+from coord.system.event_loops import Interruption
+
+#: The methods through which another context manager enters and leaves ours.
+_DELEGATING = ("__aenter__", "__aexit__", "enter_async_context")
+
+
+class Block:
+    """One open block. The task that entered it is cancelled when the hold is lost."""
+
+    def __init__(self, handle: object, hold: Hold, caller: FrameType) -> None:
+        """caller: the frame that awaited `__aenter__`."""
+        self.handle, self.hold, self.interruption = handle, hold, Interruption(hold.lost)
+        self._owner = _owner(caller)
+        in_generator = bool(caller.f_code.co_flags & CO_ASYNC_GENERATOR)
+        #: Another task may end the block.
+        self._is_movable = in_generator or caller.f_code.co_name in _DELEGATING
+        #: The block is in a generator that is not an `@asynccontextmanager`, so it does not enclose its consumer.
+        self._is_suspendable = in_generator and _module(caller.f_back) != "contextlib"
+
+    def is_left_by(self, caller: FrameType) -> bool:
+        """Return whether `caller`, which awaited `__aexit__`, belongs to the statement that entered the block."""
+        # If `__aenter__` was called by hand, its caller has returned, and a frame of another task may reuse the id.
+        is_possible = self._is_movable or self.interruption.is_current() or self.interruption.loop.is_closed()
+        return is_possible and _owner(caller) == self._owner
+
+    def encloses_caller(self) -> bool:
+        """Return whether the running code is inside the block, so that the block cannot end while that code waits."""
+        if not self._is_suspendable:
+            return self.interruption.is_current()
+        frame: FrameType | None = sys._getframe()
+        while frame is not None and id(frame) != self._owner:
+            frame = frame.f_back
+        return frame is not None
+
+
+class OpenBlocks(list[Block]):
+    """The open blocks of one lock, on all handles of a coordinator, oldest first."""
+
+    def enclosing(self) -> list[Block]:
+        """Return the blocks that the running code is inside, and that still hold the lock."""
+        return [block for block in self[:] if not end_of(block.hold) and block.encloses_caller()]
+
+
+_open: weakref.WeakValueDictionary[tuple[Caller, str], OpenBlocks] = weakref.WeakValueDictionary()
+
+
+def of_lock(caller: Caller, name: str) -> OpenBlocks:
+    """Return the blocks of a lock. Keep the result for as long as a block in it is open."""
+    return _open.setdefault((caller, name), OpenBlocks())
+
+
+def ending(blocks: list[Block], caller: FrameType) -> Block | None:
+    """Return the one of `blocks` that ends when `caller` awaits `__aexit__`, or None if that is not certain."""
+    candidates = [block for block in blocks if block.is_left_by(caller)] or blocks
+    if len(candidates) == 1:
+        return candidates[0]
+    return next((block for block in reversed(candidates) if block.interruption.is_current()), None)
+
+
+def _owner(caller: FrameType) -> int:
+    """Identify the `async with` statement by its frame, or the context manager that delegates to ours."""
+    return id(caller.f_locals.get("self", caller) if caller.f_code.co_name in _DELEGATING else caller)
+
+
+def _module(frame: FrameType | None) -> str | None:
+    return None if frame is None else frame.f_globals.get("__name__")

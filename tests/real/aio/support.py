@@ -1,0 +1,39 @@
+"""Helpers for the tests of `coord.aio`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
+from typing import Any
+
+import coord
+import coord.aio
+from coord.machine import commands
+from coord.raft.batch import encode_entry
+from node.group import PATIENCE, STEADY, until
+
+
+def run(main: Coroutine[Any, Any, None]) -> None:
+    asyncio.run(asyncio.wait_for(main, 2 * PATIENCE))
+
+
+async def soon(condition: Callable[[], Any]) -> Any:
+    """As `until`, while the event loop goes on."""
+    return await asyncio.get_running_loop().run_in_executor(None, until, condition)
+
+
+@asynccontextmanager
+async def one() -> AsyncIterator[coord.aio.Coordinator]:
+    async with coord.aio.Node(options=STEADY, registry=None) as node:
+        yield node
+
+
+def lose_session(node: coord.aio.Coordinator) -> None:
+    """As if the group had not heard of it for too long."""
+    loop = node.sync._caller.loop
+    assert loop is not None
+    replica = loop.engine
+    session, term = replica.lease.session, replica.core.term
+    entry = encode_entry(commands.expire_session(session, term))
+    loop.call(lambda: replica.core.propose(loop.clock(), [entry]), PATIENCE)

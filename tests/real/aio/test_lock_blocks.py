@@ -1,0 +1,188 @@
+"""`async with lock` and the decorators release exactly the hold that they acquired, in whichever task they end."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+
+import coord
+import coord.aio
+from aio.support import lose_session, one, run, soon
+from node.group import STEADY, until
+
+
+async def in_new_task(awaitable):
+    async def step():
+        return await awaitable
+
+    return await asyncio.create_task(step())
+
+
+async def request(lock):
+    async with lock as hold:
+        yield hold
+
+
+async def by_generator(lock):
+    generator = request(lock)
+    return await anext(generator), lambda: anext(generator, None)
+
+
+async def by_context_manager(lock):
+    manager = asynccontextmanager(request)(lock)
+    return await manager.__aenter__(), lambda: manager.__aexit__(None, None, None)
+
+
+async def by_exit_stack(lock):
+    stack = AsyncExitStack()
+    return await stack.enter_async_context(lock), stack.aclose
+
+
+@pytest.mark.parametrize("enter", [by_generator, by_context_manager, by_exit_stack])
+def test_block_that_another_task_ends_releases_its_own_hold(enter):
+    async def main():
+        async with one() as here:
+            slots = here.lock("slots", permits=3)
+            blocks = [await in_new_task(enter(slots)) for _ in range(3)]
+            gc.collect()
+            for ended, (_, leave) in enumerate(blocks, 1):
+                await in_new_task(leave())
+                assert [hold.held() for hold, _ in blocks] == [False] * ended + [True] * (3 - ended)
+
+    run(main())
+
+
+def test_task_that_started_a_generator_waits_for_it_to_end_elsewhere():
+    async def main():
+        async with one() as here:
+            lock = here.lock("l")
+            first, leave = await by_generator(lock)
+
+            async def end_when_contended():
+                await soon(lambda: lock.sync.describe().waiting)
+                await leave()
+
+            ending = asyncio.create_task(end_when_contended())
+            async with lock as second:
+                assert (first.held(), second.held()) == (False, True)
+            await ending
+
+    run(main())
+
+
+def test_calls_by_hand_release_the_hold_of_their_task():
+    async def enter(lock):
+        return await lock.__aenter__()
+
+    async def leave(lock):
+        await lock.__aexit__(None, None, None)
+
+    async def main():
+        async with one() as here:
+            slots = here.lock("slots", permits=4)
+
+            async def work():
+                for _ in range(10):
+                    hold = await enter(slots)
+                    await asyncio.sleep(0)
+                    assert hold.held()
+                    await leave(slots)
+                    assert not hold.held()
+
+            await asyncio.gather(*(work() for _ in range(4)))
+
+    run(main())
+
+
+def test_exits_that_match_no_block_release_nothing_until_all_blocks_have_ended():
+    async def enter(lock):
+        return await lock.__aenter__()
+
+    async def main():
+        async with one() as here:
+            slots = here.lock("slots", permits=2)
+            holds = [await in_new_task(enter(slots)) for _ in range(2)]
+            await slots.__aexit__(None, None, None)
+            assert all(hold.held() for hold in holds)
+            await slots.__aexit__(None, None, None)
+            await soon(lambda: not slots.sync.describe().holders)
+
+    run(main())
+
+
+def test_reentry_is_reported():
+    async def main():
+        async with one() as here:
+
+            @here.locked("l")
+            async def recurse():
+                await recurse()
+
+            with pytest.raises(coord.AlreadyHeld):
+                await recurse()
+            async with asynccontextmanager(request)(here.lock("l")):
+                with pytest.raises(coord.AlreadyHeld):
+                    await here.lock("l").acquire()
+            lock = here.lock("l")
+            await lock.acquire()
+            with pytest.raises(coord.AlreadyHeld):
+                await lock.__aenter__()
+
+    run(main())
+
+
+@pytest.mark.parametrize(("decorator", "error"), [("locked", coord.LockLost), ("leader_only", coord.LeadershipLost)])
+def test_decorated_function_runs_in_the_callers_task_and_is_cancelled_at_the_loss(decorator, error):
+    async def main():
+        async with one() as here:
+            task = asyncio.current_task()
+
+            @getattr(here, decorator)("name")
+            async def work():
+                assert asyncio.current_task() is task
+                lose_session(here)
+                await asyncio.Event().wait()
+
+            with pytest.raises(error):
+                await work()
+
+    run(main())
+
+
+@pytest.mark.parametrize("cancels", [True, False], ids=["asyncio.run", "loop.close"])
+@pytest.mark.parametrize("form", ["block", "locked", "lead"])
+def test_end_of_the_event_loop_releases_the_lock(form, cancels):
+    async def main():
+        entered = asyncio.Event()
+
+        async def work():
+            entered.set()
+            await asyncio.Event().wait()
+
+        async def block():
+            async with lock if form == "block" else here.election("l").lead():
+                await work()
+
+        task = asyncio.create_task(here.locked("l")(work)() if form == "locked" else block())
+        await entered.wait()
+        del task
+        gc.collect()
+        assert is_held(), "an open event loop keeps the task"
+
+    def is_held():
+        return lock.sync.locked() or node.election("l").leader()
+
+    with coord.Node(options=STEADY, registry=None) as node:
+        here = coord.aio.Coordinator(node)
+        lock = here.lock("l")
+        if cancels:
+            run(main())
+        else:
+            loop = asyncio.new_event_loop()
+            loop.run_until_complete(main())
+            loop.close()
+            gc.collect()
+        until(lambda: not is_held())

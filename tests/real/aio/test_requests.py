@@ -1,0 +1,43 @@
+"""Async writes and reads take the same steps as synchronous ones."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+import coord
+import coord.aio
+from aio.support import one, run
+from node.group import PATIENCE, STEADY
+
+
+def test_writes_wait_for_room():
+    async def main():
+        async with coord.aio.Node(options=replace(STEADY, max_pending=2), registry=None) as here:
+            writes = (here.config.put(f"k{number}", number, timeout=PATIENCE) for number in range(100))
+            assert len(set(await asyncio.gather(*writes))) == 100
+
+    run(main())
+
+
+def test_watch_is_open_inside_its_block():
+    async def main():
+        async with one() as here, here.config.watch("k", initial=False) as events:
+            await here.config.put("k", 1)
+            assert (await anext(events)).value == 1
+
+    run(main())
+
+
+@pytest.mark.parametrize("read", ["keys", "items", "values", "entries"])
+def test_prefix_is_a_string_or_none(read):
+    async def main():
+        async with one() as here:
+            await here.config.put("k", 1)
+            assert len(await getattr(here.config, read)(None)) == 1
+            with pytest.raises(TypeError, match="prefix must be a str"):
+                await getattr(here.config, read)(b"k")
+
+    run(main())

@@ -1,74 +1,152 @@
-"""`coord.aio`: jobs whose work is a coroutine function.
-
-What must not live here: when a job runs, and what is noted of it (`coord.api.once`).
-"""
+"""`once` for coroutine functions. The job's function and the wait for its lock run in the caller's task; the steps that
+read and write records are those of `coord.api.job_run`."""
 
 from __future__ import annotations
 
-import asyncio
-import concurrent.futures
 import contextvars
+import threading
+import weakref
 from collections.abc import Awaitable, Callable
-from functools import wraps
+from functools import partial
+from inspect import isawaitable
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from coord.api.lock import hide, wanted
-from coord.api.once import JobRun
+from coord.aio.bridge import Bridge, spawn
+from coord.aio.lock import acquire
+from coord.api.callables import Decorated, Name
+from coord.api.lock import Lock
+from coord.api.once import JobRun, JobSettings
+from coord.system.callbacks import check_callable, check_result, is_async
+from coord.system.event_loops import Interruption, outcome_of, this_task
 
 if TYPE_CHECKING:
-    from coord.api.coordinator import Coordinator
+    import asyncio
+
     from coord.api.hold import Hold
+    from coord.api.job_run import Run
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
+#: For `Run.move_to`: a `stop` on any thread can wait for the run, even on that of the event loop.
+_NO_THREAD = 0
+#: The runs whose function is executing, and the task of each.
+_executing: dict[Run, weakref.ref[asyncio.Task[Any]]] = {}
+
 
 class AsyncJob(Protocol[T_co]):
-    """What `Coordinator.once` makes of a coroutine function."""
+    """A coroutine function decorated with `Coordinator.once`."""
 
-    def __call__(self, *arguments: Any, **keywords: Any) -> Awaitable[T_co | None]: ...
+    def __call__(self, *arguments: Any, **keywords: Any) -> Awaitable[T_co | None]:
+        """Run the job unless it is done. Return the function's result, or None if this call did not run it. Pass
+        `key="..."` for a period other than the current one."""
+        ...
 
+    #: Like a call, but returns a `JobRun`.
     run: Callable[..., Awaitable[JobRun]]
 
 
-def async_job(
-    coordinator: Coordinator,
-    call_on_thread: Callable[..., Awaitable[Any]],
-    fn: Callable[..., Awaitable[T]],
-    name: str,
-    options: dict[str, Any],
-) -> AsyncJob[T]:
-    """Make a job of `fn`. A thread runs the job, notes what becomes of it, and waits while the event loop runs `fn`.
-    `call_on_thread` awaits a function that blocks."""
-    names = wanted(fn, "key", "hold")
-    running: contextvars.ContextVar[asyncio.AbstractEventLoop] = contextvars.ContextVar("running")
+def once(bridge: Bridge, name: Name, **options: Any) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
+    """See `coord.aio.Coordinator.once`."""
+    job = JobSettings(bridge.caller, name, **options)
+    if callable(job.key):
+        check_callable(job.key, "once(key=...)")
 
-    def work(*arguments: Any, key: str, hold: Hold, **keywords: Any) -> Any:
-        given = {name: value for name, value in (("key", key), ("hold", hold)) if name in names}
+    def decorate(fn: Callable[..., Awaitable[T]]) -> AsyncJob[T]:
+        function = Decorated(fn, "once", ("key", "hold"), job.name, asynchronous=True)
 
-        async def await_it() -> T:
-            return await fn(*arguments, **keywords, **given)
+        async def run(*arguments: Any, key: str | None = None, **keywords: Any) -> JobRun:
+            return await _run(bridge, job, function, key, arguments, keywords)
 
-        future = asyncio.run_coroutine_threadsafe(await_it(), running.get())
-        hold.on_lost(lambda reason: future.cancel())
-        try:
-            return future.result()
-        except concurrent.futures.CancelledError:
+        async def call(*arguments: Any, **keywords: Any) -> Any:
+            return (await run(*arguments, **keywords)).result
+
+        decorated: AsyncJob[T] = function.wrap(call, run)
+        return decorated
+
+    return decorate
+
+
+def on_behalf_of_task(stop: Callable[[float], None]) -> Callable[[float], None]:
+    """Wrap a coordinator's `stop`, which the current task is about to await on another thread, so that it does not wait
+    for a job that this task is running."""
+    task = this_task()
+    runs = [run for run, owner in _executing.copy().items() if owner() is task]
+
+    def call(timeout: float) -> None:
+        for run in runs:
+            run.move_to(threading.get_ident())
+        stop(timeout)
+
+    return call
+
+
+async def _run(
+    bridge: Bridge,
+    job: JobSettings,
+    function: Decorated,
+    key: str | None,
+    arguments: tuple[Any, ...],
+    keywords: dict[str, Any],
+) -> JobRun:
+    name, explicit = function.prepare(arguments, keywords), key is not None
+    if key is None:
+        key = await _current_key(bridge, job.key) if callable(job.key) else job.key
+    run = None if key is None else job.new_run(name, key, explicit)
+    if run is None or await bridge.call(run.is_done):
+        return job.report(run)
+    lock = Lock(job.caller, run.lock_name)
+    hold = await acquire(bridge, lock, True, job.timeout)
+    if hold is None and not job.waits and (grace := await bridge.call(run.grace)):
+        hold = await acquire(bridge, lock, True, grace)
+    if hold is None:
+        return job.report(run)
+    try:
+        run.enter(hold)
+        result = await _execute(run, hold, function, arguments, keywords) if await bridge.call(run.begin) else None
+    except GeneratorExit:
+        # The task is being garbage-collected, because its event loop was closed without cancelling it.
+        run.abandon()
+        raise
+    except BaseException as error:
+        await _finish(run, error)
+        raise
+    await _finish(run, None)
+    return job.report(run, result)
+
+
+async def _current_key(bridge: Bridge, fn: Callable[[], Any]) -> Any:
+    key = fn() if is_async(fn) else await bridge.call(contextvars.copy_context().run, fn)
+    return check_result(await key if isawaitable(key) else key, "once(key=...)")
+
+
+async def _execute(
+    run: Run, hold: Hold, function: Decorated, arguments: tuple[Any, ...], keywords: dict[str, Any]
+) -> Any:
+    """Await the job's function. If the hold is lost, cancel the function and raise LockLost."""
+    interruption = Interruption(hold.lost)
+    _executing[run] = weakref.ref(this_task())
+    try:
+        result = await function.call_async(arguments, keywords, key=run.key, hold=hold)
+    except BaseException as error:
+        if interruption.end(error):
             hold.check()
-            raise
+        raise
+    finally:
+        del _executing[run]
+    interruption.end(None)
+    return result
 
-    job = coordinator.once(name, **options)(work)
 
-    async def run(*arguments: Any, **keywords: Any) -> JobRun:
-        running.set(asyncio.get_running_loop())
-        done: JobRun = await call_on_thread(contextvars.copy_context().run, job.run, *arguments, **keywords)
-        return done
+async def _finish(run: Run, error: BaseException | None) -> None:
+    """Await `run.finish`, which continues even if the task is cancelled or the event loop ends.
 
-    @wraps(fn)
-    async def call(*arguments: Any, **keywords: Any) -> T | None:
-        result: T | None = (await run(*arguments, **keywords)).result
-        return result
-
-    call.run = run  # type: ignore[attr-defined]
-    hide(call, fn, names)
-    return call  # type: ignore[return-value]
+    It has a thread of its own: it retries for as long as the hold lasts, and in a pool that would delay other calls.
+    """
+    run.move_to(_NO_THREAD)
+    try:
+        work = spawn(partial(run.finish, error))
+    except RuntimeError:  # no thread could be started
+        run.abandon()
+        raise
+    await outcome_of(work)

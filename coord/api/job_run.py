@@ -6,6 +6,7 @@ worker that was paused beyond its lease cannot record anything. `coord.api.job_r
 
 from __future__ import annotations
 
+import os
 import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -55,7 +56,7 @@ class Run:
         self.lock_name = LOCK + period.name
         #: The value for `JobRun.outcome`, given the steps so far.
         self.outcome = BUSY
-        self.caller = caller
+        self._caller, self._pid = caller, os.getpid()
         self._period = period
         self._config = ConfigMap(caller)
         #: The record that `begin` has committed.
@@ -80,13 +81,13 @@ class Run:
     def grace(self) -> float:
         """After the lock was refused, return the seconds to wait for it nevertheless: a new group refuses even free
         locks for a moment. 0 if the lock is in use."""
-        lock = Lock(self.caller, self.lock_name).describe()
+        lock = Lock(self._caller, self.lock_name).describe()
         return 0.0 if lock.holders or lock.waiting or lock.delay else _READY_SECONDS
 
     def enter(self, hold: Hold) -> None:
         """Take over `hold`, and make `stop` wait for this run. ClosedError if it is too late for that. Never blocks.
         Call `finish` or `abandon` afterwards, even if this raises."""
-        self._hold, self._jobs = hold, self.caller.jobs
+        self._hold, self._jobs = hold, self._caller.jobs
         with self._jobs.condition:
             if self._jobs.over:
                 raise ClosedError(f"Job {self._period.name!r} was not started, because the coordinator is stopping.")
@@ -111,7 +112,7 @@ class Run:
             conflicted = None
             while True:
                 self._hold.check()
-                start = job_rules.begin(self._period, self._read, self.caller.name, timestamp())
+                start = job_rules.begin(self._period, self._read, self._caller.name, timestamp())
                 if isinstance(start, str):
                     self.outcome = start
                     return False
@@ -131,6 +132,11 @@ class Run:
         A failure gets one attempt to be recorded, and nothing is raised, because the caller is about to raise `error`.
         A success is retried until the hold is lost, and then LockLost is raised.
         """
+        if os.getpid() != self._pid:
+            # The function has forked, and this is the child. The run belongs to the parent.
+            if error is None:
+                self._hold.check()
+            return
         with self._beginning:
             try:
                 if self._record is not None and error is None:
@@ -161,7 +167,7 @@ class Run:
             self._hold.lost.wait(_PAUSE_SECONDS)
 
     def _record_failure(self, record: dict[str, Any], error: str) -> None:
-        count(self.caller, FAILED)
+        count(self._caller, FAILED)
         try:
             self._record_end(record, error, timestamp())
         except CoordError as problem:

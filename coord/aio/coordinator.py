@@ -14,7 +14,7 @@ from coord.aio.bridge import Bridge, spawn
 from coord.aio.cluster import Cluster, Health
 from coord.aio.config_map import ConfigMap
 from coord.aio.election import Election, Hook
-from coord.aio.jobs import AsyncJob, async_job
+from coord.aio.jobs import AsyncJob, on_behalf_of_task, once
 from coord.aio.lock import Lock
 from coord.aio.recipes import Barrier, Counter, DoubleBarrier, Party
 from coord.aio.register import Register
@@ -112,7 +112,7 @@ class Coordinator:
     async def stop(self, timeout: float = 5.0) -> None:
         """Resign from elections, end the session and close all connections. Completes even if the task is cancelled."""
         try:
-            await self._bridge.end_work(self.sync.stop, timeout)
+            await self._bridge.end_work(on_behalf_of_task(self.sync.stop), timeout)
         finally:
             self._bridge.release_threads()
 
@@ -261,7 +261,7 @@ class Coordinator:
 
     def once(
         self,
-        name: str,
+        name: str | Callable[..., str],
         *,
         key: str | Callable[[], Any] = "",
         on_busy: Literal["skip", "wait"] = "skip",
@@ -270,11 +270,15 @@ class Coordinator:
         retry: float = 60.0,
         keep: float = 172_800.0,
     ) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
-        """Decorator for a coroutine function: a job that runs once in each period. If the job's lock is lost, the
-        function is cancelled and the call raises LockLost. `await job.run(...)` returns the `JobRun`. `key` is
-        required."""
-        options = {"key": key, "on_busy": on_busy, "timeout": timeout, "attempts": attempts, "retry": retry}
-        return lambda fn: async_job(self.sync, self._bridge.call, fn, name, {**options, "keep": keep})
+        """Decorator for a coroutine function: a job that runs once in each period, in the caller's task. `key` is
+        required, and may be a coroutine function. `await job.run(...)` returns the `JobRun`.
+
+        Cancelling a call cancels the function, records the run as failed and releases the lock. If the lock is lost,
+        the function is cancelled and the call raises LockLost.
+        """
+        return once(
+            self._bridge, name, key=key, on_busy=on_busy, timeout=timeout, attempts=attempts, retry=retry, keep=keep
+        )
 
     async def check_sequencer(self, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
         """Return whether the hold that `text`, a `Hold.sequencer`, names is still valid."""

@@ -140,15 +140,14 @@ class Bridge:
                 await wound_up(work)
             raise
 
-    async def run(self, steps: Steps[T]) -> T:
-        """Take the steps in this task, and return their result; see `coord.api.steps`. Waiters are `TaskWaiter`s."""
+    async def run(self, steps: Steps) -> None:
+        """Take the steps in this task; see `coord.api.steps`. Waiters are `TaskWaiter`s."""
         try:
             step = next(steps)
             while True:
                 step = steps.send(await (self.call(step) if callable(step) else step.told.wait(step.seconds)))
-        except StopIteration as end:
-            result: T = end.value
-            return result
+        except StopIteration:
+            return
         finally:
             steps.close()
 

@@ -19,7 +19,8 @@ from coord.api.watching import open_watch
 from coord.engine.proposals import Maker
 from coord.engine.watches import Event
 from coord.errors import CoordError
-from coord.machine import commands, replies
+from coord.machine import commands
+from coord.machine.replies import OK
 from coord.machine.values import Value
 from coord.member.replica import member_of
 from coord.system.event_loops import TaskWaiter
@@ -181,8 +182,8 @@ class ConfigMap:
         functions."""
         if on_end is not None and prefix:
             commands.check_key(prefix)
-        begin = partial(open_watch, self._bridge.caller, prefix, from_revision, initial, conflate, None, exact=exact)
-        return Watch(begin, self._bridge, timeout=timeout, callback=callback, on_end=on_end)
+        begin = partial(open_watch, self._bridge.caller, prefix, from_revision, initial, conflate, timeout, exact=exact)
+        return Watch(begin, self._bridge, prefix=prefix, timeout=timeout, callback=callback, on_end=on_end)
 
     # -- internal
 
@@ -250,8 +251,10 @@ async def _write(
 ) -> tuple[int, int, int]:
     """Send a write, and return (OK, revision, number of keys changed)."""
     caller, loop = bridge.caller, await bridge.running_loop()
-    reply = await bridge.run(steps.write(caller, loop, maker, arguments, timeout, TaskWaiter))
-    if reply[0] == replies.OK:
+    replies: list[Any] = []
+    await bridge.run(steps.write(caller, loop, maker, arguments, timeout, replies, TaskWaiter))
+    reply = replies[-1]
+    if reply[0] == OK:
         return reply[0], reply[1], reply[2]
     # Describing a conflict may take a read.
     return await bridge.call(lambda: writes.outcome(reply, caller.view.config))

@@ -33,6 +33,7 @@ class Watch(Subscription):
         begin: Callable[[Callable[[object], None]], watches.Watch],
         of: HasBridge | Bridge,
         *,
+        prefix: str = "",
         timeout: float | None = None,
         callback: Callable[[Event], object] | None = None,
         on_end: Callable[[CoordError | None], object] | None = None,
@@ -41,6 +42,7 @@ class Watch(Subscription):
         for fn, what in ((callback, "watch(callback=...)"), (on_end, "watch(on_end=...)")):
             if fn is not None:
                 check_callable(fn, what)
+        self.prefix = prefix
         self._timeout = float("inf") if timeout is None else timeout
         self._delivery = _Delivery(bridge_of(of), begin, callback, on_end)
         super().__init__(self._delivery.feed)

@@ -3,6 +3,8 @@
 A procedure that waits is a generator. It yields a `Step`, and receives whether the answer came in time; or it yields a
 function that may block, and receives its result. `run` drives it on a thread, and `coord.aio.bridge` in a task. A
 driver that is interrupted closes the generator, which then withdraws its request.
+
+These are hot paths. A thread waits without yielding, and no generator returns a value, which would cost an exception.
 """
 
 from __future__ import annotations
@@ -18,9 +20,7 @@ from coord.engine.reads import Read
 from coord.engine.view import View
 from coord.errors import CoordError
 from coord.machine.replies import DENIED, intent_in
-from coord.system.threads import fresh
-
-T = TypeVar("T")
+from coord.system.threads import Waiter, fresh
 
 
 class Told(Protocol):
@@ -42,7 +42,7 @@ class Step(Generic[W]):
     seconds: float
 
 
-Steps = Generator[Any, Any, T]
+Steps = Generator[Any, Any, None]
 #: Sends a write from the calling thread, and returns the reply; None if the loop has taken the write over.
 InlineCall = Callable[[Loop, Proposal, float], Any]
 
@@ -51,6 +51,7 @@ class Sender(Protocol):
     """The part of `coord.api.caller.Caller` that these steps use."""
 
     view: View
+    default_timeout: float
 
     def deadline(self, loop: Loop, timeout: float | None) -> float: ...
     def read_deadline(self, loop: Loop, timeout: float | None) -> float: ...
@@ -60,15 +61,14 @@ class Sender(Protocol):
     def queue_full(self) -> CoordError: ...
 
 
-def run(steps: Steps[T]) -> T:
-    """Take the steps in this thread, and return their result."""
+def run(steps: Steps) -> None:
+    """Take the steps in this thread."""
     try:
-        step = next(steps)
-        while True:
+        step = next(steps, None)
+        while step is not None:
             step = steps.send(step.told.wait(step.seconds) if type(step) is Step else step())
-    except StopIteration as end:
-        result: T = end.value
-        return result
+    except StopIteration:
+        return
     except BaseException:
         steps.close()
         raise
@@ -80,47 +80,54 @@ def write(
     maker: Maker,
     arguments: tuple[Any, ...],
     timeout: float | None,
+    replies: list[Any],
     new_waiter: Callable[[], Told],
     inline: InlineCall | None = None,
     retry: bool = True,
-) -> Steps[Any]:
-    """Send a command, and return the state machine's reply. Unavailable: the command certainly never takes effect.
-    OutcomeUnknown: it was sent, and no answer came in time.
+) -> Steps:
+    """Send a command, and append the state machine's reply to `replies`. Unavailable: the command certainly never takes
+    effect. OutcomeUnknown: it was sent, and no answer came in time.
 
-    retry: while undecided transactions hold the command's keys, wait for their decision and send it again.
+    retry: while undecided transactions hold the command's keys, wait for their decision and send it again. The last
+        reply counts.
     """
     deadline = caller.deadline(loop, timeout)
-    caller.require_time(timeout)
-    begin = loop.propose if inline is None else loop.begin
+    if not (caller.default_timeout if timeout is None else timeout):
+        caller.require_time(timeout)
     while True:
         if not loop.engine.own.is_open:
             yield partial(caller.await_session, deadline)
             if loop.clock() >= deadline:
                 raise caller.no_answer(True, timeout)
         waiter = new_waiter()
-        proposal = begin(maker, arguments, waiter.done, 0.0)
+        proposal = (loop.propose if inline is None else loop.begin)(maker, arguments, waiter.done, 0.0)
         if proposal is None:
             proposal = yield partial(_propose_when_there_is_room, loop, maker, arguments, waiter, deadline)
             if proposal is None:
                 raise caller.queue_full()
-            begin, inline = loop.propose, None
+            inline = None  # the loop sends it
         try:
             reply = None if inline is None else inline(loop, proposal, deadline)
-            answered = reply is not None or (yield Step(waiter, deadline - loop.clock()))
+            if reply is not None:
+                answered = True
+            elif type(waiter) is Waiter:
+                answered = waiter.wait(deadline - loop.clock())
+            else:
+                answered = yield Step(waiter, deadline - loop.clock())
         except BaseException:
             loop.give_up(proposal)
             raise
-        if reply is None:
-            unsent = not answered and loop.give_up(proposal)
-            reply = waiter.answer  # it may have come just after the timeout
-            if reply is None or reply is EXPIRED or reply is WITHDRAWN:
-                raise caller.no_answer(unsent or reply is WITHDRAWN, timeout)
-            if isinstance(reply, CoordError):
-                raise fresh(reply)
+        unsent = not answered and loop.give_up(proposal)
+        reply = reply or waiter.answer  # it may have come just after the timeout
+        if reply is None or reply is EXPIRED or reply is WITHDRAWN:
+            raise caller.no_answer(unsent or reply is WITHDRAWN, timeout)
+        if isinstance(reply, CoordError):
+            raise fresh(reply)
+        replies.append(reply)
         if not retry or reply[0] != DENIED:
-            return reply
+            return
         if not (yield partial(caller.view.await_decision, intent_in(reply), deadline)) or loop.clock() >= deadline:
-            return reply
+            return
 
 
 def _propose_when_there_is_room(
@@ -130,7 +137,7 @@ def _propose_when_there_is_room(
     return loop.propose(maker, arguments, waiter.done, deadline - loop.clock(), deadline)
 
 
-def confirm_reads(caller: Sender, loop: Loop, timeout: float | None, new_waiter: Callable[[], Told]) -> Steps[None]:
+def confirm_reads(caller: Sender, loop: Loop, timeout: float | None, new_waiter: Callable[[], Told]) -> Steps:
     """Wait until the local state includes every write that the group had committed when this was called."""
     if loop.clock() < loop.engine.reads_until:
         return
@@ -139,7 +146,8 @@ def confirm_reads(caller: Sender, loop: Loop, timeout: float | None, new_waiter:
     read = Read(waiter.done)
     loop.read(read)
     try:
-        answered = yield Step(waiter, deadline - loop.clock())
+        left = deadline - loop.clock()
+        answered = waiter.wait(left) if type(waiter) is Waiter else (yield Step(waiter, left))
     finally:
         read.abandoned = True
     if not answered:

@@ -20,8 +20,7 @@ MISSING = {
     "Counter": {"__iadd__", "__isub__"},
     "Party": {"__contains__", "__iter__", "__len__"},
     "Observation": {"__iter__"},
-    # The methods are for coord's engine.
-    "Watch": {"__iter__", "prefix", "conflates"},
+    "Watch": {"__iter__", "conflates"},
 }
 #: What only the async class has, besides `sync`.
 ADDED = {"Coordinator": {"call", "caller", "has_copy", "members"}}
@@ -88,6 +87,7 @@ def test_every_class_with_methods_has_an_async_form(pairs) -> None:
 
 
 def test_names_match(pairs) -> None:
+    # The last methods of `coord.Watch` are for coord's engine.
     engine = set(inspect.getsource(coord.Watch).partition("not for users")[2].replace("(", " ").split())
     for kind, (sync, awaited) in pairs.items():
         wanted = {PROTOCOLS.get(name, name) for name in names(sync)}

@@ -12,11 +12,10 @@ import os
 import re
 import sys
 import threading
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from inspect import Parameter, Signature, signature
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 from weakref import ref
@@ -508,33 +507,6 @@ def lock_delay(given: float | None, fenced: bool, loop: Loop, ttl: float | None 
     if given is None:
         given = 0.0 if fenced else min(loop.engine.options.session_ttl, ttl or FOR_EVER, DELAY_SECONDS_MAX)
     return int(given * _NANOSECONDS)
-
-
-def _parameters(fn: Callable[..., Any]) -> Mapping[str, Parameter]:
-    """The parameters of `fn`, by name. Annotations are not evaluated: only type checkers may import their names."""
-    if sys.version_info >= (3, 14):
-        # From Python 3.14 on, annotations are evaluated when they are read, unless they are read as text.
-        from annotationlib import Format
-
-        return signature(fn, annotation_format=Format.STRING).parameters
-    return signature(fn).parameters
-
-
-def wanted(fn: Callable[..., Any], *names: str) -> set[str]:
-    """Which of these parameters `fn` has, so that we give them by name. TypeError if one cannot be given so."""
-    found = {name: _parameters(fn)[name].kind for name in names if name in _parameters(fn)}
-    for name, kind in found.items():
-        if kind in (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL):
-            raise TypeError(f"{fn.__qualname__}: its parameter `{name}` cannot be given by name")
-    return {name for name, kind in found.items() if kind != Parameter.VAR_KEYWORD}
-
-
-def hide(call: Callable[..., Any], fn: Callable[..., Any], names: set[str]) -> None:
-    """Let `call`, which stands for `fn`, show only the parameters that its callers have to give: schedulers check that
-    they give them all. The others, which we give, are `names`."""
-    if names:
-        shown = [parameter for name, parameter in _parameters(fn).items() if name not in names]
-        call.__signature__ = Signature(shown)  # type: ignore[attr-defined]
 
 
 def _describe(facts: LockFacts, lock: Lock, pins: Sequence[tuple[str, int, bool]] = ()) -> LockInfo:

@@ -99,6 +99,19 @@ def expose(
         raise
 
 
+def has_application_metrics(registry: Registry | Unset | None) -> bool:
+    """Return whether `registry` has metrics other than coord's and the defaults of prometheus_client."""
+    if registry is None:
+        return False
+    from coord.metrics import collector
+
+    families = (collector.GLOBAL if isinstance(registry, Unset) else registry).collect()
+    try:
+        return not all(family.name.startswith(("coord_", "process_", "python_")) for family in families)
+    except Exception:  # from a collector of the application
+        return True
+
+
 def _serve(site: Address, health: Health, registry: Registry, take_back: Callable[[], None]) -> Callable[[], None]:
     from coord.metrics.http import Server
 

@@ -119,6 +119,10 @@ class Holds:
             return all(held.promised <= clock() for held in self._all)
 
     @property
+    def count(self) -> int:
+        return len(self._all)
+
+    @property
     def ending(self) -> bool:
         return self._ending
 

@@ -146,6 +146,11 @@ class Control:
         self._begun = False
         self._loop.later(_AGAIN_SECONDS, partial(self._watch, listener))
 
+    @property
+    def in_use(self) -> bool:
+        """Whether stopping the member would end a running command."""
+        return self._server is not None and self._server.in_use
+
     # -- for the stop of the member, in this order
 
     def wind_up(self) -> None:

@@ -71,6 +71,11 @@ class ControlServer:
             os.close(self._wake_write)
             raise
 
+    @property
+    def in_use(self) -> bool:
+        """Whether a command is connected or holds a lock."""
+        return bool(self._connections or self._holds.count)
+
     def listener_changed(self) -> None:
         """Wake the accepting thread, which may still wait on the socket that `Listener.replace` replaced. Must not be
         called during or after `wind_up`."""

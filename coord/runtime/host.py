@@ -22,7 +22,7 @@ from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError, IdentityError, Unavailable
 from coord.member.replica import Replica
 from coord.member.worker_versions import WorkerVersions
-from coord.metrics.register import load
+from coord.metrics.register import has_application_metrics, load
 from coord.remote.member_selector import REST_MAX, REST_MIN, MemberSelector
 from coord.runtime.helper import Helper
 from coord.runtime.member import MemberBackend, Source
@@ -118,6 +118,14 @@ class HostMember(MemberBackend):
     def begun(self) -> bool:
         """Whether it was started; it may serve already."""
         return self._caller.loop is not None
+
+    def obstacle_to_move(self) -> str:
+        """Return what a restart of the member in another process would disturb now, or ""."""
+        if self._control.in_use:
+            return "moving it would end a running coord command"
+        if self.config.metrics is not None and has_application_metrics(self.config.registry):
+            return "a helper process could not serve the application's metrics on the metrics port"
+        return ""
 
     @property
     def source(self) -> Source:
@@ -291,9 +299,8 @@ class Host:
     def _move(self, member: HostMember, apart: Callable[[], Helper]) -> None:
         """Move the member to a helper process, unless the application could notice. For attached processes this is a
         takeover, and they lose nothing. If the helper ends, the member starts on a thread again."""
-        if member.config.metrics is not None and member.config.registry is not None:
-            self._apart = None
-            self._stay(member, "a helper process could not serve the application's registry on the metrics port")
+        if obstacle := member.obstacle_to_move():
+            self._stay(member, obstacle)
             return
         helper = apart()
         try:
@@ -302,6 +309,10 @@ class Host:
             if not isinstance(error, Noticeable):  # which may pass, so it is checked again
                 self._apart = None
             self._stay(member, str(error))
+            return
+        if obstacle := member.obstacle_to_move():  # loading takes seconds in a busy process
+            helper.stop(0.0)
+            self._stay(member, obstacle)
             return
         _log.info("%s: threads of this process are CPU-bound, so the member moves to a helper process", member.name)
         self.hand_over(_MOVE_SECONDS)

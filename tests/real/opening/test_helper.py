@@ -15,6 +15,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
+from cli.lab import Process
 from coord.runtime import host as host_member
 from coord.runtime.helper import Helper, from_row, to_row
 from coord.runtime.host import HostMember
@@ -110,6 +111,25 @@ def test_the_member_moves_out_of_a_busy_host(opened: Opener, monkeypatch: pytest
     one.stop()
     assert other.lock("l").acquire() is not None
     assert other.config["k"] == 2
+
+
+def test_the_member_moves_only_after_a_running_command_has_ended(opened, monkeypatch, caplog):
+    monkeypatch.setattr(host_member, "_LOOK_SECONDS", 0.05)
+    monkeypatch.setattr(spawn, "why_noticeable", lambda: "")
+    one = opened("a")
+    host, data_dir = one._backend._host, one._backend.config.data_dir
+    one.config["k"] = 1
+    command = Process("watch", "k", "-d", data_dir)
+    try:
+        command.wait_for("1")
+        with computing():
+            until(lambda: "running coord command" in caplog.text or isinstance(host.member, Helper), "a decision")
+            assert isinstance(host.member, HostMember)
+            command.end()
+            one.config["k"] = 2
+            until(lambda: isinstance(host.member, Helper), "the move")
+    finally:
+        command.end()
 
 
 def test_it_stays_where_it_is_if_there_can_be_no_process(

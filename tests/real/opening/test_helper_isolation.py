@@ -204,7 +204,11 @@ def test_a_moved_member_is_not_a_child_and_holds_no_file_of_the_application(dire
         ("signal.signal(signal.SIGCHLD, lambda *_: os._exit(9))", "", "handles SIGCHLD"),
         ("signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])", "", "handles SIGCHLD"),
         ("import ctypes; ctypes.CDLL(None).prctl(36, 1, 0, 0, 0)", "", "subreaper"),
-        ("from prometheus_client import REGISTRY", "metrics=PORT, registry=REGISTRY", "metrics port"),
+        (
+            "from prometheus_client import REGISTRY, Gauge; Gauge('g', '')",
+            "metrics=PORT, registry=REGISTRY",
+            "metrics port",
+        ),
     ],
     ids=["SIGCHLD handled", "SIGCHLD blocked", "subreaper", "metrics port"],
 )
@@ -216,6 +220,17 @@ def test_the_member_stays_if_the_application_could_notice_a_move(
         with start({arguments.replace("PORT", str(free_port()))}):
             compute_until(lambda: logged({reason!r}) or member_pid() != os.getpid())
             assert member_pid() == os.getpid()
+    """
+    run(directory, program)
+
+
+@linux
+def test_a_metrics_port_alone_does_not_keep_the_member(directory: Path) -> None:
+    program = f"""
+        from prometheus_client import REGISTRY
+        with start(metrics={free_port()}, registry=REGISTRY):
+            compute_until(lambda: logged("stays on its thread") or member_pid() != os.getpid())
+            assert member_pid() != os.getpid()
     """
     run(directory, program)
 

@@ -284,7 +284,7 @@ class Lock:
 
     def _used_here(self) -> Hold | None:
         """Return the hold of the `with` block on this handle that the caller is in, or else the newest hold."""
-        block = blocks.innermost([block for block in blocks.of_handle(self) if not end_of(block.hold)])
+        block = blocks.innermost([block for block in self._active_blocks() if block.handle is self and block.hold])
         return self._hold if block is None else block.hold
 
     def _settle_unmatched(self, more: int) -> None:

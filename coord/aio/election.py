@@ -22,7 +22,7 @@ from coord.api import leadership as leaderships
 from coord.api.callables import Decorated
 from coord.api.hold import why_not_held
 from coord.api.leadership import Leader, Leadership
-from coord.errors import LeadershipLost, NotHeld
+from coord.errors import LeadershipLost, LockTimeout, NotHeld
 from coord.system.callbacks import check_callable, check_result
 from coord.system.event_loops import Interruption, Landing, outcome_of
 from coord.system.threads import Cancellation
@@ -93,17 +93,25 @@ class Election:
         ends earlier, the block is cancelled and raises LeadershipLost."""
         return Lead(self._bridge, self.sync, timeout)
 
-    async def run(self, fn: Callable[..., Awaitable[T]], *arguments: Any, **keywords: Any) -> T:
+    async def run(self, fn: Callable[..., Awaitable[T]], *arguments: Any, **keywords: Any) -> T | None:
         """Campaign, and await `fn(leadership, ...)` in this task when elected. If the leadership is lost meanwhile,
-        cancel `fn` and campaign again. Otherwise resign when `fn` ends, and return its result or raise its error."""
+        cancel `fn` and campaign again. Otherwise resign when `fn` ends, and return its result or raise its error.
+        If the election is resigned or closed elsewhere, cancel `fn` and return None."""
         check_callable(fn, "Election.run")
         while True:
+            lead = self.lead()
             try:
-                async with self.lead() as leadership:
+                async with lead as leadership:
                     result: Any = fn(leadership, *arguments, **keywords)
                     value: T = check_result(await result if isawaitable(result) else result, "Election.run")
                     return value
+            except LockTimeout:
+                if lead._was_elected:
+                    raise
+                return None
             except LeadershipLost:
+                if lead._was_resigned:
+                    return None
                 (await self._bridge.running_loop()).check()
 
     async def leader(self) -> Leader | None:
@@ -156,6 +164,7 @@ class Lead:
 
     def __init__(self, coordinator: HasBridge | Bridge, election: elections.Election, timeout: float | None) -> None:
         self._bridge, self._election, self._timeout = bridge_of(coordinator), election, timeout
+        self._was_elected = self._was_resigned = False
 
     async def __aenter__(self) -> Leadership:
         await self._bridge.running_loop()
@@ -169,13 +178,14 @@ class Lead:
             campaign.cancel()
             await wound_up(self._served)
             raise
-        self._interruption = Interruption(leadership.stopping)
+        self._interruption, self._was_elected = Interruption(leadership.stopping), True
         return leadership
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         interrupted = self._interruption.end(error)
+        self._was_resigned = not elections.is_campaigning(self._election)
         self._left.set()
         if self._interruption.loop.is_closed():
             return  # the block's coroutine is being garbage-collected, and cannot await

@@ -92,6 +92,7 @@ class _Delivery:
 
     def _open(self) -> watches.Watch:
         watch = self._watch = self._begin(self._notify)
+        watch.drains = self.callback is not None
         if (on_end := self._on_end) is not None:
             watch.when_over(partial(self._ended, on_end))
         self._notify(watch)

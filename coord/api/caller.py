@@ -15,28 +15,20 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Literal, NoReturn, Protocol
 
-from coord.api.config_writes import check_revision
+from coord.api import steps
+from coord.api.config_writes import check_max_age, check_revision
 from coord.api.status import Status
 from coord.engine.conditions import RESPONSE_SECONDS
 from coord.engine.loop import Loop
-from coord.engine.proposals import EXPIRED, WITHDRAWN, Maker, Proposal
-from coord.engine.reads import Read
+from coord.engine.proposals import EXPIRED, WITHDRAWN, Maker
 from coord.engine.view import Reader, View
 from coord.errors import ClosedError, CoordError, ForkedError, OutcomeUnknown, QueueFull, Unavailable, Unsupported
 from coord.machine.commands import WINDOW
-from coord.machine.replies import DENIED, intent_in
 from coord.options import Options
 from coord.system import forks
 from coord.system.threads import fresh
 
 Feature = Literal["cluster", "registers", "transactions"]
-
-
-class Completable(Protocol):
-    """Like a future: it is given the result of a request, or its exception."""
-
-    def set_result(self, result: Any, /) -> None: ...
-    def set_exception(self, exception: BaseException, /) -> None: ...
 
 
 class Registration(Protocol):
@@ -82,7 +74,7 @@ class Caller:
     #: What handles read the group's state through; set once there is a loop.
     view: View
     #: A client's way to send a write; see `coord.api.side_caller`.
-    side_write: Callable[[Loop, Proposal, float], Any] | None = None
+    side_write: steps.InlineCall | None = None
 
     def __init__(
         self, name: str, group: str, options: Options, status: Callable[[], Status], owner: str | None = None
@@ -272,6 +264,8 @@ class Caller:
         loop = self.running_loop()
         self.deadline(loop, timeout)
         loop.check()
+        if max_age is not None:
+            check_max_age(max_age)
         if min_revision is not None:
             check_revision(min_revision)
         return self.view.config_as_of(linearizable, timeout, max_age, min_revision)
@@ -280,47 +274,16 @@ class Caller:
         """Send a command, and return the machine's reply. Unavailable: the command certainly never takes effect.
         OutcomeUnknown: it was sent, and no answer came in time."""
         loop = self.running_loop()
-        seconds = self._seconds(timeout)
-        deadline = loop.clock() + seconds
-        if not seconds:
-            self.require_time(seconds)
-        if not loop.engine.own.is_open:
-            self.await_session(deadline)
-            if (seconds := deadline - loop.clock()) <= 0:
-                raise self.no_answer(True, timeout)
-        waiter = loop.waiter()
-        side_write = self.side_write
-        proposal = (loop.propose if side_write is None else loop.begin)(maker, arguments, waiter.done, seconds)
-        if proposal is None:
-            raise self.queue_full()
-        try:
-            if side_write is not None and (reply := side_write(loop, proposal, deadline)) is not None:
-                return reply
-            answered = waiter.wait(deadline - loop.clock())
-        except BaseException:
-            # KeyboardInterrupt, or an exception some library throws into threads: leave nothing waiting behind.
-            loop.give_up(proposal)
-            raise
-        if not answered:
-            unsent = loop.give_up(proposal)
-            # An answer may have come in this very moment.
-            if waiter.answer is None:
-                raise self.no_answer(unsent, timeout)
-        if isinstance(waiter.answer, CoordError):
-            raise fresh(waiter.answer)
-        return waiter.answer
+        replies: list[Any] = []
+        steps.run(steps.write(self, loop, maker, arguments, timeout, replies, loop.waiter, self.side_write, False))
+        return replies[-1]
 
     def write(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None) -> Any:
         """`propose` a write of the config map; while intents hold its keys, wait for them and propose it again."""
-        loop = self.loop or self.running_loop()
-        began = loop.clock()
-        reply = self.propose(maker, arguments, timeout)
-        while reply[0] == DENIED:
-            deadline = began + self._seconds(timeout)
-            if not self.view.await_decision(intent_in(reply), deadline) or (left := deadline - loop.clock()) <= 0:
-                break
-            reply = self.propose(maker, arguments, left)
-        return reply
+        loop = self.running_loop()
+        replies: list[Any] = []
+        steps.run(steps.write(self, loop, maker, arguments, timeout, replies, loop.waiter, self.side_write))
+        return replies[-1]
 
     def propose_async(
         self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None, convert: Callable[[Any], Any]
@@ -336,42 +299,12 @@ class Caller:
             raise self.queue_full()
         return future
 
-    def propose_for(
-        self,
-        future: Completable,
-        maker: Maker,
-        arguments: tuple[Any, ...],
-        timeout: float | None,
-        convert: Callable[[Any], Any],
-        *,
-        blocking: bool,
-    ) -> bool:
-        """As `propose_async`, but for a future that the caller has made; the loop's thread completes it. False: there
-        is no room for the command now, or if `blocking` within the timeout; it had no effect."""
-        loop = self.running_loop()
-        deadline = self.deadline(loop, timeout)
-        done = _Completion(self, future, convert, timeout)
-        return loop.propose(maker, arguments, done, blocking * (deadline - loop.clock()), deadline) is not None
-
     def confirm_reads(self, timeout: float | None) -> None:
         """Wait until the local state is as new as the group's was when this was called."""
         loop = self.running_loop()
-        if loop.clock() < loop.engine.reads_until:
-            return
-        deadline = self.read_deadline(loop, timeout)
-        waiter = loop.waiter()
-        read = Read(waiter.done)
-        loop.read(read)
-        try:
-            answered = waiter.wait(deadline - loop.clock())
-        except BaseException:
-            read.abandoned = True
-            raise
-        if not answered:
-            read.abandoned = True
-            raise self.no_answer(True, timeout)
-        if waiter.answer is not None:
-            raise fresh(waiter.answer)
+        # A leader's lease makes most of these reads immediate, so they skip even the generator.
+        if loop.clock() >= loop.engine.reads_until:
+            steps.run(steps.confirm_reads(self, loop, timeout, loop.waiter))
 
     def no_answer(self, unsent: bool, timeout: float | None) -> CoordError:
         """The exception for a call that got no answer. unsent: the call certainly had no effect."""
@@ -399,7 +332,7 @@ class _Completion:
     under way the garbage collector goes through all of them again and again."""
 
     caller: Caller
-    future: Completable
+    future: Future[Any]
     convert: Callable[[Any], Any]
     timeout: float | None
 

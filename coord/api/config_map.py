@@ -37,6 +37,7 @@ from coord.errors import (
 )
 from coord.machine import commands
 from coord.machine.config_store import STRIDE, ConfigStore
+from coord.machine.replies import OK
 from coord.machine.values import Value, decode_value, encode_value
 from coord.system.callbacks import check_result, check_sync
 from coord.system.interpreter import breathe
@@ -429,7 +430,8 @@ class ConfigMap(MutableMapping[str, Any]):
         self, maker: Callable[..., bytes], arguments: tuple[Any, ...], timeout: float | None
     ) -> tuple[int, int, int]:
         """Send a write, and return (OK, revision, keys changed)."""
-        return outcome(self._caller.write(maker, arguments, timeout), self._caller.view.config)
+        reply: tuple[int, int, int] = self._caller.write(maker, arguments, timeout)
+        return reply if reply[0] == OK else outcome(reply, self._caller.view.config)
 
     def _revision_in(self, reply: Any) -> int:
         return outcome(reply, self._caller.view.config)[1]

@@ -486,6 +486,11 @@ class _Shared(Election):
     """The candidate that all functions of `on_leader` share."""
 
 
+def is_campaigning(election: Election) -> bool:
+    """Return whether the candidate wants to lead: it has not been resigned or closed since it last campaigned."""
+    return election._wanted
+
+
 def close_all(caller: Caller, timeout: float) -> bool:
     """Close every candidate: leaders stop their work, and then release their locks. Blocks until all work has stopped.
     False if some goes on after `timeout` seconds, or if such work calls this."""

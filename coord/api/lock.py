@@ -13,11 +13,10 @@ import re
 import sys
 import threading
 from collections.abc import Callable, Generator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import ref
 
 from coord.api import blocks
@@ -26,6 +25,7 @@ from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import FOR_EVER, check_name, check_number, check_ttl, patience
 from coord.api.hold import GIVEN_UP, check_granted, end_of, give_up, lease_of, leave, request_of
 from coord.api.hold import Hold as Hold
+from coord.api.steps import Step, W, run
 from coord.engine.engine import Submission
 from coord.engine.lock_requests import GRANTED, REFUSED
 from coord.engine.view import HoldName, LockFacts
@@ -171,11 +171,7 @@ class Lock:
 
     def _acquire(self, acquisition: Acquisition) -> Hold | None:
         try:
-            steps = acquisition.steps(lambda loop: loop.waiter())
-            with suppress(StopIteration):
-                step = next(steps)
-                while True:
-                    step = steps.send(step.told.wait(step.seconds) if isinstance(step, Step) else step())
+            run(acquisition.steps(lambda loop: loop.waiter()))
             return acquisition.hold
         except BaseException:
             # Also after a KeyboardInterrupt, which may come at any line.
@@ -352,23 +348,6 @@ class Lock:
                 f"this thread is inside a `with` of lock {self.name!r} and would wait for itself; locks are not "
                 "re-entrant, and a shared one cannot be made exclusive. Leave that first, or use a timeout"
             )
-
-
-W = TypeVar("W", bound="Told")
-
-
-class Told(Protocol):
-    """A waiter, for a thread or for a task of asyncio: `done` gives it the answer."""
-
-    def done(self, answer: Any) -> None: ...
-
-
-@dataclass(slots=True)
-class Step(Generic[W]):
-    """An instruction to wait until `told` has its answer, for at most `seconds`."""
-
-    told: W
-    seconds: float
 
 
 class Acquisition:

@@ -74,6 +74,8 @@ class Watch:
         self._timeout = timeout
         self._decode = decode
         self._notify = notify
+        #: After an error, the watch is over only when its callback has taken all events, and not immediately.
+        self.drains = notify is not None
         self._on_close = on_close
         self._wait_for = wait_for
         #: No lock guards what follows: one thread puts changes in, and each step of those that take them is whole.
@@ -232,7 +234,7 @@ class Watch:
         if self._notify is not None and not self._notified:
             self._notified = True
             self._notify()
-        elif self._notify is None and self._error is not None:
+        if not self.drains and self._error is not None:
             self._finish(self._error)
 
     def _wait(self) -> Any:

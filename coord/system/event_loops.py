@@ -27,6 +27,10 @@ class Landing(Generic[T]):
         self._land(self.future.set_result, result)
 
     def set_exception(self, exception: BaseException) -> None:
+        if isinstance(exception, StopIteration):
+            # A future refuses it, and would never complete. Coroutines replace it in the same way.
+            cause, exception = exception, RuntimeError("A function on a thread raised StopIteration.")
+            exception.__cause__ = cause
         self._land(self.future.set_exception, exception)
 
     def _land(self, settle: Callable[[Any], object], value: Any) -> None:

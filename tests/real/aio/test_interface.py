@@ -92,7 +92,7 @@ def test_names_match(pairs) -> None:
     for kind, (sync, awaited) in pairs.items():
         wanted = {PROTOCOLS.get(name, name) for name in names(sync)}
         if kind == "Watch":
-            wanted -= engine | {"first_revision"}
+            wanted -= engine | {"first_revision", "drains"}
         if kind == "ThreePhaseTransaction":
             wanted.add("id")  # an attribute of the instance
         assert wanted - names(awaited) == MISSING.get(kind, set()), kind

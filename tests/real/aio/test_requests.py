@@ -41,3 +41,25 @@ def test_prefix_is_a_string_or_none(read):
                 await getattr(here.config, read)(b"k")
 
     run(main())
+
+
+@pytest.mark.parametrize("max_age", [float("nan"), "1"])
+def test_max_age_is_a_number(max_age):
+    async def main():
+        async with one() as here:
+            with pytest.raises(ValueError, match="max_age="):
+                await here.config.get("k", max_age=max_age)
+
+    run(main())
+
+
+def test_end_of_an_unread_watch_is_reported():
+    async def main():
+        ends = asyncio.Queue()
+        async with one() as here:
+            await here.config.put("k", 1)
+            watch = await here.config.watch(on_end=ends.put)
+        assert isinstance(await ends.get(), coord.ClosedError)
+        watch.close()
+
+    run(main())

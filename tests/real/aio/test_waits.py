@@ -126,3 +126,30 @@ def test_call_that_finds_no_free_thread_keeps_its_timeout(monkeypatch):
             assert await here.counter("c").get() == 0
 
     run(main())
+
+
+@pytest.mark.parametrize("end", ["resign", "close"])
+def test_run_returns_none_when_the_election_is_ended_elsewhere(end):
+    async def main():
+        async with one() as here:
+            leader, follower, terms = here.election("e"), here.election("e"), []
+
+            async def work(leadership):
+                terms.append(leadership)
+                await asyncio.Event().wait()
+
+            leading = asyncio.create_task(leader.run(work))
+            await soon(lambda: terms)
+            waiting = asyncio.create_task(follower.run(work))
+            await soon(lambda: len(here.caller.elections["e"]) == 2)
+            for election, task in ((follower, waiting), (leader, leading)):
+                await getattr(election, end)()
+                assert await task is None
+            assert len(terms) == 1
+
+    run(main())
+
+
+def test_stop_iteration_on_a_thread_is_an_error():
+    with pytest.raises(RuntimeError, match="StopIteration"):
+        run(coord.aio.Node().call(next, iter(())))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import sys
 import warnings
+import weakref
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial, update_wrapper
 from inspect import Parameter, Signature, isawaitable, signature
@@ -138,15 +139,41 @@ class _ClassMethodJob(partial[Any]):
         return _bind_job(self.func, owner or type(instance))
 
 
-def _bind_job(job: Any, target: object) -> MethodType:
-    def run(*arguments: Any, **keywords: Any) -> Any:
-        # `billing.charge.run(billing)`, with an explicit instance, is supported too.
-        explicit = arguments and arguments[0] is target
-        return job.run(*(arguments if explicit else (target, *arguments)), **keywords)
+class _BoundJob(partial[Any]):
+    """The `__func__` of a bound job. A method forwards unknown attributes, such as `run`, to its `__func__`."""
 
-    method: Any = update_wrapper(partial(job), job)
-    method.run = run
-    return MethodType(method, target)
+    target: Callable[[], object]
+
+    @property
+    def run(self) -> Callable[..., Any]:
+        job: Any = self.func
+        target = self.target()
+
+        def run(*arguments: Any, **keywords: Any) -> Any:
+            # `billing.charge.run(billing)`, with an explicit instance, is supported too.
+            explicit = arguments and arguments[0] is target
+            return job.run(*(arguments if explicit else (target, *arguments)), **keywords)
+
+        return run
+
+
+#: By job and id of the target, for as long as the target lives: equality of methods and `WeakMethod` need one object.
+_bound_jobs: dict[tuple[object, int], _BoundJob] = {}
+
+
+def _bind_job(job: Callable[..., Any], target: object) -> MethodType:
+    key = job, id(target)
+    if key in _bound_jobs:
+        return MethodType(_bound_jobs[key], target)
+    bound = _BoundJob(job)
+    update_wrapper(bound, job)
+    try:
+        bound.target = weakref.ref(target, partial(_bound_jobs.pop, key))
+    except TypeError:
+        bound.target = lambda: target  # its class has `__slots__`
+    else:
+        bound = _bound_jobs.setdefault(key, bound)
+    return MethodType(bound, target)
 
 
 def _signature(fn: Callable[..., Any]) -> Signature:

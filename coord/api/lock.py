@@ -150,7 +150,7 @@ class Lock:
         self._mutex = threading.RLock()
         self._pid = os.getpid()
         #: The newest hold, which may not be granted yet, and the thread or task that asked for it; None if a
-        #: synchronous `with` block did.
+        #: `with` block did.
         self._hold: Hold | None = None
         self._user: ref[Any] | None = None
         #: The number of `__exit__` calls that could not be matched to a block.

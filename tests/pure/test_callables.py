@@ -7,6 +7,7 @@ import concurrent.futures
 import functools
 import inspect
 import warnings
+import weakref
 from collections.abc import Callable
 from typing import Any
 
@@ -116,6 +117,27 @@ def test_methods_and_their_run_are_bound() -> None:
         assert owner.above_classmethod(1) == owner.below_classmethod(1) == (Billing, "H", 1)
         assert owner.above_classmethod.run(1)[1] == (Billing, "H", 1)
         assert owner.above_staticmethod.run(1)[1] == owner.below_staticmethod(1) == ("H", 1)
+
+
+def test_a_bound_job_compares_equal_and_can_be_a_weak_receiver() -> None:
+    billing = Billing()
+    receiver: Any = weakref.WeakMethod(billing.method)
+    assert billing.method == receiver() != Billing().method
+    assert Billing().method.run(1)[1][1:] == ("H", 1)
+    del billing
+    assert receiver() is None
+
+
+def test_a_job_of_an_instance_without_weak_references() -> None:
+    class Slotted:
+        __slots__ = ()
+
+        @decorator()
+        def method(self) -> Any:
+            return self
+
+    instance = Slotted()
+    assert instance.method.run()[1] is instance
 
 
 def test_an_async_method_is_still_a_coroutine_function() -> None:

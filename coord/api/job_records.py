@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from urllib.parse import quote, unquote
 
 from coord.errors import ConfigurationError
@@ -49,8 +50,10 @@ def timestamp() -> float:
 def check_key(key: object) -> str:
     """Return the period key as a plain str. ConfigurationError if it is invalid."""
     key = plain(key)
-    if not isinstance(key, str) or not key or len(quote(key, safe="")) > _KEY_BYTES_MAX:
-        raise ConfigurationError(
-            f"key={key!r:.100}: expected a text that names the period, as '2026-12-20', of up to {_KEY_BYTES_MAX} bytes"
-        )
-    return key
+    with suppress(UnicodeEncodeError):  # a lone surrogate
+        if isinstance(key, str) and 0 < len(quote(key, safe="")) <= _KEY_BYTES_MAX:
+            return key
+    raise ConfigurationError(
+        f"key={key!r:.100}: expected a string that names the period, such as '2026-12-20'. It must be valid Unicode, "
+        f"and have 1 to {_KEY_BYTES_MAX} bytes when percent-encoded."
+    )

@@ -291,6 +291,7 @@ def test_names_may_hold_slashes_and_keys_anything(group: Group) -> None:
         {"key": ""},
         {"key": 7},
         {"key": "ü" * 100},
+        {"key": "\ud800"},
         {"on_busy": "raise"},
         {"attempts": 0},
         {"retry": -1},

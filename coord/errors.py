@@ -129,7 +129,7 @@ class Compacted(CoordError):
 
     def __init__(self, *args: object, revision: int = 0) -> None:
         super().__init__(*args)
-        #: The oldest revision still kept; 0 when not known.
+        #: A revision up to which changes may be missing; 0 when not known. It is not the same on every entry point.
         self.revision = revision
 
 
@@ -178,8 +178,8 @@ class ClosedError(CoordError, RuntimeError):
 
 
 class Unsupported(CoordError):
-    """The group is kept in etcd, which has no counterpart for this call, or the system is Windows. Nothing was done;
-    the message says what to use instead."""
+    """This kind of coordinator does not support the call, for example because its group is kept in etcd, or the
+    system is Windows. Nothing was done. The message says what to use instead."""
 
 
 class Moved(CoordError):

@@ -11,6 +11,7 @@ import sys
 from checkout import FOLDERS, ROOT
 
 COMMANDS = {
+    "conformance": "the public API on every entry point, with a matrix of the results",
     "simulation": "whole groups in virtual time, under every fault, seed after seed",
     "mutants": "known mistakes put back in, and how soon the simulation catches each",
     "commits": "two-phase commits in virtual time, with coordinators that die anywhere",

@@ -10,16 +10,10 @@ from collections.abc import Iterable
 from types import ModuleType
 from typing import Any
 
-from node import test_config_map, test_lock, test_lock_misuse, test_watch
+from node import test_lock, test_lock_misuse
 
 #: By name, and why.
-LEFT_OUT = {
-    "test_min_revision": "it reads with timeout=0, and a client's reads take a moment",
-    "test_there_is_no_gap_between_initial_state_and_updates": "it never closes its thousands of watches",
-    "test_conflating_keeps_the_newest_of_each_key": "its watch is to know at once what was written; here it is soon",
-    "test_a_slow_callback_costs_no_memory": "the same",
-    "test_many_watches": "it looks for what a closed watch has left behind before that can have reached the home",
-}
+LEFT_OUT = {}
 
 
 def borrowed(module: ModuleType, left_out: Iterable[str] = LEFT_OUT) -> dict[str, Any]:
@@ -33,5 +27,5 @@ def borrowed(module: ModuleType, left_out: Iterable[str] = LEFT_OUT) -> dict[str
     return found
 
 
-for _module in (test_config_map, test_watch, test_lock, test_lock_misuse):
+for _module in (test_lock, test_lock_misuse):
     globals().update(borrowed(_module))

@@ -24,10 +24,9 @@ import pytest
 import coord
 import coord.aio
 from conformance import deployment as deployments
-from conformance.blocking import Blocking, EventLoop
+from conformance.blocking import EventLoop
 from conformance.entry_points import ENTRY_POINTS, UNSUPPORTED
 from conformance.forking import Fork
-from coord.api.caller import caller_of
 from node.group import PATIENCE, until
 
 _PASSED = pytest.StashKey[bool]()
@@ -100,7 +99,8 @@ def current():
 
 
 @pytest.fixture
-def deployment(entry, current):
+def deployment(entry, current, record_property):
+    record_property("entry point", entry.name)
     if current and current[0].entry != entry:
         current.pop().close()
     if not current:
@@ -162,8 +162,8 @@ def cfg(here):
 
 @pytest.fixture
 def connect(deployment, here, started):
-    """A function that returns one more coordinator of the group, by name. These are always synchronous."""
-    return lambda name: started.enter_context(deployment.connect(name))
+    """`connect(name, options=OPTIONS)` returns one more coordinator of the group. It is always synchronous."""
+    return lambda *arguments: started.enter_context(deployment.connect(*arguments))
 
 
 @pytest.fixture
@@ -192,7 +192,7 @@ def lose_session(forker):
     """A function that ends the session of a coordinator, and returns once the coordinator knows."""
 
     def lose(coordinator):
-        loop = caller_of(coordinator.target.sync if isinstance(coordinator, Blocking) else coordinator).running_loop()
+        loop = deployments.loop_of(coordinator)
         until(lambda: loop.engine.own.is_open, "a session")
         lease = loop.engine.lease
         forker.expire(lease.session)

@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import coord
+from conformance.blocking import Blocking
 from conformance.entry_points import EntryPoint
 from coord.api.caller import caller_of
 from coord.cli.session import sessions
@@ -44,6 +45,16 @@ def create(backend: str, member: dict, **settings) -> coord.Coordinator:
     return coord.open(**member, mode=mode, on_fork="attach" if backend == "fork" else "raise", lazy=True, **settings)
 
 
+def loop_of(coordinator):
+    """Return the background loop of a coordinator, for what the public API does not show."""
+    return caller_of(coordinator.target.sync if isinstance(coordinator, Blocking) else coordinator).running_loop()
+
+
+def is_newest(entry: EntryPoint, config: coord.ConfigMap, revision: int) -> bool:
+    """Return whether `revision` is that of the map. The revision of etcd also rises with sessions and locks."""
+    return config.revision >= revision if entry.is_etcd else config.revision == revision
+
+
 class Deployment(ExitStack):
     """What the tests of one entry point share. Each test has it to itself, and begins with an empty map."""
 
@@ -67,7 +78,7 @@ class Deployment(ExitStack):
     def end_test(self, here: coord.Coordinator, reusable: bool) -> None:
         here.stop()
 
-    def connect(self, name: str) -> coord.Coordinator:
+    def connect(self, name: str, options: coord.Options = OPTIONS) -> coord.Coordinator:
         """Return another started coordinator of the same group."""
         raise NotImplementedError
 
@@ -86,8 +97,8 @@ class SingleMember(Deployment):
         self.node = coord.Node("c", bind=self.address, peers={"c": self.address}, options=OPTIONS, registry=None)
         return self.node.start(PATIENCE)
 
-    def connect(self, name):
-        return coord.connect(self.address, name=name, options=OPTIONS, timeout=PATIENCE)
+    def connect(self, name, options=OPTIONS):
+        return coord.connect(self.address, name=name, options=options, timeout=PATIENCE)
 
     def expire(self, session):
         _expire(self.node, session)
@@ -138,10 +149,12 @@ class ThreeMembers(Deployment):
             self._kept = None
             here.stop()
 
-    def connect(self, name):
+    def connect(self, name, options=OPTIONS):
         if self.entry.backend == "fork":  # it must work in the child too
-            return coord.open(**self.arguments("c"), process=name, on_fork="attach", timeout=PATIENCE)
-        return self._client(name, self.peers["a"]).start(PATIENCE)
+            return coord.open(
+                **self.arguments("c") | {"options": options}, process=name, on_fork="attach", timeout=PATIENCE
+            )
+        return self._client(name, self.peers["a"], options=options).start(PATIENCE)
 
     def expire(self, session):
         _expire(until(self._elect, "a leader"), session)
@@ -149,8 +162,8 @@ class ThreeMembers(Deployment):
     def _keys(self, name):
         return coord.Keys.load(self.folder / f"{name}.key", self.folder / "allowed")
 
-    def _client(self, name, address, cache=()):
-        return coord.Client(address, name=name, keys=self._keys("client"), options=OPTIONS, cache=cache)
+    def _client(self, name, address, cache=(), options=OPTIONS):
+        return coord.Client(address, name=name, keys=self._keys("client"), options=options, cache=cache)
 
     def _start_here(self):
         backend = self.entry.backend
@@ -177,7 +190,7 @@ class ThreeMembers(Deployment):
         """Return whether `here` still runs, and the test has left no lock, candidacy or ephemeral key behind."""
         try:
             here.config.get("k", linearizable=True)
-        except coord.ClosedError:
+        except coord.CoordError:
             return False
         with ControlClient(control_address(None, str(self.data_dir))) as client:
             return not any(row["locks"] or row["waiting"] or row["keys"] for row in sessions(client))
@@ -196,8 +209,8 @@ class EtcdServer(Deployment):
         self.group = f"group-{next(self._groups)}"
         return self.connect("here")
 
-    def connect(self, name):
-        return coord.connect(self.etcd.address, group=self.group, name=name, options=OPTIONS, timeout=PATIENCE)
+    def connect(self, name, options=OPTIONS):
+        return coord.connect(self.etcd.address, group=self.group, name=name, options=options, timeout=PATIENCE)
 
     def expire(self, session):
         kv.revoke(self.etcd.gateway, session, soon())
@@ -209,7 +222,7 @@ def deployment_for(entry: EntryPoint) -> Deployment:
 
 
 def _expire(leader, session):
-    loop = caller_of(leader).running_loop()
+    loop = loop_of(leader)
     core = loop.engine.core
     entry = encode_entry(commands.expire_session(session, core.term))
     assert loop.call(lambda: core.propose(loop.clock(), [entry]), PATIENCE), "the leader refused"

@@ -7,7 +7,6 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -71,70 +70,14 @@ print(node.config["k"])
         assert (done.returncode, done.stdout, done.stderr) == (0, f"{count}\n", "")
 
 
-def test_before_start_and_after_stop() -> None:
+def test_a_node_in_memory_leaves_no_thread_and_no_data() -> None:
     node = coord.Node(registry=None)
-
-    def calls() -> list[Callable[[], Any]]:
-        cfg = node.config
-        return [
-            lambda: cfg["k"],
-            lambda: cfg.get("k"),
-            lambda: "k" in cfg,
-            lambda: len(cfg),
-            lambda: cfg.items(),
-            lambda: cfg.snapshot(),
-            lambda: cfg.revision,
-            cfg.age,
-            lambda: cfg.put("k", 1),
-            lambda: cfg.put_async("k", 1),
-            lambda: cfg.update("k", lambda value: 1),
-            lambda: cfg.get("k", linearizable=True),
-            lambda: cfg.get("k", min_revision=10**6),
-            cfg.watch,
-            node.status,
-            node.cluster.members,
-        ]
-
-    for call in calls():
-        with pytest.raises(coord.ClosedError, match="not started"):
-            call()
-    node.stop()
-    assert node.start() is node
-    node.config["k"] = 1
-    with pytest.raises(coord.ConfigurationError, match="started"):
-        node.start()
-    node.stop()
-    node.stop()
-    for call in calls():
-        with pytest.raises(coord.ClosedError, match="stopped"):
-            call()
-    with pytest.raises(coord.ClosedError, match="stopped"):
-        node.start()
-    with pytest.raises(coord.ClosedError, match="stopped"), node:
-        pass
-    until(lambda: coord_threads() == [], "the end of its threads")
-
-
-def test_errors_after_stop_do_not_pile_up() -> None:
-    """A program that goes on asking must not make one exception hold the frames of every caller."""
-    with coord.Node(registry=None) as node:
-        pass
-    depths = []
-    for _ in range(20):
-        with pytest.raises(coord.ClosedError) as caught:
-            node.config["k"]
-        depths.append(len(caught.traceback))
-    assert len(set(depths)) == 1
-
-
-def test_a_with_statement_starts_and_stops() -> None:
-    with coord.Node(registry=None) as node:
+    with node.start() as started:
+        assert started is node
         node.config["k"] = 1
-        assert node.status().role == "leader"
-    with pytest.raises(coord.ClosedError):
-        node.status()
-    with coord.Node(registry=None).start() as started:
-        assert started.config.get("k") is None, "volatile"
+    until(lambda: coord_threads() == [], "the end of its threads")
+    with coord.Node(registry=None) as node:
+        assert node.config.get("k") is None
 
 
 FEW_DESCRIPTORS = """
@@ -337,18 +280,6 @@ def test_stop_does_not_pause_once_its_session_has_ended(monkeypatch: pytest.Monk
 
         monkeypatch.setattr(loop.transport, "poll", watch)
     assert not any(pauses)
-
-
-def test_wait_lasts_as_long_as_the_node() -> None:
-    node = coord.Node(registry=None)
-    with pytest.raises(coord.ClosedError):
-        node.wait()
-    with node, ThreadPoolExecutor() as pool:
-        assert node.wait(0.01) is False
-        waiting = pool.submit(node.wait)
-        node.stop()
-        assert waiting.result(PATIENCE) is True
-    assert node.wait() is True
 
 
 def test_wait_raises_why_the_node_has_ended_by_itself() -> None:

@@ -10,26 +10,18 @@ import coord.aio
 from aio import test_aio
 from clients_side import test_as_a_node, test_every_coordinator
 from coord.etcd import kv
-from node import test_config_map, test_election, test_lock, test_lock_misuse, test_recipes, test_watch
+from node import test_election, test_lock, test_lock_misuse, test_recipes
 from node.group import STEADY, until
 from on_etcd.servers import soon
 
 MODULES = (
-    *(test_config_map, test_watch, test_lock, test_lock_misuse),
+    *(test_lock, test_lock_misuse),
     *(test_election, test_recipes, test_every_coordinator, test_aio),
 )
-_REVISION = "config.revision is that of the whole cluster, which sessions raise too"
-_RENEW = "it renews a key for another ttl, which is Unsupported"
 #: By name, and why. So are the tests that make members or groups themselves.
 LEFT_OUT = {
     **test_as_a_node.LEFT_OUT,
-    "test_revision_created_version": _REVISION,
-    "test_an_empty_transaction_changes_nothing": _REVISION,
-    "test_the_same_if_there_are_too_many_keys_to_list_at_once": "it is about a member's own copy",
-    "test_renew_changes_the_end_alone": _RENEW,
-    "test_the_map_with_asyncio": _RENEW,
     "test_status_and_members": "`cluster` is Unsupported",
-    "test_a_cache_that_hears_nothing_is_not_read_after_delete_prefix": "cache= is Unsupported",
 }
 #: The fixtures by which a test is given coordinators. Those for asyncio call `one()`.
 _GIVEN = {"alone", "cfg", "here", "real"}

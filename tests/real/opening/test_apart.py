@@ -9,7 +9,7 @@ import pytest
 
 import coord
 from clients_side.test_as_a_node import LEFT_OUT, borrowed
-from node import test_config_map, test_lock, test_lock_misuse, test_watch
+from node import test_lock, test_lock_misuse
 from node.group import QUICK
 
 
@@ -42,9 +42,6 @@ def cfg(alone: coord.Node) -> coord.ConfigMap:
 
 
 #: By name, and why.
-ALSO_LEFT_OUT = {
-    "test_an_abandoned_watch_is_let_go": "it counts watches, and the copy of the map here is one more",
-    "test_revision_created_version": "it is to be the first to write",
-}
-for _module in (test_config_map, test_watch, test_lock, test_lock_misuse):
+ALSO_LEFT_OUT = {}
+for _module in (test_lock, test_lock_misuse):
     globals().update(borrowed(_module, {**LEFT_OUT, **ALSO_LEFT_OUT}))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -53,20 +52,6 @@ def test_every_register_outlives_all_founders(tmp_path):
         never(counting.result() != list(range(1, nodes["d"].register("~").get() + 1)), "an increment was lost")
         never([nodes["d"].register(name).get() for name in names] != names, "a register was lost")
         assert nodes["d"].registers() == [*names, "~"]
-
-
-def test_a_client(tmp_path):
-    with coord.open(data_dir=tmp_path, options=OPTIONS, registry=None) as here:
-        large, register = b"x" * (64 << 10), here.register("é" * 250)
-        assert register.compare_and_set(large, version=coord.ABSENT) == register.entry().version
-        assert (register.get(), here.registers("é"), register.delete()) == (large, [register.name], True)
-        assert (here.decide("job", large), here.decide("job", 2), here.forget("job")) == (large, large, True)
-        assert (here.decide("job", large, ttl=3600), here.decide("job", 2)) == (large, large)
-        assert asyncio.run(coord.aio.Coordinator(here).decide("brief", 1, ttl=0.1)) == 1
-        until(lambda: here.decided("brief") is None, "the decision to expire")
-        assert asyncio.run(coord.aio.Coordinator(here).register("n").increment(-2)) == -2
-        with pytest.raises(coord.ConfigurationError, match="on disk"):
-            here.transaction(protocol="3pc", participants=["b", "c"])
 
 
 def test_a_ttl_is_refused_by_a_member_that_does_not_know_it(monkeypatch):

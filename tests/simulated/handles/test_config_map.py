@@ -1,6 +1,6 @@
 """What the config map does by the clock.
 
-What must not live here: what it does at once (`tests/real/node/test_config_map.py`).
+What must not live here: what it does at once (`tests/real/conformance/test_map.py`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Party, Barrier, DoubleBarrier and Counter: what they promise, and what becomes of it when members die, are cut off,
 lose their session, or get another leader.
 
-What must not live here: the config map's own promises (`tests/real/node/test_config_map.py`), what ends a session
+What must not live here: the config map's own promises (`tests/real/conformance/test_map.py`), what ends a session
 (`test_session`).
 """
 

@@ -1,6 +1,6 @@
 """Bugs of etcd's watches, and of its clients' retries, that must not happen here: one test for each.
 
-What must not live here: what else watches do (`tests/real/node/test_watch.py`), locks.
+What must not live here: what else watches do (`tests/real/conformance/test_watches.py`), locks.
 """
 
 from __future__ import annotations

@@ -1,0 +1,58 @@
+"""The members that only `coord.aio` has. Cancellation and the event loop: `tests/real/aio`."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+
+import pytest
+
+import coord
+import coord.aio
+from node.group import PATIENCE
+
+COVERS = (coord.aio.Cluster, coord.aio.ConfigMap, coord.aio.Transactions)
+
+
+@pytest.mark.only_on("aio")
+def test_the_synchronous_handles_are_available(entry, here):
+    wrapped = here.target
+    assert isinstance(wrapped.sync, coord.Coordinator)
+    for name in ("cluster", "config", "transactions"):
+        assert getattr(wrapped, name).sync is getattr(wrapped.sync, name)
+    assert here.has_copy is entry.is_member
+
+
+@pytest.mark.only_on("aio")
+def test_call_runs_a_function_on_a_thread(here):
+    name, arguments = here.call(
+        lambda *arguments, last: (threading.current_thread().name, [*arguments, last]), 1, last=2
+    )
+    assert name.startswith("coord-aio") and arguments == [1, 2]
+
+
+@pytest.mark.only_on("aio")
+@pytest.mark.needs("cluster")
+def test_members_is_that_of_the_cluster(deployment, here):
+    assert tuple(member.name for member in here.members()) == deployment.members
+
+
+@pytest.mark.not_on("aio")
+@pytest.mark.needs("renewal with another ttl")
+def test_any_coordinator_can_be_wrapped(here):
+    async def main():
+        awaited = coord.aio.Coordinator(here)
+        config = awaited.config
+        await config.put("k2", 2)
+        await config.put("k", 1)
+        assert [entry.value for entry in await config.entries("k", linearizable=True)] == [1, 2]
+        async with config.watch("k", exact=True) as watch:
+            assert (await anext(watch)).key == "k"
+            await config.renew("k", 0.001)
+            assert (await anext(watch)).kind == "delete"
+            assert await config.delete_prefix("k") == 1
+            await awaited.stop()
+            with pytest.raises(coord.ClosedError):
+                await anext(watch)
+
+    asyncio.run(asyncio.wait_for(main(), PATIENCE))

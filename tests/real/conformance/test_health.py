@@ -1,0 +1,60 @@
+"""`health()` and `wait_ready()`: what probes are told."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+import coord
+from coord.health import Health
+from node.group import PATIENCE, until
+
+COVERS = (Health,)
+
+
+def test_a_running_coordinator_is_alive_and_ready(here, fork):
+    health = here.health()
+    fork()
+    assert here.wait_ready(PATIENCE) and here.wait_ready(0)
+    until(lambda: health.ready() == "", "readiness")
+    assert health.alive() == ""
+
+
+def test_the_report_is_json(entry, here):
+    def current():
+        report = json.loads(here.health().report())
+        return report if entry.is_etcd or not report["problem"] else None
+
+    report = until(current, "a report")
+    assert report["group"] == here.group
+    if entry.is_etcd:
+        assert "etcd" in report["problem"] and report["age"] is None
+    else:
+        assert report["age"] >= 0 and report["applied_index"] > 0
+
+
+@pytest.mark.not_on("single")
+def test_leads_names_the_leader(entry, here):
+    until(lambda: here.health().leads() in (["a server of etcd leads"] if entry.is_etcd else ["a leads", "b leads"]))
+
+
+def test_health_before_the_start_and_after_the_stop(entry, create):
+    here = create()
+    health = here.health()
+    assert health.alive() == ""
+    assert "not started" in health.ready() and "not started" in health.leads(), "a probe does not start it"
+    assert "not started" in json.loads(health.report())["problem"]
+    with here:
+        until(lambda: health.ready() == "", "readiness")
+        if not entry.matches("connect", "cache", "etcd"):
+            until(lambda: health.leads() == "", "the leadership of its member")
+    assert all("stopped" in reason for reason in (health.alive(), health.ready(), health.leads()))
+    with pytest.raises(coord.ClosedError):
+        here.wait_ready()
+
+
+def test_the_timeout_of_wait_ready_is_checked(here):
+    for timeout in (-1, float("nan"), "1"):
+        with pytest.raises(ValueError, match="timeout"):
+            here.wait_ready(timeout)

@@ -1,0 +1,176 @@
+"""Starting and stopping a coordinator, and what its calls do before and after."""
+
+from __future__ import annotations
+
+import pickle
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import coord
+from conformance.deployment import OPTIONS
+from node.group import PATIENCE
+
+COVERS = (coord.Node, coord.Client)
+
+
+def calls(entry, here):
+    """Return calls that need a running coordinator."""
+    cfg = here.config
+    everywhere = [
+        lambda: cfg["k"],
+        lambda: cfg.get("k"),
+        lambda: "k" in cfg,
+        lambda: len(cfg),
+        lambda: cfg.items(),
+        lambda: cfg.snapshot(),
+        lambda: cfg.revision,
+        lambda: cfg.age(),
+        lambda: cfg.put("k", 1),
+        lambda: cfg.update("k", lambda value: 1),
+        lambda: cfg.get("k", linearizable=True),
+        lambda: cfg.get("k", min_revision=10**6),
+        lambda: cfg.watch(),
+        lambda: here.status(),
+        lambda: here.wait_ready(),
+        lambda: here.session.beat(),
+        lambda: here.lock("lock").acquire(),
+        lambda: here.lock("lock").describe(),
+        lambda: here.election("election").leader(),
+        lambda: here.party("party").join(),
+        lambda: here.counter("counter").add(),
+        lambda: here.barrier("barrier").wait(),
+    ]
+    synchronous = [lambda: cfg.put_async("k", 1)]
+    on_members = [
+        lambda: here.cluster.members(),
+        lambda: here.cluster.leader(),
+        lambda: here.register("register").get(),
+        lambda: here.decide("decision", 1),
+        lambda: here.transactions.in_doubt(),
+    ]
+    return everywhere + ([] if entry.is_aio else synchronous) + ([] if entry.is_etcd else on_members)
+
+
+def test_name_group_and_options(entry, here):
+    assert here.name.startswith("c-") if entry.is_open else here.name in ("c", "here")
+    assert here.group.startswith("group-") if entry.is_etcd else here.group == "coord"
+    assert here.options == OPTIONS
+    assert here.group in repr(here)
+
+
+@pytest.mark.not_on("single", "node", "process", "aio")
+def test_a_client_names_its_member(entry, deployment, here):
+    assert here.home in ([deployment.etcd.address.removeprefix("etcd://")] if entry.is_etcd else deployment.members)
+
+
+def test_the_default_timeout_may_be_set(here, cfg):
+    assert here.default_timeout == OPTIONS.default_timeout
+    for wrong in (None, -1, float("nan"), "1"):
+        with pytest.raises(ValueError, match="default_timeout"):
+            here.default_timeout = wrong
+    here.default_timeout = 0
+    with pytest.raises(coord.Unavailable):
+        cfg.put("k", 1)
+    assert cfg.get("k", linearizable=True, timeout=PATIENCE) is None
+    here.default_timeout = OPTIONS.default_timeout
+
+
+@pytest.mark.not_on("aio")
+def test_a_coordinator_cannot_be_pickled(here):
+    for handle in (here, here.config, here.session, here.lock("lock")):
+        with pytest.raises(TypeError, match="cannot be pickled"):
+            pickle.dumps(handle)
+
+
+@pytest.mark.not_on("open", "worker", "helper", "fork")
+def test_before_the_start_and_after_the_stop(entry, create):
+    here = create()
+    for call in [*calls(entry, here), here.wait, lambda: here.session.id]:
+        with pytest.raises(coord.ClosedError, match="not started"):
+            call()
+    here.stop()
+    here.start().config["k"] = 1
+    with pytest.raises(coord.ConfigurationError, match="started"):
+        here.start()
+    here.stop()
+    with pytest.raises(coord.ClosedError, match="stopped"):
+        here.start()
+    with pytest.raises(coord.ClosedError, match="stopped"), here:
+        pass
+
+
+@pytest.mark.only_on("open", "worker", "helper", "fork")
+def test_an_open_handle_starts_at_first_use_and_again_after_a_stop(create, fork):
+    here = create()
+    here.config["kept"] = 1
+    fork()
+    here.config.put("ephemeral", 1, ephemeral=True)
+    hold = here.lock("lock").acquire()
+    session, token = here.session.id, hold.token
+    assert here.start().session.id == session, "it runs already"
+    here.stop()
+    with pytest.raises(coord.ClosedError, match="stopped"):
+        here.config["kept"]
+    with here:
+        assert here.config.keys(linearizable=True) == ["kept"]
+        assert here.session.id != session and not hold.held()
+        assert here.lock("lock").acquire().token > token
+        assert here.wait(0) is False
+    assert here.wait(0) is True
+
+
+def test_stop_ends_the_session_every_wait_and_every_later_call(entry, here, other, prefix):
+    here.config.put("k", 1, ephemeral=True)
+    hold, taken = here.lock(prefix).acquire(), other.lock(prefix + "taken").acquire()
+    assert here.wait(0.01) is False
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(here.wait)
+        blocked = [
+            pool.submit(here.lock(prefix + "taken").acquire),
+            pool.submit(here.config.get, "k", min_revision=10**9, timeout=10 * PATIENCE),
+        ]
+        here.stop(float("inf"))
+        assert waiting.result(PATIENCE) is True
+        assert [type(call.exception(PATIENCE)) for call in blocked] == [coord.ClosedError] * 2
+    here.stop()
+    assert (here.wait(), hold.held()) == (True, False)
+    if entry.name != "single":  # whose group is gone
+        assert other.config.get("k", linearizable=True) is None
+        assert taken.held() and other.lock(prefix).acquire(blocking=False)
+    for call in calls(entry, here):
+        with pytest.raises(coord.ClosedError, match="stopped"):
+            call()
+    depths = set()
+    for _ in range(20):
+        with pytest.raises(coord.ClosedError) as caught:
+            here.config["k"]
+        depths.add(len(caught.traceback))
+    assert len(depths) == 1, "one exception must not collect the frames of every caller"
+
+
+def test_a_with_statement_starts_and_stops(create):
+    with pytest.raises(ZeroDivisionError), create() as here:
+        here.config["k"] = 1 / len(here.config)
+    with pytest.raises(coord.ClosedError):
+        here.status()
+
+
+def test_a_callback_may_stop_its_coordinator(here, other):
+    stopped = threading.Event()
+
+    def stop(event):
+        here.stop()
+        stopped.set()
+
+    here.config.watch("k", callback=stop)
+    other.config["k"] = 1
+    assert stopped.wait(PATIENCE) and here.wait(PATIENCE)
+
+
+def test_the_timeout_of_stop_is_checked_first(here):
+    for timeout in (float("nan"), "1"):
+        with pytest.raises(ValueError, match="timeout"):
+            here.stop(timeout)
+    assert here.config.put("k", 1)

@@ -1,0 +1,622 @@
+"""The config map: what each method does, returns and raises."""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import threading
+from collections.abc import MutableMapping
+from dataclasses import replace
+
+import pytest
+
+import coord
+from conformance.deployment import OPTIONS, is_newest, loop_of
+from coord.api.caller import caller_of
+from coord.machine.commands import WINDOW
+from node.group import PATIENCE, until
+
+COVERS = (coord.ConfigMap,)
+
+VALUES = [
+    None,
+    True,
+    False,
+    0,
+    -1,
+    2**63,
+    -(2**63),
+    2**64 - 1,
+    0.1,
+    -0.0,
+    1e308,
+    "",
+    "ключ \U0001f511",
+    b"",
+    b"\x00\xff",
+    [],
+    {},
+    [1, [2.5, None], "x", b"y", {"a": [True]}],
+    {"nested": {"deep": [{"er": b"bytes"}]}, "": 0},
+]
+
+
+def test_a_value_comes_back_exactly(cfg):
+    for value in VALUES:
+        cfg["k"] = value
+        assert repr(cfg["k"]) == repr(value)
+        assert type(cfg["k"]) is type(value)
+        assert repr(cfg.get("k", linearizable=True)) == repr(value)
+
+
+NOT_STORED = [
+    ((1, 2), 'config["k"]: tuple'),
+    ({"a": [1, {2, 3}]}, 'config["k"]["a"][1]: set'),
+    ({1: 2}, "key of type int"),
+    (float("nan"), "nan"),
+    (2**64, "64 bits"),
+    (..., "ellipsis"),
+]
+
+
+def test_what_cannot_be_stored_is_refused_with_its_place(cfg):
+    for value, path in NOT_STORED:
+        with pytest.raises(ValueError, match="k") as caught:
+            cfg["k"] = value
+        assert path in str(caught.value)
+        assert "k" not in cfg
+
+
+NO_KEYS = [("", ValueError), ("k" * 513, ValueError), ("\ud800", ValueError), (5, TypeError), (None, TypeError)]
+
+
+def test_what_cannot_be_a_key_is_refused(entry, cfg):
+    calls = [
+        lambda key: cfg.put(key, 1),
+        cfg.delete,
+        lambda key: cfg.compare_and_set(key, 1, revision=coord.ABSENT),
+        lambda key: cfg.transaction().put(key, 1),
+        lambda key: cfg.transaction().require_revision(key, 1),
+        lambda key: cfg.transaction().require_exists(key),
+        lambda key: cfg.transaction().require_empty(key),
+    ]
+    if not entry.is_aio:
+        calls.append(lambda key: cfg.put_async(key, 1))
+    for key, error in NO_KEYS:
+        for call in calls:
+            with pytest.raises(error):
+                call(key)
+        assert key not in cfg
+
+
+def test_nothing_aliases_the_replica(cfg):
+    value = {"list": [1, 2]}
+    cfg["k"] = value
+    value["list"].append(3)
+    cfg["k"]["list"].append(4)
+    cfg.items()[0][1]["list"].append(5)
+    entry = cfg.entry("k")
+    assert entry is not None
+    entry.value["list"].append(6)
+    watched = next(iter(cfg.watch("k")))
+    watched.value["list"].append(7)
+    assert cfg["k"] == cfg.get("k") == {"list": [1, 2]}
+
+
+def test_listing_reading_and_deleting(cfg):
+    cfg["b/2"], cfg["a/1"], cfg["b/1"] = 3, 1, 2
+    assert len(cfg) == 3
+    assert list(cfg) == ["a/1", "b/1", "b/2"] == cfg.keys()
+    assert cfg.items() == [("a/1", 1), ("b/1", 2), ("b/2", 3)]
+    assert cfg.values() == [1, 2, 3]
+    assert cfg.items(prefix="b/") == [("b/1", 2), ("b/2", 3)]
+    assert cfg.keys(prefix="b/") == ["b/1", "b/2"]
+    assert cfg.values(prefix="b/") == [2, 3]
+    assert "a/1" in cfg and "nope" not in cfg and 5 not in cfg
+    del cfg["a/1"]
+    assert "a/1" not in cfg
+    with pytest.raises(KeyError, match="a/1"):
+        del cfg["a/1"]
+    with pytest.raises(KeyError, match="a/1"):
+        cfg["a/1"]
+    assert cfg.get("a/1") is None
+    assert cfg.get("a/1", 7) == 7
+    cfg["none"] = None
+    assert cfg.get("none", 7) is None
+    assert len(cfg) == 3
+
+
+@pytest.mark.not_on("aio")
+def test_it_is_a_mutable_mapping_that_cannot_be_cleared(cfg):
+    assert isinstance(cfg, MutableMapping)
+    cfg["b"], cfg["a"] = 2, 1
+    assert cfg == {"a": 1, "b": 2}
+    with pytest.raises(TypeError, match="everybody"):
+        cfg.clear()
+    assert len(cfg) == 2
+
+
+def test_revision_created_version(entry, cfg):
+    assert cfg.revision == 0 or entry.name != "single", "the other groups have a history"
+    assert cfg.entry("k") is None
+    first = cfg.put("k", 1)
+    second = cfg.put("k", 2)
+    other = cfg.put("other", 0)
+    assert 0 < first < second < other
+    assert is_newest(entry, cfg, other)
+    assert cfg.entry("k") == coord.Entry("k", 2, second, first, 2, 0)
+    assert cfg.delete("k") is True
+    assert cfg.delete("k") is False
+    assert other < cfg.revision
+    third = cfg.put("k", 3)
+    assert cfg.entry("k", linearizable=True) == coord.Entry("k", 3, third, third, 1, 0)
+
+
+def test_compare_and_set(cfg):
+    first = cfg.compare_and_set("k", 1, revision=coord.ABSENT)
+    with pytest.raises(coord.Conflict) as caught:
+        cfg.compare_and_set("k", 2, revision=coord.ABSENT)
+    assert caught.value.entry == cfg.entry("k")
+    second = cfg.compare_and_set("k", 2, revision=first)
+    with pytest.raises(coord.Conflict):
+        cfg.compare_and_set("k", 3, revision=first)
+    assert cfg["k"] == 2
+    with pytest.raises(coord.Conflict):
+        cfg.delete("k", revision=first)
+    assert cfg.delete("k", revision=second) is True
+    with pytest.raises(coord.Conflict) as caught:
+        cfg.compare_and_set("k", 3, revision=second)
+    assert caught.value.entry is None
+    assert "k" not in cfg
+    assert cfg.delete("k", revision=coord.ABSENT) is False
+    for revision in (-1, 1.5, None, True, "1", 2**63):
+        with pytest.raises(ValueError, match="revision"):
+            cfg.compare_and_set("k", 1, revision=revision)
+
+
+@pytest.mark.not_on("aio")
+def test_a_conflict_carries_the_entry_however_much_conflicts(cfg):
+    """The group remembers replies, but not unlimited values with them; a conflict has its entry all the same."""
+    value = b"v" * 60_000
+    revision = cfg.put("k", value)
+    futures = [cfg.compare_and_set_async("k", 1, revision=coord.ABSENT) for _ in range(60)]
+    for future in futures:
+        conflict = future.exception(PATIENCE)
+        assert isinstance(conflict, coord.Conflict)
+        assert conflict.entry.value == value
+        assert conflict.entry.revision == revision
+
+
+def test_setdefault_and_pop(cfg):
+    assert cfg.setdefault("k", 1) == 1
+    assert cfg.setdefault("k", 2) == 1
+    assert cfg.pop("k") == 1
+    assert cfg.pop("k", 5) == 5
+    with pytest.raises(KeyError):
+        cfg.pop("k")
+    with pytest.raises(TypeError):
+        cfg.pop("k", 1, 2)
+    cfg["b"], cfg["a"] = 2, 1
+    assert [cfg.popitem(), cfg.popitem()] == [("a", 1), ("b", 2)]
+    with pytest.raises(KeyError):
+        cfg.popitem()
+
+
+def test_pop_gives_each_value_to_one_caller(entry, cfg):
+    taken, count = [], entry.size(50)
+
+    def work():
+        while True:
+            try:
+                taken.append(cfg.popitem()[1])
+            except KeyError:
+                return
+
+    for number in range(count):
+        cfg[f"job/{number}"] = number
+    threads = [threading.Thread(target=work) for _ in range(4)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert sorted(taken) == list(range(count))
+
+
+def test_update_loses_nothing(entry, cfg):
+    count = entry.size(25)
+
+    def work():
+        for _ in range(count):
+            cfg.update("count", lambda value: value + 1, default=0)
+
+    threads = [threading.Thread(target=work) for _ in range(4)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert cfg["count"] == 4 * count
+    assert cfg.update("count", lambda value: value * 2) == 8 * count
+
+
+def test_update_lets_the_functions_error_through(entry, cfg):
+    cfg["k"] = 1
+    with pytest.raises(ZeroDivisionError):
+        cfg.update("k", lambda value: value / 0)
+    with pytest.raises(RuntimeError if entry.is_aio else StopIteration):  # no coroutine can raise StopIteration
+        cfg.update("k", lambda value: next(iter(())))
+    with pytest.raises(ValueError, match="tuple"):
+        cfg.update("k", lambda value: (value,))
+    assert cfg["k"] == 1
+
+
+def test_a_snapshot_never_changes(cfg):
+    cfg["a"] = [1]
+    snapshot = cfg.snapshot()
+    cfg["a"], cfg["b"] = [2], 1
+    assert snapshot == {"a": [1]}
+    with pytest.raises(TypeError):
+        snapshot["a"] = 5
+
+
+def test_an_entry_tells_how_long_it_lives(cfg):
+    cfg["stays"] = 1
+    cfg.put("passes", 1, ttl=2 * PATIENCE)
+    until(lambda: cfg.entry("passes").expires, "the group's time is known")
+    assert PATIENCE < cfg.entry("passes", linearizable=True).expires < 3 * PATIENCE
+    assert cfg.entry("stays").expires is None
+
+
+def test_a_ttl_ends_a_key(cfg):
+    cfg.put("lives", 1, ttl=0.05)
+    cfg["stays"] = 1
+    cfg.put("cleared", 1, ttl=0.05)
+    cfg.put("cleared", 2)
+    until(lambda: "lives" not in cfg, "the end of a key")
+    cfg.get("stays", linearizable=True)
+    assert cfg.snapshot() == {"stays": 1, "cleared": 2}
+    for ttl in (0, -1, float("nan"), float("inf"), "1"):
+        with pytest.raises(ValueError, match="ttl"):
+            cfg.put("k", 1, ttl=ttl)
+
+
+def test_an_ephemeral_key_names_its_session(cfg):
+    cfg.put("k", 1, ephemeral=True)
+    entry = cfg.entry("k")
+    assert entry is not None and entry.session != 0
+    cfg["k"] = 2
+    again = cfg.entry("k")
+    assert again is not None and again.session == entry.session, "a plain put keeps the owner"
+
+
+def test_quotas(entry, create):
+    options = replace(OPTIONS, max_value_bytes=1000, max_transaction_bytes=2000, max_keys=3, max_state_bytes=1 << 16)
+    with create(options) as here:
+        cfg = here.config
+
+        def refuses_a_large_value():
+            with contextlib.suppress(coord.QuotaExceeded):
+                return not cfg.put("exact", b"x" * 998)
+            return True
+
+        # The leader writes the limits to the log shortly after its election.
+        until(refuses_a_large_value, "the limits")
+        cfg["exact"] = b"x" * 997
+        with pytest.raises(coord.QuotaExceeded, match="value_bytes=1000"):
+            cfg["big"] = b"x" * 998
+        t = cfg.transaction()
+        for key in "abc":
+            t.put(key, b"x" * 990)
+        with pytest.raises(coord.QuotaExceeded, match="transaction_bytes=2000"):
+            t.commit()
+        with pytest.raises(coord.QuotaExceeded, match="max_batch_bytes"):
+            cfg["huge"] = b"x" * 5_000_000
+        if not entry.is_aio:
+            with pytest.raises(coord.QuotaExceeded, match="max_batch_bytes"):
+                cfg.put_async("huge", b"x" * 5_000_000)
+        if entry.is_etcd:  # it does not count keys
+            return
+        cfg["a"], cfg["b"] = 1, 2
+        with pytest.raises(coord.QuotaExceeded, match="keys=3"):
+            cfg["c"] = 3
+        if not entry.is_aio:
+            assert isinstance(cfg.put_async("c", 3).exception(PATIENCE), coord.QuotaExceeded)
+        del cfg["a"]
+        cfg["c"] = 3
+        assert cfg.keys() == ["b", "c", "exact"]
+
+
+def test_timeouts_are_checked_and_zero_is_allowed(cfg):
+    for timeout in (-1, float("nan"), "1", True):
+        with pytest.raises(ValueError, match="timeout"):
+            cfg.put("k", 1, timeout=timeout)
+        with pytest.raises(ValueError, match="timeout"):
+            cfg.get("k", linearizable=True, timeout=timeout)
+    cfg["k"] = 0
+    # Zero seconds are too short for some of these, and just enough for others; none may fail in any other way.
+    for call in (
+        lambda: cfg.update("k", lambda value: value + 1, timeout=0),
+        lambda: cfg.get("k", linearizable=True, timeout=0),
+        lambda: cfg.put("k", 5, timeout=0),
+    ):
+        with contextlib.suppress(coord.Unavailable, coord.OutcomeUnknown):
+            call()
+    assert cfg.get("k", linearizable=True) in (0, 1, 5)
+
+
+def test_min_revision(entry, cfg):
+    revision = cfg.put("k", 1)
+    assert cfg.get("k", min_revision=revision, timeout=0 if entry.is_member else None) == 1
+    with pytest.raises(coord.Unavailable, match="had not arrived" if entry.is_member else None):
+        cfg.get("k", min_revision=revision + 10**6, timeout=0.05)
+    got = []
+    reader = threading.Thread(target=lambda: got.append(cfg.get("k", min_revision=revision + 1)))
+    reader.start()
+    cfg["k"] = 2
+    reader.join()
+    assert got == [2]
+    for wrong in ("5", -1, 1.0):
+        with pytest.raises(ValueError, match="revision"):
+            cfg.get("k", min_revision=wrong)
+    assert cfg["k"] == 2, "the member lives on"
+
+
+def test_the_age_of_plain_reads_is_bounded(cfg):
+    cfg["k"] = 1
+    assert cfg.get("k", max_age=PATIENCE) == 1
+    until(lambda: 0.0 <= cfg.age() < 20.0, "a confirmed copy")
+
+
+@pytest.mark.not_on("aio")
+def test_futures(entry, cfg):
+    count = entry.size(3 * WINDOW)
+    puts = [cfg.put_async("k", number) for number in range(count)]
+    revisions = [future.result(PATIENCE) for future in puts]
+    assert revisions == sorted(set(revisions)), "in the order of the calls"
+    assert cfg["k"] == count - 1
+    assert cfg.compare_and_set_async("k", 1, revision=revisions[-1]).result(PATIENCE) == cfg.revision
+    assert isinstance(cfg.compare_and_set_async("k", 1, revision=coord.ABSENT).exception(PATIENCE), coord.Conflict)
+    assert cfg.delete_async("k").result(PATIENCE) is True
+    assert cfg.delete_async("k").result(PATIENCE) is False
+    assert not cfg.put_async("k", 1).cancel(), "on its way is on its way"
+
+
+@pytest.mark.not_on("aio")
+def test_callbacks_of_futures_run_elsewhere_and_in_order(here, cfg):
+    threads = set()
+    order = []
+    done = threading.Event()
+
+    def note(number):
+        threads.add(threading.current_thread().name)
+        order.append(number)
+        if number == 99:
+            done.set()
+        raise ValueError("callbacks may raise")
+
+    # Held up behind the first, so that none is done before its callback is added.
+    gate = threading.Event()
+    cfg.put_async("k", 0).add_done_callback(lambda _: gate.wait(PATIENCE))
+    for number in range(100):
+        cfg.put_async("k", number).add_done_callback(lambda _, number=number: note(number))
+    gate.set()
+    assert done.wait(PATIENCE)
+    assert order == list(range(100))
+    assert threads == {f"coord-callbacks-{here.name}"}
+
+
+@pytest.mark.not_on("aio")
+def test_a_callback_may_wait_for_anything(cfg):
+    """A call from a callback must not wait for the thread it runs on."""
+    results = []
+    done = threading.Event()
+
+    def work(_):
+        cfg["a"] = 1
+        results.append(cfg.put_async("b", 2).result(PATIENCE))
+        results.append(cfg.get("a", linearizable=True))
+        done.set()
+
+    cfg.put_async("k", 1).add_done_callback(work)
+    assert done.wait(PATIENCE)
+    assert results == [cfg.revision, 1]
+
+
+def test_many_threads_share_one_map(entry, cfg):
+    failed, count = [], entry.size(50)
+
+    def work(name):
+        try:
+            for number in range(count):
+                cfg[name] = number
+                assert cfg[name] == number, "reads its own writes"
+        except BaseException as error:
+            failed.append(error)
+
+    threads = [threading.Thread(target=work, args=(f"t{number}",)) for number in range(8)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert failed == []
+    assert cfg.values() == [count - 1] * 8
+
+
+@pytest.mark.parametrize("linearizable", [False, True])
+def test_entries(here, linearizable):
+    revisions = {key: here.config.put(key, [key]) for key in ("k2", "k", "l")}
+    found = here.config.entries("k", linearizable=linearizable)
+    assert [(one.key, one.value, one.revision) for one in found] == [(k, [k], revisions[k]) for k in ("k", "k2")]
+
+
+def test_delete_prefix(here):
+    config = here.config
+    for key in ("p", "p/", "p/a", "p/b", "p0"):
+        config.put(key, 1, ephemeral=key == "p/b")
+    watch = config.watch(initial=False, timeout=PATIENCE)
+    assert config.delete_prefix("p/") == 3
+    assert {next(watch).revision for _ in range(3)} == {config.revision}
+    assert (config.keys(), config.delete_prefix("p/")) == (["p", "p0"], 0)
+
+
+def test_bad_arguments(cfg):
+    for ttl in (None, 0, -1, float("nan"), "1"):
+        with pytest.raises(ValueError, match="ttl="):
+            cfg.renew("k", ttl)
+    with pytest.raises(ValueError, match="everybody's"):
+        cfg.delete_prefix("")
+    with pytest.raises(ValueError, match="0 bytes"):
+        cfg.watch(exact=True)
+    with pytest.raises(TypeError, match="on_end"):
+        cfg.watch(on_end=1)
+
+
+@pytest.mark.only_on("cache")
+@pytest.mark.parametrize("deleted", ["p/", "p/a/"])
+def test_a_cache_that_hears_nothing_is_not_read_after_delete_prefix(here, deleted, monkeypatch):
+    revision, view = here.config.put("p/a/1", 1), caller_of(here).view
+    until(lambda: view.caches.copy_of("p/a", revision), "the cache has the key")
+    monkeypatch.setattr(view.remote.subscriptions, "on_changes", lambda message: None)
+    here.config.delete_prefix(deleted)
+    assert "p/a/1" not in here.config
+
+
+@pytest.mark.needs("renewal with another ttl")
+def test_renew_changes_the_end_alone(here):
+    config = here.config
+    with pytest.raises(coord.Conflict, match="absent"):
+        config.renew("k", 1)
+    revision = config.put("k", 1, ttl=1000)
+    before, watch = config.entry("k"), config.watch("k", initial=False, conflate=False, timeout=PATIENCE)
+    for wrong in (revision + 1, coord.ABSENT):
+        with pytest.raises(coord.Conflict):
+            config.renew("k", 0.001, revision=wrong)
+    config.renew("k", 5000, revision=revision)
+    assert config.entries("k") == [before]
+    assert 4000 < until(lambda: config.entries("k")[0].expires, "the group's time is known") < 6000
+    config.renew("k", 0.001)
+    assert next(watch).kind == "delete"
+
+
+def test_a_key_is_renewed_with_its_own_ttl(cfg):
+    revision = cfg.put("k", 1, ttl=1000)
+    cfg.renew("k", 1000, revision=revision)
+    assert cfg.entry("k", linearizable=True).revision == revision
+
+
+@pytest.mark.needs("ephemeral key with a ttl")
+def test_an_ephemeral_key_may_have_a_ttl(cfg):
+    cfg.put("k", 1, ephemeral=True, ttl=0.05)
+    until(lambda: "k" not in cfg, "the end of the key")
+
+
+def test_an_ephemeral_key_of_another_session_cannot_be_changed(cfg, other):
+    revision = other.config.put("k", 1, ephemeral=True)
+    for change in (
+        lambda: cfg.put("k", 2),
+        lambda: cfg.put("k", 2, ephemeral=True),
+        lambda: cfg.compare_and_set("k", 2, revision=revision),
+        lambda: cfg.update("k", lambda value: 2),
+        lambda: cfg.renew("k", 1000),
+    ):
+        with pytest.raises(coord.Conflict):
+            change()
+    assert cfg.setdefault("k", 2) == 1
+    other.stop()
+    assert cfg.get("k", linearizable=True) is None
+
+
+@pytest.mark.parametrize("key", ["k", "uncached"])
+def test_reads_include_the_writes_of_others_on_request(cfg, other, key):
+    reads = [
+        lambda revision: cfg.get(key, linearizable=True),
+        lambda revision: cfg.get(key, min_revision=revision),
+        lambda revision: cfg.entry(key, min_revision=revision).value,
+        lambda revision: cfg.values(key, linearizable=True)[0],
+        lambda revision: cfg.items(key, linearizable=True)[0][1],
+        lambda revision: cfg.entries(key, linearizable=True)[0].value,
+        lambda revision: cfg.update(key, lambda value: value),
+        lambda revision: cfg.setdefault(key),
+    ]
+    for number, read in enumerate(reads):
+        revision = other.config.put(key, number)
+        assert read(revision) == number
+        assert cfg[key] == number, "a plain read never goes back"
+        assert cfg.revision >= revision
+
+
+def test_pop_sees_what_another_coordinator_has_just_written(cfg, other):
+    for number in range(10):
+        other.config["k"] = number
+        assert cfg.pop("k") == number
+        other.config["k"] = number
+        assert cfg.popitem() == ("k", number)
+
+
+def test_keys_are_ordered_and_matched_by_code_point(cfg):
+    keys = [
+        "k",
+        "k\x00",
+        "k ",
+        "k%2F",
+        "k/",
+        "k/../x",
+        "k\x7f",
+        "k\xe9",
+        "k\uffff",
+        "k\U0010ffff",
+        "k" + "\U0010ffff" * 127,
+    ]
+    with cfg.transaction() as t:
+        for key in reversed(keys):
+            t.put(key, key)
+    assert cfg.keys() == cfg.values("k") == keys
+    for start in keys:
+        assert cfg.keys(start) == [key for key in keys if key.startswith(start)]
+    assert cfg.delete_prefix("k\U0010ffff") == 2
+    assert cfg.keys() == keys[:-2]
+
+
+def test_what_cannot_be_a_key_is_absent(cfg):
+    cfg["k"] = 1
+    for key in ("", "k" * 513, "\ud800", 5, None, b"k"):
+        assert (cfg.get(key), cfg.get(key, 7, linearizable=True), cfg.entry(key)) == (None, 7, None)
+        with pytest.raises(KeyError):
+            cfg[key]
+    for start in ("k" * 513, "\ud800"):
+        assert (cfg.keys(start), cfg.items(start), cfg.entries(start)) == ([], [], [])
+
+
+def test_a_prefix_must_be_a_string(cfg):
+    cfg["k"] = 1
+    for start in (5, b"k"):
+        for call in (cfg.keys, cfg.items, cfg.values, cfg.entries, cfg.delete_prefix, cfg.watch):
+            with pytest.raises(TypeError):
+                call(start)
+    assert cfg.keys(None) == ["k"]
+
+
+def test_a_key_of_a_str_subclass_is_its_plain_value(cfg):
+    class Setting(str, enum.Enum):
+        POOL = "k/pool"
+
+    with cfg.watch(Setting.POOL, timeout=PATIENCE) as watch:
+        cfg[Setting.POOL] = 1
+        assert type(next(watch).key) is str
+    assert cfg["k/pool"] == cfg[Setting.POOL] == cfg.get(Setting.POOL, linearizable=True) == 1
+    assert [(type(key), key) for key in cfg.keys(Setting.POOL)] == [(str, "k/pool")]
+    assert cfg.update(Setting.POOL, lambda value: value + 1) == cfg.pop(Setting.POOL) == 2
+
+
+def test_max_age_is_checked(cfg):
+    for wrong in (float("nan"), "1"):
+        with pytest.raises(ValueError, match="max_age"):
+            cfg.get("k", max_age=wrong)
+
+
+@pytest.mark.only_on("connect", "cache", "etcd")
+def test_expires_is_right_on_a_client_that_heard_a_later_time_from_an_earlier_leader(here, cfg):
+    cfg.put("k", 1, ttl=1000)
+    loop = loop_of(here)
+    loop.engine.core.clock_base += 86_400 * 10**9
+    loop.post(loop.engine.own.renew_now)
+    assert until(lambda: cfg.entry("k").expires, "the time of the present leader") > 800

@@ -99,7 +99,7 @@ class Lock:
         if not own:
             # `acquire()` followed by `AsyncExitStack.push_async_exit(lock)`.
             assert self._acquired is not None, "left without having been entered"
-            await self._bridge.finish(leave, self._acquired, self, error)
+            await self._bridge.finish(leave, self._acquired, error)
             return
         block = blocks.ending(own, sys._getframe(1))
         if block is None:
@@ -157,7 +157,7 @@ async def _leave(bridge: Bridge, open: blocks.OpenBlocks, block: blocks.Block, e
     if block.interruption.loop.is_closed() and isinstance(error, GeneratorExit):
         give_up(block.hold)  # the block's coroutine is being garbage-collected, and cannot await
     else:
-        await bridge.finish(leave, block.hold, block.hold, None if interrupted else error)
+        await bridge.finish(leave, block.hold, None if interrupted else error)
 
 
 def locked(

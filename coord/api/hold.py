@@ -269,7 +269,7 @@ class Hold:
             for block in blocks.of_handle(self)[-1:]:
                 blocks.remove(block)
         finally:
-            leave(self, self, error)
+            leave(self, error)
 
     def __repr__(self) -> str:
         mode = "shared" if self.shared else "exclusive"
@@ -430,7 +430,7 @@ def check_granted(hold: Hold) -> None:
         raise error
 
 
-def leave(hold: Hold, by: object, error: BaseException | None) -> None:
+def leave(hold: Hold, error: BaseException | None) -> None:
     """End a `with` block: release the hold. LockLost if it was lost, unless the block has raised `error`."""
     held = False
     try:

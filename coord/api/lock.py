@@ -233,7 +233,7 @@ class Lock:
             if block is not None:
                 blocks.remove(block)
                 try:
-                    leave(block.hold, self, error)
+                    leave(block.hold, error)
                 finally:
                     if self._unmatched_exits:
                         self._settle_unmatched(0)
@@ -242,7 +242,7 @@ class Lock:
             else:
                 # `acquire()` followed by `ExitStack.push(lock)`.
                 assert self._hold is not None, "left without having been entered"
-                leave(self._hold, self, error)
+                leave(self._hold, error)
 
     def __repr__(self) -> str:
         hold = self._used_here()

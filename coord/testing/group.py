@@ -21,6 +21,7 @@ from coord.options import Options
 from coord.raft.batch import encode_entry
 from coord.raft.core import Core
 from coord.raft.roles import LEADER
+from coord.system.callbacks import check_ignored, check_result, check_sync
 from coord.testing.realtime import QUICK, RealWorld
 from coord.testing.virtual import VirtualWorld
 
@@ -111,7 +112,7 @@ class Group:
         each = _options(options, self.names, virtual)
         self._world: World
         if virtual:
-            self._world = VirtualWorld(self.names, each, seed, trace)
+            self._world = VirtualWorld(self.names, each, seed, None if trace is None else _checked(trace, "trace"))
         elif trace is not None:
             raise ValueError("trace: what happens in real time happens in several threads; only with virtual=True")
         else:
@@ -309,10 +310,11 @@ class Group:
         """Wait until `condition()` is true; returns what it returned. It is called whenever a member has done
         something, and may be slow. Raises TimeoutError, with the state of the group, after `timeout` seconds."""
         self._check_open()
+        check_sync(condition, "wait_until")
         found: list[Any] = []
 
         def look() -> bool:
-            found[:] = [condition()]
+            found[:] = [check_result(condition(), "wait_until")]
             return bool(found[0])
 
         if not self._world.wait(look, timeout):
@@ -336,7 +338,7 @@ class Group:
         `group.after(0.5, group.kill, "a")`. If it raises, so does the call that lets the time pass."""
         self._virtual_only("after()", "use a threading.Timer, or a thread for the call that waits")
         assert isinstance(self._world, VirtualWorld)
-        self._world.simulation.timeline.after(seconds, action, *arguments)
+        self._world.simulation.timeline.after(seconds, _checked(action, "after"), *arguments)
 
     def describe(self) -> str:
         """The state of the group, as several lines of text. Never waits."""
@@ -465,6 +467,11 @@ class Group:
 
 
 _CLOSED = "closed; make another"
+
+
+def _checked(callback: Callable[..., object], what: str) -> Callable[..., None]:
+    check_sync(callback, what)
+    return lambda *arguments: check_ignored(callback(*arguments), what)
 
 
 def _names(names: Iterable[str] | None, members: int | None) -> tuple[str, ...]:

@@ -18,6 +18,7 @@ from coord.errors import TransactionAborted, TransactionInDoubt
 from coord.options import Options
 from coord.participants.adapt import Mode, adapt
 from coord.participants.base import MARKABLE
+from coord.system.callbacks import check_result, check_sync
 from coord.testing.group import Group
 
 _NAME = "checked"
@@ -56,7 +57,8 @@ def check_participant(
     write: `write(connection, key)` stores a new key within the open transaction.
     read: `read(connection, key)` tells whether the key is there.
     """
-    kit = _Kit(connect, write, read, mode)
+    connect = _checked(connect, "connect")
+    kit = _Kit(connect, _checked(write, "write"), _checked(read, "read"), mode)
     with closing(connect()) as one, closing(connect()) as other:
         first, second = (Branch(_NAME, adapt(connection, mode)) for connection in (one, other))
         _demand(first.key == second.key, "two connections to one resource differ in their identity")
@@ -77,6 +79,12 @@ def check_participant(
         kit.check_plainly(group)
         for call, when, fault in product(calls, ("before", "after"), _FAULTS):
             kit.check(group, f"{when} {call}", fault)
+
+
+def _checked(fn: Callable[..., Any], parameter: str) -> Callable[..., Any]:
+    what = f"check_participant({parameter}=...)"
+    check_sync(fn, what)
+    return lambda *arguments: check_result(fn(*arguments), what)
 
 
 @dataclass(slots=True)

@@ -54,7 +54,7 @@ class Transactions:
             for by `call`, on one of four more threads. An exception is a vote against the transaction.
         """
         self._caller.require("transactions")
-        check_name(name)
+        name = check_name(name)
         check_mode(mode)
         if not callable(connect) or hasattr(connect, "cursor"):
             raise TypeError(f"connect={connect!r}: expected a function that returns a new connection")

@@ -56,7 +56,7 @@ class DistributedTransaction(Transaction):
         self._caller.require("transactions")
         self._check_open()
         self._check_process()
-        check_name(name)
+        name = check_name(name)
         records = Records(self._caller, self._timeout)
         commit = self._commit or Commit(self._caller, self._timeout)
         left = records.left

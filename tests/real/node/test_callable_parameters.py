@@ -1,0 +1,356 @@
+"""No parameter that takes a function accepts one whose body would never run.
+
+Each case passes a function to one parameter, and then makes coord call it. A new parameter needs a case.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import inspect
+import re
+import sqlite3
+import threading
+from contextlib import closing, suppress
+from functools import partial
+
+import pytest
+
+import coord
+import coord.aio
+import coord.testing
+from commits.databases import Database
+from coord.api.caller import caller_of
+from coord.engine.lease import JEOPARDY
+from node.group import PATIENCE, QUICK, STEADY, until
+from public_parameters import parameters
+
+
+def until_called(called):
+    assert called.wait(PATIENCE), "the function was not called"
+
+
+def watch(node, fn, called):
+    node.config.watch("k", callback=fn)
+    node.config["k"] = 1
+    until_called(called)
+
+
+def on_elected(node, fn, called):
+    election = node.election("e")
+    election.on_elected(fn)
+    election.volunteer()
+
+
+def on_revoked(node, fn, called):
+    election = node.election("e")
+    election.on_revoked(fn)
+    election.run(lambda leadership: None)
+
+
+def on_jeopardy(node, fn, called):
+    with coord.testing.Group(virtual=True) as group:
+        election = group["a"].election("e")
+        election.on_jeopardy(fn)
+        election.volunteer()
+        group.wait_until(lambda: election.is_leader)
+        group.partition(["a"])
+        group.wait_until(called.is_set)
+
+
+def on_stuck(make):
+    def case(node, fn, called):
+        with coord.testing.Group(virtual=True) as group, suppress(coord.LeadershipLost):
+            election = make(group["a"], "e", on_stuck=fn, stop_timeout=1, ttl=1)
+            with election.lead(PATIENCE):
+                group.wait_until(called.is_set)
+
+    return case
+
+
+def on_lost(node, fn, called):
+    node.lock("lock", shared=True).acquire().on_lost(fn)
+    node.stop()
+
+
+def on_change(node, fn, called):
+    node.session.on_change(fn)
+    assert node.wait_ready(PATIENCE)
+    node.stop()
+
+
+def healthcheck(start):
+    def case(node, fn, called):
+        with start(healthcheck=fn, options=QUICK, registry=None):
+            until_called(called)
+
+    return case
+
+
+def connect(node, fn, called):
+    node.transactions.register("db", connect=fn)
+    until_called(called)
+
+
+def work(node, fn, called):
+    with coord.testing.Group(virtual=True) as group:
+        for each in group.running:
+            each.transactions.register("db", connect=Database("db", each.name, False).connect, work=fn)
+        group["a"].register("ready").get(timeout=PATIENCE)
+        transaction = group["a"].transaction(protocol="3pc", participants=["b", "c"])
+        transaction.call("b", "db")
+        with pytest.raises(coord.TransactionAborted, match="voted no: TypeError"):
+            transaction.commit()
+
+
+def in_group(act):
+    def case(node, fn, called):
+        with coord.testing.Group(virtual=True) as group:
+            act(group, fn)
+
+    return case
+
+
+def trace(node, fn, called):
+    with coord.testing.Group(virtual=True, trace=fn) as group:
+        group.leader()
+
+
+def participant(name):
+    def case(node, fn, called):
+        functions = {"connect": partial(sqlite3.connect, "db"), "write": lambda *_: None, "read": lambda *_: None}
+        coord.testing.check_participant(**functions | {name: fn})
+
+    return case
+
+
+#: The function's result matters, so the call raises TypeError for an awaitable or a generator.
+RAISING = {
+    "ConfigMap.update(fn)": lambda node, fn, called: node.config.update("k", fn),
+    "Coordinator.leader_only()(fn)": lambda node, fn, called: until(node.leader_only("e")(fn)),
+    "Coordinator.locked()(fn)": lambda node, fn, called: node.locked("lock")(fn)(),
+    "Coordinator.locked(name)": lambda node, fn, called: node.locked(fn)(lambda: None)(),
+    "Coordinator.once()(fn)": lambda node, fn, called: node.once("job", key="k")(fn)(),
+    "Coordinator.once(key)": lambda node, fn, called: node.once("job", key=fn)(lambda: None)(),
+    "Coordinator.once(name)": lambda node, fn, called: node.once(fn, key="k")(lambda: None)(),
+    "Election.run(fn)": lambda node, fn, called: node.election("e").run(fn),
+    "Register.update(fn)": lambda node, fn, called: node.register("r").update(fn),
+    "testing.Group.wait_until(condition)": in_group(lambda group, fn: group.wait_until(fn)),
+    **{f"testing.check_participant({name})": participant(name) for name in ("connect", "read", "write")},
+}
+#: The result is ignored, so the function may return a future that is already scheduled.
+CALLBACKS = {
+    "ConfigMap.watch(callback)": watch,
+    "ConfigMap.watch(on_end)": lambda node, fn, called: (node.config.watch("k", on_end=fn), node.stop()),
+    "Coordinator.election(on_stuck)": on_stuck(coord.Node.election),
+    "Coordinator.on_leader(fn)": lambda node, fn, called: node.on_leader(fn),
+    "Election(on_stuck)": on_stuck(coord.Election),
+    "Election.observe(callback)": lambda node, fn, called: node.election("e").observe(fn),
+    "Election.on_elected(fn)": on_elected,
+    "Election.on_jeopardy(fn)": on_jeopardy,
+    "Election.on_revoked(fn)": on_revoked,
+    "Hold.on_lost(fn)": on_lost,
+    "Party.watch(callback)": lambda node, fn, called: node.party("p").watch(fn),
+    "Session.on_change(fn)": on_change,
+    "testing.Group(trace)": trace,
+    "testing.Group.after(action)": in_group(lambda group, fn: (group.after(0, fn), group.run(1))),
+}
+#: The result matters, but the function is called in the background.
+BACKGROUND = {
+    "Node(healthcheck)": healthcheck(coord.Node),
+    "open(healthcheck)": healthcheck(partial(coord.open, data_dir="data")),
+    "Transactions.register(connect)": connect,
+    "Transactions.register(work)": work,
+}
+CASES = RAISING | CALLBACKS | BACKGROUND
+
+
+async def async_watch(node, fn, called):
+    node.config.watch("k", callback=fn)
+    await node.config.put("k", 1)
+
+
+async def async_on_end(node, fn, called):
+    node.config.watch("k", callback=lambda event: None, on_end=fn)
+    await node.stop()
+
+
+async def async_hook(name, node, fn, called):
+    election = node.election("e")
+    getattr(election, name)(fn)
+    await election.run(lambda leadership: called.wait() if name == "on_elected" else None)
+
+
+async def async_on_jeopardy(node, fn, called):
+    election = node.election("e")
+    election.on_jeopardy(fn)
+    election.volunteer()
+    await asyncio.to_thread(until, lambda: election.is_leader)
+    loop = caller_of(node.sync).running_loop()
+    loop.post(partial(election.sync._decide, election.sync._lease_changed, loop.engine.lease, JEOPARDY))
+    await called.wait()
+
+
+async def async_on_stuck(node, fn, called):
+    election = node.election("e", on_stuck=fn, stop_timeout=0, ttl=0.3, lock_delay=0)
+    done = threading.Event()
+    election.on_elected(lambda leadership: done.wait(PATIENCE))
+    election.volunteer()
+    await called.wait()
+    done.set()
+
+
+async def async_on_change(node, fn, called):
+    assert await node.wait_ready(PATIENCE)
+    node.session.on_change(fn)
+    await node.stop()
+
+
+async def async_leader_only(node, fn, called):
+    decorated = node.leader_only("e")(fn)
+    while not called.is_set():
+        await decorated()
+
+
+async def async_healthcheck(make, node, fn, called):
+    async with make(healthcheck=fn, options=QUICK, registry=None):
+        await called.wait()
+
+
+#: `coord.aio` awaits the function.
+AWAITED = {
+    "aio.ConfigMap.update(fn)": lambda node, fn, called: node.config.update("k", fn),
+    "aio.ConfigMap.watch(callback)": async_watch,
+    "aio.ConfigMap.watch(on_end)": async_on_end,
+    "aio.Coordinator.election(on_stuck)": async_on_stuck,
+    "aio.Coordinator.leader_only()(fn)": async_leader_only,
+    "aio.Coordinator.locked()(fn)": lambda node, fn, called: node.locked("lock")(fn)(),
+    "aio.Coordinator.on_leader(fn)": lambda node, fn, called: node.on_leader(fn),
+    "aio.Coordinator.once()(fn)": lambda node, fn, called: node.once("job", key="k")(fn)(),
+    "aio.Coordinator.once(key)": lambda node, fn, called: node.once("job", key=fn)(partial(asyncio.sleep, 0))(),
+    "aio.Election.observe(callback)": lambda node, fn, called: node.election("e").observe(fn),
+    "aio.Election.on_elected(fn)": partial(async_hook, "on_elected"),
+    "aio.Election.on_jeopardy(fn)": async_on_jeopardy,
+    "aio.Election.on_revoked(fn)": partial(async_hook, "on_revoked"),
+    "aio.Election.run(fn)": lambda node, fn, called: node.election("e").run(fn),
+    "aio.Node(healthcheck)": partial(async_healthcheck, coord.aio.Node),
+    "aio.open(healthcheck)": partial(async_healthcheck, partial(coord.aio.open, data_dir="data")),
+    "aio.Party.watch(callback)": lambda node, fn, called: node.party("p").watch(fn),
+    "aio.Register.update(fn)": lambda node, fn, called: node.register("r").update(fn),
+    "aio.Session.on_change(fn)": async_on_change,
+}
+#: `coord.aio` needs a regular function, too.
+NOT_AWAITED = {
+    "aio.Coordinator.call(function)": lambda node, fn, called: node.call(fn),
+    "aio.Coordinator.locked(name)": lambda node, fn, called: node.locked(fn)(coroutine),
+    "aio.Coordinator.once(name)": lambda node, fn, called: node.once(fn, key="k")(coroutine),
+    "aio.Transactions.register(connect)": lambda node, fn, called: node.transactions.register("db", connect=fn),
+    "aio.Transactions.register(work)": lambda node, fn, called: node.transactions.register("db", connect=list, work=fn),
+}
+#: Only coord calls these.
+INTERNAL = re.compile(r"(aio\.)?(Candidate|Hold|Leadership|Observation|RegisterUnknown|Watch|Watch\.when_over)\(")
+
+
+@pytest.fixture
+def node(directory, monkeypatch):
+    monkeypatch.chdir(directory)
+    with coord.Node(options=STEADY, registry=None) as node:
+        yield node
+
+
+def test_every_parameter_that_takes_a_function_has_a_case():
+    found = parameters(coord) | parameters(coord.aio) | parameters(coord.testing)
+    takes_function = {label for label, kind in found.items() if "Callable" in kind and not INTERNAL.match(label)}
+    assert takes_function == {label for label in CASES | AWAITED | NOT_AWAITED if "()" not in label}
+
+
+async def coroutine(*arguments):
+    raise AssertionError("never runs")
+
+
+def generator(*arguments):
+    yield
+
+
+async def async_generator(*arguments):
+    yield
+
+
+@pytest.mark.parametrize("label", CASES)
+def test_a_function_whose_body_would_not_run_is_rejected(node, label):
+    called = threading.Event()
+    called.set()
+    for fn in (coroutine, generator, async_generator):
+        with pytest.raises(TypeError, match=f"{fn.__name__} is a coroutine or generator function"):
+            CASES[label](node, fn, called)
+
+
+def returning(make):
+    """Return a function that returns `make()`, an event that it sets, and the list of its results."""
+    called, results = threading.Event(), []
+
+    def fn(*arguments):
+        results.append(make())
+        called.set()
+        return results[-1]
+
+    return fn, called, results
+
+
+@pytest.mark.parametrize("label", CASES)
+def test_a_hidden_coroutine_is_an_error(node, label, caplog):
+    fn, called, results = returning(coroutine)
+    if label in RAISING or label.startswith("testing."):
+        with pytest.raises(TypeError, match="instead of finishing its work"):
+            CASES[label](node, fn, called)
+    else:
+        CASES[label](node, fn, called)
+        if label != "Transactions.register(work)":
+            until(lambda: "instead of finishing its work" in caplog.text, "the error in the log")
+    assert inspect.getcoroutinestate(results[0]) == inspect.CORO_CLOSED
+
+
+@pytest.mark.parametrize("label", CALLBACKS)
+def test_a_callback_may_return_a_scheduled_future(node, label, caplog):
+    with closing(asyncio.new_event_loop()) as loop:
+        fn, called, _ = returning(loop.create_future)
+        CASES[label](node, fn, called)
+        until_called(called)
+        node.stop()
+    assert "instead of finishing its work" not in caplog.text
+
+
+def test_a_health_check_that_returns_a_future_is_unhealthy(caplog):
+    with coord.Node(healthcheck=concurrent.futures.Future, options=QUICK, registry=None):
+        until(lambda: "the health check returned a future" in caplog.text, "the warning")
+
+
+def run_async_case(case, fn, called):
+    async def main():
+        async with coord.aio.Node(options=STEADY, registry=None) as node:
+            result = case(node, fn, called)
+            if inspect.isawaitable(result):
+                await result
+            await called.wait()
+
+    asyncio.run(asyncio.wait_for(main(), PATIENCE))
+
+
+@pytest.mark.parametrize("hidden", [False, True], ids=["declared", "hidden"])
+@pytest.mark.parametrize("label", AWAITED)
+def test_aio_awaits_a_coroutine_function(label, hidden, directory, monkeypatch):
+    monkeypatch.chdir(directory)
+    called = asyncio.Event()
+
+    async def fn(*arguments):
+        called.set()
+        return "result"
+
+    run_async_case(AWAITED[label], (lambda *arguments: fn()) if hidden else fn, called)
+    assert called.is_set()
+
+
+@pytest.mark.parametrize("label", NOT_AWAITED)
+def test_aio_rejects_a_coroutine_function_that_it_would_not_await(label):
+    with pytest.raises(TypeError, match="coroutine is a coroutine"):
+        run_async_case(NOT_AWAITED[label], coroutine, asyncio.Event())

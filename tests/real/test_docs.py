@@ -108,14 +108,14 @@ def test_it_runs(page: str, folder: Path) -> None:
 
 #: What a web server does with a lifespan.
 SERVE = """
-import asyncio
-import types
-import coord.aio
 {code}
-app = types.SimpleNamespace(state=types.SimpleNamespace())
 async def serve():
-    async with lifespan(app):
-        print(await app.state.coord.config.update("served", lambda served: served + 1, default=0))
+    async with lifespan(None), here.config.watch("sweeper") as events:
+        async for event in events:
+            if event.value == here.name:
+                break
+        print(await charge("ada"))
+asyncio.run(serve())
 asyncio.run(serve())
 """
 
@@ -123,7 +123,7 @@ asyncio.run(serve())
 def test_the_code_for_asyncio(folder: Path) -> None:
     plain, lifespan = blocks(read("asyncio"))
     assert output(plain, folder) == "postgres://10.0.0.5/orders\nTrue\nscheduler leader\nput db/url\n"
-    assert output(SERVE.format(code=lifespan.replace("/var/lib/app/coord", str(folder / "d"))), folder) == "1\n"
+    assert output(SERVE.format(code=lifespan.replace("/var/lib/app/coord", str(folder / "d"))), folder) == "1\n2\n"
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -67,8 +67,7 @@ class Lock:
 
     async def release(self) -> None:
         """Release the hold of the enclosing block, or else of this handle. Completes even if the task is cancelled."""
-        holds = [block.hold for block in self._blocks.enclosing() if block.handle is self]
-        await self._bridge.finish(holds[-1].release if holds else self.sync.release)
+        await self._bridge.finish((self._enclosing_hold() or self.sync).release)
 
     async def describe(self) -> LockInfo:
         """Return the lock's holders and queue."""
@@ -79,7 +78,7 @@ class Lock:
         return await self._bridge.call(self.sync.locked)
 
     async def __aenter__(self) -> Hold:
-        if any(block.handle is self for block in self._blocks.enclosing()):
+        if self._enclosing_hold() is not None:
             raise AlreadyHeld(
                 f"This handle on lock {self.name!r} holds it already, and locks are not re-entrant. Use one handle per "
                 "holder."
@@ -116,7 +115,13 @@ class Lock:
         if block is not None:
             await _leave(self._bridge, self._blocks, block, error)
 
+    def _enclosing_hold(self) -> Hold | None:
+        return next((block.hold for block in reversed(self._blocks.enclosing()) if block.handle is self), None)
+
     def __repr__(self) -> str:
+        hold = self._enclosing_hold()
+        if hold is not None and hold.held():
+            return f"<coord.aio.Lock of <coord.Lock {self.name!r}, held>>"
         return f"<coord.aio.Lock of {self.sync!r}>"
 
 

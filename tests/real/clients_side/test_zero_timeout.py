@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from typing import Any
 
@@ -15,6 +15,7 @@ import coord
 import coord.aio
 from cli.lab import complaint, output, run_process
 from clients_side.ways import address_in, start
+from conformance.blocking import EventLoop
 from coord.api.cluster import Cluster
 from coord.testing import Group
 from node.group import PATIENCE, STEADY
@@ -28,7 +29,7 @@ TRANSACTION = "5f3a9c0e12b7d481-17-3"
 @pytest.fixture(autouse=True)
 def slow_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep a stalled test machine from being reported, correctly, as a starved thread."""
-    for module in ("engine.conditions", "engine.loop", "api.caller"):
+    for module in ("engine.conditions", "engine.loop", "api.caller", "aio.bridge"):
         monkeypatch.setattr(f"coord.{module}.RESPONSE_SECONDS", PATIENCE)
 
 
@@ -126,35 +127,11 @@ def states(here: coord.Coordinator) -> Calls:
     }
 
 
-def awaited(here: coord.aio.Coordinator) -> tuple[Calls, Calls, Calls]:
-    """Return the writes, reads and attempts of `coord.aio`."""
-    config = here.config
-
-    async def block(enter: Callable[..., Any], timeout: float) -> bool:
-        async with enter(timeout=timeout) as entered:
-            if not isinstance(entered, coord.Leadership):
-                getattr(entered, "config", entered).put("new", 1)
-        return True
-
-    changes = {
-        "aio.ConfigMap.put": partial(config.put, "k", 2),
-        "aio.ConfigMap.compare_and_set": partial(config.compare_and_set, "new", 2, revision=coord.ABSENT),
-        "aio.ConfigMap.delete": partial(config.delete, "k"),
-        "aio.ConfigMap.delete_prefix": partial(config.delete_prefix, "k"),
-        "aio.ConfigMap.renew": partial(config.renew, "k", 0.001),
-        "aio.ConfigMap.update": partial(config.update, "k", lambda value: 2),
-        "aio.ConfigMap.transaction": partial(block, config.transaction),
-        "aio.Coordinator.transaction": partial(block, here.transaction),
-        "aio.Coordinator.decide": partial(here.decide, "open", 1),
-        "aio.Coordinator.decided": partial(here.decided, "open"),
-        "aio.Coordinator.forget": partial(here.forget, "open"),
-    }
-    queries = {
-        f"aio.ConfigMap.{name}": partial(getattr(config, name), "k", linearizable=True)
-        for name in ("entry", "entries", "keys", "items")
-    }
-    tries = {"aio.Lock.acquire": here.lock("aio").acquire, "aio.Election.lead": partial(block, here.election("e").lead)}
-    return changes, queries, tries
+@contextmanager
+def interface(here: coord.Coordinator, aio: bool) -> Iterator[Any]:
+    """Yield `here`, or the same coordinator through `coord.aio`."""
+    with closing(EventLoop()) as loop:
+        yield loop.wrap(coord.aio.Coordinator(here)) if aio else here
 
 
 def outcome(call: Callable[..., Any]) -> Any:
@@ -166,16 +143,15 @@ def outcome(call: Callable[..., Any]) -> Any:
         return error
 
 
-def check(here: coord.Coordinator, *, only_voter: bool = False, etcd: bool = False, aio: bool = True) -> None:
+def check(here: coord.Coordinator, *, only_voter: bool = False, etcd: bool = False) -> None:
     here.config["k"] = 1
     sequencer = here.lock("held").acquire().sequencer
-    changes, queries, tries = awaited(coord.aio.Coordinator(here)) if aio else ({}, {}, {})
-    for name, call in (writes(here) | changes | ({} if etcd else requests_to_members(here))).items():
+    for name, call in (writes(here) | ({} if etcd else requests_to_members(here))).items():
         error = outcome(call)
         if not (etcd and isinstance(error, coord.Unsupported)):
             assert isinstance(error, coord.Unavailable | coord.TransactionAborted), (name, error)
             assert "No time is left" in str(error), (name, error)
-    for name, call in (reads(here, sequencer) | queries).items():
+    for name, call in reads(here, sequencer).items():
         result = outcome(call)
         if isinstance(result, coord.CoordError):
             assert not only_voter, (name, result)
@@ -185,7 +161,7 @@ def check(here: coord.Coordinator, *, only_voter: bool = False, etcd: bool = Fal
     here.config["last"] = 1  # follows any write that was sent
     assert here.config.items(linearizable=True) == [("k", 1), ("last", 1)]
     assert here.barrier("barrier").wait(0) or not only_voter
-    for name, call in (states(here) | attempts(here) | tries).items():
+    for name, call in (states(here) | attempts(here)).items():
         result = outcome(call)
         assert result and not isinstance(result, coord.CoordError), (name, result)
     assert here.lock("held").acquire(timeout=0) is None
@@ -193,22 +169,28 @@ def check(here: coord.Coordinator, *, only_voter: bool = False, etcd: bool = Fal
 
 
 @pytest.mark.parametrize("way", ["node", "process", "open", "connect"])
-def test_calls(way: str, directory: str) -> None:
+@pytest.mark.parametrize("aio", [False, True])
+def test_calls(way: str, aio: bool, directory: str) -> None:
     with ExitStack() as stack:
-        here = start(way, directory, STEADY, stack)
+        here = stack.enter_context(interface(start(way, directory, STEADY, stack), aio))
         check(here, only_voter=way == "node")
         assert here.registers() == here.registers(decisions=True) == []
 
 
-def test_calls_on_etcd() -> None:
-    with Etcd(1, "--unsafe-no-fsync") as etcd, coord.connect(etcd.address, options=STEADY, timeout=PATIENCE) as here:
+@pytest.mark.parametrize("aio", [False, True])
+def test_calls_on_etcd(aio: bool) -> None:
+    with (
+        Etcd(1, "--unsafe-no-fsync") as etcd,
+        coord.connect(etcd.address, options=STEADY, timeout=PATIENCE) as client,
+        interface(client, aio) as here,
+    ):
         check(here, etcd=True)
 
 
 def test_calls_on_a_follower_and_without_a_quorum() -> None:
     with Group(virtual=True) as group:
         here = group.followers()[0]
-        check(here, aio=False)
+        check(here)
         sequencer = here.lock("other").acquire().sequencer
         group.partition([here], [node for node in group.running if node is not here])
         for name, call in (writes(here) | requests_to_members(here) | reads(here, sequencer) | states(here)).items():

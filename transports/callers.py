@@ -30,6 +30,8 @@ from typing import Any
 
 import zmq
 
+from coord.system.descriptors import close_socket_if
+
 _EVENT = struct.Struct("=Hi")
 _FAILED = zmq.Event.HANDSHAKE_FAILED_NO_DETAIL | zmq.Event.HANDSHAKE_FAILED_PROTOCOL | zmq.Event.HANDSHAKE_FAILED_AUTH
 _MONITORED = zmq.Event.LISTENING | zmq.Event.ACCEPTED | zmq.Event.DISCONNECTED | _FAILED
@@ -157,8 +159,10 @@ class Callers:
                 os.close(fd)
 
     def abandon(self) -> None:
-        """In a forked child: close the descriptors that are known."""
-        for fd in (*self.listening, self._statm, self._spare):
+        """In a forked child: close the file descriptors, including those of libzmq's listeners and connections."""
+        for fd in (*self.listening, *self._callers):
+            close_socket_if(fd, lambda found: _place(found) in self._places)
+        for fd in (self._statm, self._spare):
             os.close(fd)
 
     def forget_all(self) -> None:

@@ -10,6 +10,7 @@ import threading
 import zmq
 
 from coord.transports.room import CONTEXT, check_room
+from coord.transports.zmq_descriptors import TrackedContext
 
 #: Seconds that libzmq's threads may take to end, out of the second in which a transport's `close` must return.
 TERM_TIMEOUT = 0.7
@@ -28,8 +29,7 @@ class _Shared:
     def take(self) -> zmq.Context[zmq.Socket[bytes]]:
         with self._lock:
             if self._context is None:
-                check_room(CONTEXT)
-                self._context = zmq.Context(io_threads=1)
+                self._context = new_context()
                 self._context.set(zmq.MAX_SOCKETS, _SOCKETS_MAX)
             self._users += 1
             return self._context
@@ -48,6 +48,12 @@ class _Shared:
 #: that is kept in `_orphans`, out of the way of a later process with the parent's number.
 _shared: dict[int, _Shared] = {}
 _orphans: list[_Shared] = []
+
+
+def new_context() -> zmq.Context[zmq.Socket[bytes]]:
+    """Return a new context. Raises OSError if the process has too few file descriptors left."""
+    check_room(CONTEXT)
+    return TrackedContext()
 
 
 def take() -> zmq.Context[zmq.Socket[bytes]]:

@@ -18,6 +18,7 @@ import struct
 import sys
 from contextlib import suppress
 
+from coord.system.descriptors import owned_socket
 from coord.transports import nonblocking
 from coord.transports.base import Arrival
 from coord.transports.poller import Poller
@@ -259,7 +260,7 @@ def _is_side(accepted: socket.socket) -> bool:
 
 def _dial(endpoint: str, *, named: bool) -> socket.socket | None:
     try:
-        opened = socket.socket(socket.AF_UNIX)
+        opened = owned_socket(lambda: socket.socket(socket.AF_UNIX))
     except OSError:
         return None
     return opened if _set_up(opened, name_beside(endpoint), named=named) else None

@@ -13,6 +13,7 @@ import socket
 import stat
 
 from coord.errors import ConfigurationError
+from coord.system.descriptors import owned_socket
 from coord.system.logs import Log
 from coord.system.ownership import LOCK, keep_owner
 from coord.transports.address import Address, Target, explain_bind
@@ -38,7 +39,7 @@ class SocketFile:
         private: only this user may connect, whatever the umask is. Otherwise the group may too, if the umask allows it.
         """
         self.remove_stale()
-        listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        listener = owned_socket(lambda: socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
         try:
             listener.bind(self.path)
             made = os.lstat(self.path)

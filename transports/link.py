@@ -7,6 +7,7 @@ What must not live here: what a member listens on (`coord.transports.zeromq`), l
 from __future__ import annotations
 
 import math
+import os
 import select
 import struct
 import sys
@@ -16,6 +17,7 @@ from typing import Any
 
 import zmq
 
+from coord.system.descriptors import close_socket_if
 from coord.system.logs import Log
 from coord.transports import nonblocking
 from coord.transports.address import Address, Target
@@ -41,7 +43,7 @@ _HANGS_UP = (
     "network drops connections"
 )
 _FAILED = zmq.Event.HANDSHAKE_FAILED_NO_DETAIL | zmq.Event.HANDSHAKE_FAILED_PROTOCOL | zmq.Event.HANDSHAKE_FAILED_AUTH
-_MONITORED = zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.DISCONNECTED | _FAILED
+_MONITORED = zmq.Event.CONNECTED | zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.DISCONNECTED | _FAILED
 
 #: A dying process closes its descriptors one by one, the connection perhaps before the listener; so one answer is not
 #: enough. All probes take a third of a second, far less than an election timeout; after that, proof no longer helps.
@@ -88,6 +90,7 @@ class Link:
     """
 
     __slots__ = (
+        "_connection",
         "_dealer",
         "_dial_at",
         "_dial_pause",
@@ -129,6 +132,8 @@ class Link:
         self._dealer: zmq.Socket[bytes] | None = None
         self._monitor: zmq.Socket[bytes] | None = None
         self._target: Target | None = None
+        #: The file descriptor of libzmq's connection, or -1.
+        self._connection = -1
         #: Where the last connection led.
         self.reached: Target | None = None
         self._probe: Probe | None = None
@@ -225,6 +230,12 @@ class Link:
         self._close_sockets()
         self.due = math.inf
 
+    def abandon(self) -> None:
+        """In a forked child: close its copy of the connection, so that the peer sees the parent's death."""
+        target = self._target
+        if self._connection >= 0 and target is not None:
+            close_socket_if(self._connection, lambda found: _same_address(found.getpeername(), target.sockaddr))
+
     # -----------------------------------------------------------------------------------------------------------------
     # The connection.
 
@@ -268,6 +279,7 @@ class Link:
         self.send = None
         dealer, monitor = self._dealer, self._monitor
         self._dealer = self._monitor = None
+        self._connection = -1
         if dealer is None:
             return
         if monitor is not None:
@@ -284,7 +296,9 @@ class Link:
     def _read_monitor(self) -> None:
         assert self._monitor is not None
         assert self._dealer is not None
-        for kind in _drain(self._monitor):
+        for kind, value in _drain(self._monitor):
+            if kind in (zmq.Event.CONNECTED, zmq.Event.DISCONNECTED):
+                self._connection = value if kind == zmq.Event.CONNECTED else -1
             if kind == zmq.Event.HANDSHAKE_SUCCEEDED and not self.up:
                 self._connected()
             elif kind == zmq.Event.DISCONNECTED and self.up:
@@ -508,11 +522,17 @@ def milliseconds(seconds: float) -> int:
     return max(1, round(seconds * 1000))
 
 
-def _drain(monitor: zmq.Socket[bytes]) -> list[int]:
-    """Every event waiting, oldest first. Read to the end: its descriptor is edge-triggered."""
-    kinds: list[int] = []
+def _drain(monitor: zmq.Socket[bytes]) -> list[tuple[int, int]]:
+    """Return the kind and value of every waiting event, oldest first. The monitor's descriptor is edge-triggered."""
+    events: list[tuple[int, int]] = []
     while True:
         try:
-            kinds.append(_EVENT.unpack(monitor.recv_multipart(zmq.NOBLOCK)[0])[0])
+            events.append(_EVENT.unpack(monitor.recv_multipart(zmq.NOBLOCK)[0]))
         except zmq.Again:
-            return kinds
+            return events
+
+
+def _same_address(one: Any, other: Any) -> bool:
+    if isinstance(one, tuple) or isinstance(other, tuple):
+        return bool(one[:2] == other[:2])
+    return os.fsencode(one) == os.fsencode(other)

@@ -17,6 +17,7 @@ from functools import partial
 import zmq
 
 from coord.errors import ConfigurationError
+from coord.system.descriptors import owned_socket
 from coord.system.logs import Log
 from coord.transports.address import Address, bind_endpoint, explain_bind
 from coord.transports.direct import Direct, name_beside
@@ -49,7 +50,7 @@ class _Acceptor:
 
     def _accept(self, listener: socket.socket) -> None:
         try:
-            connected, _ = listener.accept()
+            connected = owned_socket(lambda: listener.accept()[0])
         except (BlockingIOError, ConnectionAbortedError):
             return
         except OSError as error:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import socket
 
+from coord.system.descriptors import owned_socket
 from coord.transports.address import Target
 from coord.transports.nonblocking import NO_SIGNAL
 
@@ -35,7 +36,7 @@ class _Attempt:
         self._code: int | None = None
         self._socket: socket.socket | None = None
         try:
-            self._socket = socket.socket(target.family, socket.SOCK_STREAM)
+            self._socket = owned_socket(lambda: socket.socket(target.family, socket.SOCK_STREAM))
             self._socket.setblocking(False)
             self._code = self._socket.connect_ex(target.sockaddr)
         except OSError:
@@ -110,7 +111,7 @@ class Greeting(_Attempt):
 def somebody_listens(target: Target) -> bool:
     """Whether a process listens at a Unix socket. Does not block."""
     assert target.family == socket.AF_UNIX
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as dialler:
+    with owned_socket(lambda: socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)) as dialler:
         dialler.setblocking(False)
         return dialler.connect_ex(target.sockaddr) in (0, errno.EAGAIN)
 

@@ -26,18 +26,18 @@ from functools import partial
 import zmq
 
 from coord.errors import ConfigurationError
+from coord.system import forks
 from coord.system.logs import Log, clean_up
 from coord.transports.address import Address, Target, look_up, parse_bind, parse_peers
 from coord.transports.base import Arrival, PeerEvent
 from coord.transports.callers import Callers
-from coord.transports.contexts import terminate
+from coord.transports.contexts import new_context, terminate
 from coord.transports.curve import Door, Keyring
 from coord.transports.direct import Connection, Direct
 from coord.transports.link import Link, Services, milliseconds
 from coord.transports.listeners import Listeners
 from coord.transports.poller import Poller
 from coord.transports.resolver import Resolver
-from coord.transports.room import CONTEXT, check_room
 from coord.transports.router import Router
 
 #: Earlier ones let an unauthenticated peer crash the process (CVE-2020-15166 and before).
@@ -174,6 +174,11 @@ class ZeroMQTransport:
                 f"{'.'.join(map(str, LIBZMQ_MIN))} or newer: pip install --upgrade pyzmq"
             )
         self._pid = os.getpid()
+        # A forked child must find the transport either unopened or complete.
+        with forks.postponed():
+            self._open_all()
+
+    def _open_all(self) -> None:
         try:
             self._poller = Poller()
             self._poller.wake()  # so that a `wake` that came before this is not lost
@@ -199,8 +204,11 @@ class ZeroMQTransport:
     def close(self) -> None:
         if os.getpid() != self._pid:
             self.abandon()
-        if self._closed:
-            return
+        with forks.postponed():
+            if not self._closed:
+                self._close_all()
+
+    def _close_all(self) -> None:
         self._closed = True
         links, self._links = self._links, {}
         # Sockets first: neither their context nor their paths can be given back before.
@@ -228,24 +236,21 @@ class ZeroMQTransport:
 
     def _take_context(self) -> zmq.Context[zmq.Socket[bytes]]:
         """libzmq's threads, which do the sending and receiving."""
-        check_room(CONTEXT)
-        return zmq.Context(io_threads=1)
+        return new_context()
 
     def _end_context(self, context: zmq.Context[zmq.Socket[bytes]]) -> None:
         terminate(context)
 
     def abandon(self) -> None:
-        """Close the descriptors that are known: the wake-up, the locks of ipc paths and the listening sockets.
-
-        Those of the parent's connections are not known. So while a child lives that has not called exec, peers notice
-        the parent's death only by missed heartbeats.
-        """
+        """Close the child's copies of the file descriptors, including those of libzmq's connections."""
         if self._closed:
             return
         self._closed = True
         # No call into libzmq: in a child its sockets spin or abort. The links are kept, so that nothing finalizes them.
         self._orphans, self._links = self._links, {}
         self._router = None
+        for link in self._orphans.values():
+            link.abandon()
         if self._listeners is not None:
             self._listeners.abandon()
         if self._direct is not None:

@@ -120,10 +120,7 @@ class Control:
 
     def _let_go(self, listener: Listener) -> None:
         """The loop has ended, or this is a forked child. A server still tells commands the reason, until `close`."""
-        forked = os.getpid() != self._pid
-        if forked and self._server is not None:
-            self._server.abandon()
-        if forked or not self._begun:
+        if os.getpid() != self._pid or not self._begun:
             listener.close()
 
     # -- on a thread of its own

@@ -143,11 +143,12 @@ def share(guest: Guest) -> bool:
         return False
     shared = _shared.setdefault(os.getpid(), _Shared())
     try:
-        poller = shared.admit(guest)
+        forks.mind(shared)
+        with forks.postponed():
+            poller = shared.admit(guest)
     except OSError:
         return False
     if poller is not None:
-        forks.mind(shared)
         threading.current_thread().name = "coord-clients"
         shared.serve(poller)
     return True

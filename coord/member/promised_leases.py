@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from coord.storage.directory import boot_id
 from coord.system.clock import clock
+from coord.system.descriptors import Descriptors
 from coord.system.logs import Log
 from coord.system.ownership import keep_owner
 
@@ -41,10 +42,10 @@ class Promises:
     def __init__(self, directory: str) -> None:
         self._before = self._written = promised(directory)
         self._failed = False
-        self._file = -1
+        self._files, self._file = Descriptors(), -1
         path = os.path.join(directory, _FILE)
         try:
-            self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+            self._file = self._files.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
             keep_owner(path, self._file)
         except OSError as error:
             self._complain(error)
@@ -67,7 +68,7 @@ class Promises:
     def close(self) -> None:
         """The leases written last stay in force."""
         if self._file >= 0:
-            os.close(self._file)
+            self._files.close(self._file)
             self._file = -1
 
 

@@ -24,6 +24,7 @@ from coord.storage.files import Files, OsFiles
 from coord.storage.records import unknown_format
 from coord.storage.recovery import SEGMENT_PREFIX
 from coord.storage.snapshots import PREFIX as SNAPSHOT_PREFIX
+from coord.system.descriptors import Descriptors
 from coord.system.ownership import LOCK as LOCK
 
 IDENTITY = "identity"
@@ -223,18 +224,19 @@ def open_directory(
 def is_locked(path: str) -> bool:
     """Tell whether a process has the lock on the data directory at `path`. A cheap check before costly work: the answer
     may change at any moment."""
+    files = Descriptors()
     try:
-        descriptor = os.open(f"{path}/{LOCK}", os.O_RDONLY | os.O_CLOEXEC)
+        descriptor = files.open(f"{path}/{LOCK}", os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
         return False
     try:
         # A shared lock, so that processes that only look do not take each other for the owner.
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        fcntl.flock(descriptor, fcntl.LOCK_UN)  # closing is not enough: a child forked meanwhile has the lock, too
+        fcntl.flock(descriptor, fcntl.LOCK_UN)  # a child that C code has just forked shares the lock
     except OSError as error:
         return isinstance(error, BlockingIOError)
     finally:
-        os.close(descriptor)
+        files.close(descriptor)
     return False
 
 

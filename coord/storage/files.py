@@ -18,6 +18,7 @@ import threading
 from collections.abc import Sequence
 from typing import Protocol
 
+from coord.system.descriptors import Descriptors
 from coord.system.ownership import keep_owner
 
 #: The most buffers one pwritev takes (IOV_MAX on Linux).
@@ -91,6 +92,7 @@ class OsFiles:
     """The real disk. Files and directories that root creates get the owner of the directory that contains them."""
 
     def __init__(self) -> None:
+        self._descriptors = Descriptors()
         # Which handles are locks, and which process took them; see `close`.
         self._lock_owners: dict[int, int] = {}
         #: Kept for the moment at which this process may open no more: the log needs one to go on. Only with a lock.
@@ -99,22 +101,22 @@ class OsFiles:
 
     def _open(self, path: str, flags: int, mode: int = 0o600) -> int:
         try:
-            return os.open(path, flags, mode)
+            return self._descriptors.open(path, flags, mode)
         except OSError as error:
             if error.errno not in (errno.EMFILE, errno.ENFILE) or self._spare < 0:
                 raise
         with self._spare_lock:
             if self._spare >= 0:
-                os.close(self._spare)
+                self._descriptors.close(self._spare)
                 self._spare = -1
-            return os.open(path, flags, mode)
+            return self._descriptors.open(path, flags, mode)
 
     def _keep_spare(self) -> None:
         """Called after another descriptor was closed."""
         with self._spare_lock:
             if self._spare < 0:
                 with contextlib.suppress(OSError):
-                    self._spare = os.open(os.devnull, _READ)
+                    self._spare = self._descriptors.open(os.devnull, _READ)
 
     def make_directory(self, path: str) -> None:
         parent = os.path.dirname(os.path.abspath(path))
@@ -152,14 +154,14 @@ class OsFiles:
             self._close(descriptor)
 
     def lock(self, path: str, content: bytes) -> int:
-        descriptor = os.open(path, _LOCK, 0o600)
+        descriptor = self._descriptors.open(path, _LOCK, 0o600)
         try:
             keep_owner(path, descriptor)
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             os.ftruncate(descriptor, 0)
             os.pwrite(descriptor, content, 0)
         except BaseException:
-            os.close(descriptor)
+            self._descriptors.close(descriptor)
             raise
         self._lock_owners[descriptor] = os.getpid()
         self._keep_spare()
@@ -180,7 +182,7 @@ class OsFiles:
             if size:
                 _allocate(descriptor, size)
         except BaseException:
-            os.close(descriptor)
+            self._descriptors.close(descriptor)
             os.unlink(path)
             raise
         return descriptor
@@ -215,12 +217,12 @@ class OsFiles:
         if owner is not None and self._spare >= 0:
             spare, self._spare = self._spare, -1
             with contextlib.suppress(OSError):
-                os.close(spare)
+                self._descriptors.close(spare)
         self._close(handle)
 
     def _close(self, descriptor: int) -> None:
-        os.close(descriptor)
-        if self._spare < 0 and self._lock_owners:
+        self._descriptors.close(descriptor)
+        if self._spare < 0 and os.getpid() in self._lock_owners.values():
             self._keep_spare()
 
     def rename(self, old: str, new: str) -> None:

@@ -1,11 +1,14 @@
 """File descriptors that every forked child closes, whenever the fork happens.
 
-A child that kept the file descriptor of a lock would hold that lock after its parent's death.
+A child that kept them would hold its parent's locks and ports after the parent's death, and peers would not see the
+parent's connections end.
 """
 
 from __future__ import annotations
 
 import os
+import socket
+from collections.abc import Callable
 from contextlib import suppress
 
 from coord.system import forks
@@ -43,3 +46,47 @@ class Descriptors:
         while self._open:
             with suppress(OSError):
                 os.close(self._open.pop())
+
+
+class _Sockets:
+    def __init__(self) -> None:
+        self.open: forks.Living[socket.socket] = forks.Living()
+
+    def _let_go_in_child(self) -> None:
+        for one in self.open.all():
+            # Unlike `close`, this does not wait for the files from `makefile`, which other threads of the parent have.
+            if (descriptor := one.detach()) >= 0:
+                with suppress(OSError):
+                    os.close(descriptor)
+        self.open.clear()
+
+
+_sockets = _Sockets()
+
+
+def owned_socket(make: Callable[[], socket.socket]) -> socket.socket:
+    """Return the new socket from `make`, which must not block. Every forked child closes that socket."""
+    forks.mind(_sockets)
+    with forks.postponed():
+        made = make()
+        _sockets.open.add(made)
+    return made
+
+
+def owned_socket_pair() -> tuple[socket.socket, socket.socket]:
+    """Like `socket.socketpair`. Every forked child closes both sockets."""
+    with forks.postponed():
+        one, other = socket.socketpair()
+        return owned_socket(lambda: one), owned_socket(lambda: other)
+
+
+def close_socket_if(descriptor: int, matches: Callable[[socket.socket], bool]) -> None:
+    """In a forked child, close a socket of libzmq. `matches` must recognize it: libzmq may have closed the socket just
+    before the fork, and the application may have got its number."""
+    with suppress(OSError):
+        found = socket.socket(fileno=descriptor)
+        try:
+            if matches(found):
+                found.close()
+        finally:
+            found.detach()

@@ -174,5 +174,11 @@ def _let_go() -> None:
         guard.lock = threading.RLock()
     started = _started.all()
     _started.clear()
+    errors = []
     for one in started:
-        one._let_go_in_child()
+        try:
+            one._let_go_in_child()
+        except Exception as error:
+            errors.append(error)  # the other objects must still release their locks
+    if errors:
+        raise errors[0]

@@ -11,10 +11,15 @@ import sys
 from coord.transports.zeromq import ZeroMQTransport
 
 
-def child(transport: ZeroMQTransport, parent_lives: int, stay: bool) -> int:
-    before = len(os.listdir("/proc/self/fd"))
+def count_descriptors() -> int:
+    """Count the open files and sockets, except the eventfd and epoll descriptors that libzmq may keep."""
+    paths = [os.path.realpath(f"/proc/self/fd/{number}") for number in os.listdir("/proc/self/fd")]
+    return sum("anon_inode:" not in path for path in paths)
+
+
+def child(transport: ZeroMQTransport, parent_lives: int, stay: bool, before: int) -> int:
     transport.abandon()
-    closed = before - len(os.listdir("/proc/self/fd"))
+    left = count_descriptors() - before
     transport.abandon()
     transport.close()
     transport.wake()
@@ -24,13 +29,13 @@ def child(transport: ZeroMQTransport, parent_lives: int, stay: bool) -> int:
     if stay:
         print("child stays", flush=True)
         os.read(parent_lives, 1)
-    # The wake-up, epoll, the lock of the path, both listening sockets, and the two by which connections are looked at.
-    return 7 - closed
+    return left
 
 
 def main() -> None:
     # Never written to: its reading end is at its end when the parent is.
     parent_lives, keep_open = os.pipe()
+    before = count_descriptors() - 1  # a child closes `keep_open`
     transport = ZeroMQTransport(sys.argv[1])
     transport.start()
     transport.set_peers({"b": "tcp://127.0.0.1:1"})
@@ -38,6 +43,7 @@ def main() -> None:
     for line in sys.stdin:
         command = line.strip()
         if command.startswith("fork"):
+            transport.poll(0.0)  # reads which connections libzmq has accepted
             pid = os.fork()
             if pid == 0:
                 os.close(keep_open)
@@ -45,7 +51,7 @@ def main() -> None:
                     transport.abandon()
                     del transport
                     sys.exit(0)
-                os._exit(child(transport, parent_lives, stay=command.endswith("stay")))
+                os._exit(child(transport, parent_lives, command.endswith("stay"), before))
             if command == "fork and exit":
                 print(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), flush=True)
             elif command == "fork":

@@ -1,4 +1,4 @@
-"""With `on_fork="attach"`, every registration continues in a forked child, or ends with an error."""
+"""Every registration continues in a forked child or ends with an error, and the child keeps no file descriptor."""
 
 from __future__ import annotations
 

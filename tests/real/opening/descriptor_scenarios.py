@@ -1,0 +1,129 @@
+"""Forks at different moments, and lists the file descriptors of each child. `opening.fork_scenarios` runs these."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+import tempfile
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import wraps
+
+import coord
+from node.group import PATIENCE, until
+from opening.scenario import in_child, open_here, scenario
+from ports import free_port
+
+#: libzmq's internal descriptors, which stay open if another thread opened a file when they were created.
+_INERT = ("anon_inode:[eventfd]", "anon_inode:[eventpoll]")
+
+
+def retried(attempt: Callable[[], None]) -> Callable[[], None]:
+    """Register a scenario that passes if one of its attempts does. A fork may coincide with a short read of /proc or
+    with a connection that libzmq has not reported yet, but a descriptor that coord forgets shows in every attempt."""
+
+    @wraps(attempt)
+    def run() -> None:
+        top = os.getcwd()
+        for _ in range(5):
+            os.chdir(tempfile.mkdtemp(dir=top))
+            with suppress(AssertionError):
+                return in_child(attempt)
+        raise AssertionError("every attempt has failed")
+
+    return scenario(run)
+
+
+def descriptors() -> dict[int, str]:
+    found = {}
+    for number in os.listdir("/proc/self/fd"):
+        with suppress(FileNotFoundError):
+            found[int(number)] = os.readlink(f"/proc/self/fd/{number}")
+    return found
+
+
+def checker(ignored: tuple[str, ...] = _INERT) -> Callable[[], None]:
+    """Return a function that forks, and fails if the child has a descriptor that this process does not have now."""
+    before = set(descriptors().items())
+
+    def check() -> None:
+        # The pipe is that of `in_child`.
+        kept = [name for _, name in set(descriptors().items()) - before if name not in ignored]
+        assert [name.partition(":")[0] for name in kept] == ["pipe"], kept
+
+    return lambda: in_child(check)
+
+
+def fork_during(event: str, matches: Callable[..., bool], act: Callable[[], object], check: Callable[[], None]) -> None:
+    """Pause the first thread that raises the audit `event` during `act`, and run `check` meanwhile."""
+    paused, resume = threading.Event(), threading.Event()
+
+    def hook(name: str, arguments: tuple[object, ...]) -> None:
+        if name == event and not paused.is_set() and matches(*arguments):
+            paused.set()
+            resume.wait(PATIENCE)
+
+    sys.addaudithook(hook)
+    thread = threading.Thread(target=act)
+    thread.start()
+    assert paused.wait(PATIENCE)
+    try:
+        check()
+    finally:
+        resume.set()
+    thread.join()
+
+
+@retried
+def a_child_has_no_descriptor_of_a_running_handle() -> None:
+    check = checker(ignored=())
+    here = open_here()
+    here.config["k"] = 1
+    check()
+
+
+@retried
+def a_child_has_no_connection_of_a_member_with_peers_commands_and_scrapes() -> None:
+    command, scrape = socket.socket(socket.AF_UNIX), socket.socket()
+    peers = {name: f"tcp://127.0.0.1:{free_port()}" for name in "ab"}
+    port = free_port()
+    check = checker()
+    here = open_here(name="a", bind=peers["a"], peers=peers, metrics=f"127.0.0.1:{port}")
+    with coord.Node("b", bind=peers["b"], peers=peers, data_dir="b", options=here.options, registry=None):
+        here.config["k"] = 1
+        command.connect("data/control.sock")
+        scrape.connect(("127.0.0.1", port))
+        until(lambda: sum("request" in thread.name for thread in threading.enumerate()) == 2, "both are accepted")
+        check()
+
+
+@retried
+def a_child_has_no_descriptor_of_a_start() -> None:
+    check, here = checker(), open_here(lazy=True)
+    fork_during("os.truncate", lambda *arguments: True, here.start, check)
+
+
+@retried
+def a_child_has_no_descriptor_of_a_takeover() -> None:
+    check, first = checker(), open_here()
+    open_here()
+    fork_during("os.truncate", lambda *arguments: True, first.stop, check)
+
+
+@retried
+def a_child_has_no_descriptor_of_a_snapshot() -> None:
+    check, here = checker(), open_here(options={"snapshot_entries": 10})
+
+    def write() -> None:
+        for number in range(30):
+            here.config["k"] = number
+
+    fork_during("os.rename", lambda old, new, *rest: "snap" in new, write, check)
+
+
+@retried
+def a_child_has_no_descriptor_of_a_stop() -> None:
+    check, here = checker(), open_here()
+    fork_during("os.remove", lambda path, *rest: "alive-" in path, here.stop, check)

@@ -166,11 +166,17 @@ class Observation:
     stopped the member.
     """
 
-    def __init__(self, caller: Caller, lock: str, callback: Callable[[Leader | None], object] | None) -> None:
+    def __init__(
+        self,
+        loop: Loop,
+        view: View,
+        lock: str,
+        callback: Callable[[Leader | None], object] | None,
+        caller: Caller | None = None,
+    ) -> None:
+        """Use `Election.observe`. With a `caller`, the observation continues in that caller's forked children."""
         if callback is not None:
             check_sync(callback, "observe(callback=...)")
-        loop = caller.running_loop()
-        loop.check()
         self._caller, self._lock, self._callback = caller, lock, callback
         #: No lock guards what follows: see `Bell`.
         self._bell = Bell()
@@ -185,8 +191,9 @@ class Observation:
         self._closed = False
         #: None in a forked child, until it has attached.
         self._feed: _Feed | None = None
-        self._begin(loop)
-        caller.register(self)
+        self._begin(loop, view)
+        if caller is not None:
+            caller.register(self)
 
     def __iter__(self) -> Observation:
         return self
@@ -197,7 +204,8 @@ class Observation:
         while True:
             if not self._is_over_or_new():
                 # In a forked child, `running_loop` attaches or raises ForkedError.
-                self._caller.running_loop().wait_for(self._bell, self._is_over_or_new, None)
+                loop = self._loop if self._caller is None else self._caller.running_loop()
+                loop.wait_for(self._bell, self._is_over_or_new, None)
             if self._closed:
                 raise StopIteration
             with suppress(IndexError):  # another thread may have read it
@@ -226,21 +234,22 @@ class Observation:
 
     # -- within
 
-    def _begin(self, loop: Loop) -> None:
+    def _begin(self, loop: Loop, view: View) -> None:
         if self._closed:
             return
         # Without a callback only its iterator needs this observation, so the feed does not keep it alive.
         find = weakref.ref(self) if self._callback is None else lambda: self
-        feed = _Feed(self._caller.view, self._lock, find)
+        feed = _Feed(view, self._lock, find)
         self._loop, self._feed = loop, feed
         weakref.finalize(self, _end_feed, loop, feed).atexit = False
         loop.post(feed.begin)
 
     def _carry_over(self, forked: bool) -> None:
-        if self._closed or self._error is not None:
+        caller = self._caller
+        if caller is None or self._closed or self._error is not None:
             return
         if not forked:
-            self._end(ClosedError(f"{self._caller.name!r} has been stopped."))
+            self._end(ClosedError(f"{caller.name!r} has been stopped."))
             return
         if self._feed is not None:
             self._feed.detach()
@@ -253,7 +262,8 @@ class Observation:
             # The reader has not finished the last report, so it gets the present leader.
             self._news.clear()
             self._known, self._notified, self._calling = _UNKNOWN, False, 0
-        self._caller.when_started(self._begin, "" if self._callback is None else f"the observer of {self._lock!r}")
+        activity = "" if self._callback is None else f"the observer of {self._lock!r}"
+        caller.when_started(lambda loop: self._begin(loop, caller.view), activity)
 
     def _is_over_or_new(self) -> bool:
         return bool(self._news) or self._closed or self._error is not None

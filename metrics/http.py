@@ -18,6 +18,7 @@ import base64
 import contextlib
 import hashlib
 import logging
+import os
 import re
 import socket
 import threading
@@ -269,6 +270,9 @@ class Server(ThreadingMixIn, WSGIServer):
     def _let_go_in_child(self) -> None:
         # The server's thread does not run in a forked child; see `coord.system.forks`.
         self.socket.close()
+        for connection in self._open:
+            with contextlib.suppress(OSError):
+                os.close(connection.detach())  # `close` would wait for the handler's files
 
     def server_bind(self) -> None:
         # Not the method of `WSGIServer`, which asks a name server for the name of this host.

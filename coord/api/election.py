@@ -43,6 +43,7 @@ from coord.errors import (
 )
 from coord.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_MAX
 from coord.system.callbacks import check_result, check_sync
+from coord.system.green_threads import instead_of_threads
 from coord.system.logs import Log
 from coord.system.scopes import Scope
 from coord.system.threads import fresh
@@ -243,7 +244,9 @@ class Election(Candidate):
         """Observe who leads: first the present `Leader`, or None if nobody leads, then each change. Iterate over the
         result, or give a `callback`, which is called on the thread for callbacks. `close()` ends it. This process need
         not stand for election."""
-        return Observation(self._caller, ELECTION + self.name, callback)
+        loop = self._caller.running_loop()
+        loop.check()
+        return Observation(loop, self._caller.view, ELECTION + self.name, callback, self._caller)
 
     def __repr__(self) -> str:
         closed = self._closed or self._halted
@@ -378,6 +381,10 @@ class Election(Candidate):
             self._caller.when_started(self._attach, f"election {self.name!r}")
 
     def _forget_parent(self) -> None:
+        if (term := self._term) is not None:
+            term.inherited = True
+            if instead_of_threads():
+                term.leadership.stopping.set()  # the greenlets of its work continue in the child
         closed, volunteered = self._closed, self._volunteered
         hooks = self._elected_hooks, self._revoked_hooks, self._jeopardy_hooks
         Candidate.__init__(

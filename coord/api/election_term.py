@@ -81,6 +81,8 @@ class Term:
         self.successor = ""
         #: All work has stopped, and the lock is released or lost.
         self.finished = False
+        #: This is a forked child, and the term is the parent's.
+        self.inherited = False
 
 
 class Candidate:
@@ -209,7 +211,9 @@ class Candidate:
     def _decide(self, act: Callable[..., None], *arguments: Any, patience: float = BRIEFLY) -> None:
         """On the loop's thread: call `act`, which has the condition for itself throughout. If a signal handler has
         interrupted the thread that holds it, and waits for this thread, then a little later."""
-        loop = self._the_loop
+        loop = self._loop
+        if loop is None or (arguments and isinstance(arguments[0], Term) and arguments[0].inherited):
+            return  # under gevent, the parent's loop and hooks continue in a forked child until they end
         if self._condition.acquire(timeout=patience):
             try:
                 act(*arguments)
@@ -455,15 +459,15 @@ class Candidate:
 
     def _work(self, term: Term, call: Callable[[Term], None]) -> None:
         """On the hooks' thread."""
-        thread = threading.get_ident()
+        thread, working, loop = threading.get_ident(), self._working, self._the_loop
         with self._condition:
-            self._working.append(thread)
+            working.append(thread)
         try:
             call(term)
         finally:
             with self._condition:
-                self._working.remove(thread)
-            self._the_loop.post(partial(self._decide, self._task_done, term))
+                working.remove(thread)
+            loop.post(partial(self._decide, self._task_done, term))
 
     def _call_elected(self, term: Term) -> None:
         with self._condition:

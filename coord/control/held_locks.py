@@ -43,6 +43,7 @@ from coord.machine import commands
 from coord.member.promised_leases import Promises
 from coord.options import Options
 from coord.system.clock import clock
+from coord.system.descriptors import owned_socket_pair
 from coord.transports.poller import wait_readable
 from coord.wire.owner_names import shown
 
@@ -169,7 +170,7 @@ class _Held:
         arguments = _checked(caller, self._loop, kind, name, shared, permits, priority, lock_delay, value)
         #: Whether its lock-delay is too short to keep the lock closed, once it is lost, until the lease is over.
         self.undelayed = arguments["delay"] < self._loop.engine.options.session_ttl * _NANOSECONDS
-        self._wake_read, self._wake_write = socket.socketpair()
+        self._wake_read, self._wake_write = owned_socket_pair()
         self._wake_read.setblocking(False)
         self._wake_write.setblocking(False)
         self.hold = Hold(caller, self._loop, self._notify, wait=wait, **arguments)

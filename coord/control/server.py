@@ -9,7 +9,6 @@ The operations are in `coord.control.operations`.
 from __future__ import annotations
 
 import math
-import os
 import socket
 import threading
 from functools import partial
@@ -25,6 +24,7 @@ from coord.control.protocol import DONE, ERROR, BadControlFrame, Gone, receive_f
 from coord.control.requests import Operation, Request, parse_request
 from coord.errors import CoordError
 from coord.system.clock import clock
+from coord.system.descriptors import owned_socket, owned_socket_pair
 from coord.system.logs import blocking_logger
 from coord.transports.poller import wait_readable
 
@@ -62,13 +62,13 @@ class ControlServer:
         self._connections: dict[socket.socket, threading.Thread] = {}
         self._holds = Holds(caller_of(node), directory)
         self._request = partial(Request, node, caller_of(node), self._holds, bind, encrypted, self._statistics)
-        self._wake_read, self._wake_write = os.pipe()
+        self._wake_read, self._wake_write = owned_socket_pair()
         self._thread = threading.Thread(target=self._accept, name="coord-control", daemon=True)
         try:
             self._thread.start()
         except RuntimeError:
-            os.close(self._wake_read)
-            os.close(self._wake_write)
+            self._wake_read.close()
+            self._wake_write.close()
             raise
 
     @property
@@ -79,7 +79,7 @@ class ControlServer:
     def listener_changed(self) -> None:
         """Wake the accepting thread, which may still wait on the socket that `Listener.replace` replaced. Must not be
         called during or after `wind_up`."""
-        os.write(self._wake_write, b"x")
+        self._wake_write.send(b"x")
 
     def wind_up(self) -> None:
         """Take no more requests. Those under way go on, but commands that hold a lock are told to end their programs.
@@ -88,11 +88,11 @@ class ControlServer:
             closing, self._closing = self._closing, True
         self._holds.wind_up()
         if not closing:
-            os.write(self._wake_write, b"x")
+            self._wake_write.send(b"x")
             self._thread.join()
             self._listener.close()
-            os.close(self._wake_read)
-            os.close(self._wake_write)
+            self._wake_read.close()
+            self._wake_write.close()
 
     def gave_back(self, timeout: float) -> bool:
         """After `wind_up`, while the node runs: wait until all programs have ended; see `Holds.gave_back`."""
@@ -114,31 +114,23 @@ class ControlServer:
         for _, thread in connections:
             thread.join(max(0.0, deadline - clock()))
 
-    def abandon(self) -> None:
-        """In a forked child, which has none of the server's threads: close the descriptors, which are the parent's."""
-        for connection in list(self._connections):
-            connection.close()
-        if not self._closing:
-            os.close(self._wake_read)
-            os.close(self._wake_write)
-
     # -- threads
 
     def _accept(self) -> None:
         listener = self._listener.socket
         while True:
-            ready = wait_readable([listener.fileno(), self._wake_read], math.inf)
+            ready = wait_readable([listener.fileno(), self._wake_read.fileno()], math.inf)
             if self._closing:
                 return
-            if self._wake_read in ready:
-                os.read(self._wake_read, 1)
+            if self._wake_read.fileno() in ready:
+                self._wake_read.recv(1)
             elif listener.fileno() in ready:
                 try:
-                    connection, _ = listener.accept()
+                    connection = owned_socket(lambda: listener.accept()[0])
                 except OSError as error:
                     # The connection has gone, or no descriptor is left, which must not turn into a busy loop.
                     _log.debug("control: a connection could not be taken: %s", error)
-                    wait_readable([self._wake_read], 0.1)
+                    wait_readable([self._wake_read.fileno()], 0.1)
                     continue
                 self._begin(connection)
 
@@ -148,7 +140,6 @@ class ControlServer:
         problem = f"{CONNECTIONS_MAX} commands are under way already; try again later"
         with self._lock:
             if len(self._connections) < CONNECTIONS_MAX:
-                # Before the thread runs: a forked child closes only the connections that it finds here.
                 self._connections[connection] = thread
                 try:
                     thread.start()

@@ -84,7 +84,6 @@ class HostMember(MemberBackend):
         super().__init__(Coordinator(Caller(config.name or ALONE, config.group, config.options, self.status)), config)
         set_backend(self.coordinator, self)
         self._attach = attach
-        self._directory: DataDirectory | None = None
 
     def _transport(self) -> Transport:
         return ZeroMQTransport(self.config.bind, attach=self._attach, **self._transport_settings())
@@ -98,17 +97,6 @@ class HostMember(MemberBackend):
         loop.chores.append(versions.update)
         replica.overhearers.append(versions.overhear)
         return replica
-
-    def _open_directory(self) -> DataDirectory | None:
-        # A takeover may happen while this process forks, and the child must not keep the lock.
-        forks.mind(self)
-        self._directory = super()._open_directory()
-        return self._directory
-
-    def _let_go_in_child(self) -> None:
-        super()._let_go_in_child()
-        if self._directory is not None:
-            self._directory.release_in_child()
 
     def prepare(self) -> None:
         """Import what is still missing for `start`, which another thread may call at any time from now on."""
@@ -205,6 +193,7 @@ class Host:
                 )
             self._leaving.wait(self._pause())
         self._compare()
+        forks.mind(self)
         start_thread(self._thread, deadline)
 
     def attached(self, here: bool) -> None:
@@ -256,6 +245,11 @@ class Host:
         if self.member is None and not self._attached:
             return f"process {_holder(self._path)} has the lock on {self._path!r}"
         return ""
+
+    def _let_go_in_child(self) -> None:
+        # Under gevent the thread is a greenlet, which continues in the child and must not run the member there.
+        self._leaving = Event()
+        self._leaving.set()
 
     # -- the thread
 

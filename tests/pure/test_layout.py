@@ -55,6 +55,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "coord.transports": (
         *("coord.transports", "coord.errors"),
         *("coord.system.logs", "coord.system.green_threads", "coord.system.paths", "coord.system.ownership"),
+        *("coord.system.descriptors", "coord.system.forks"),
     ),
     "coord.metrics": ("coord.metrics", "coord.engine.counters"),
     "coord.metrics.register": ("coord.metrics", "coord.errors", "coord.system", "coord.transports.address"),

@@ -55,8 +55,10 @@ class Scope:
 
     def is_managed_by(self, caller: FrameType) -> bool:
         """Return whether `caller` is a method of the object that entered the block, such as an `ExitStack`."""
+        if caller.f_code is self._caller.f_code:
+            return False  # a pool's worker, which calls `__enter__` and `__exit__` of unrelated blocks
         manager = caller.f_locals.get("self")
-        return manager is not None and caller is not self._caller and self._caller.f_locals.get("self") is manager
+        return manager is not None and self._caller.f_locals.get("self") is manager
 
     def is_on_stack(self) -> bool:
         """Return whether the running code was called from the block, or from a generator that keeps it open."""

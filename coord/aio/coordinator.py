@@ -98,8 +98,8 @@ class Coordinator:
 
     async def start(self, timeout: float = 30.0) -> Coordinator:
         """Start the coordinator, and return it. If the task is cancelled, the coordinator is stopped again."""
-        self._bridge.callbacks.bind(replace=True)
         was_running = self._is_running()
+        self._bridge.callbacks.bind(replace=not was_running)
         starting = spawn(partial(self.sync.start, timeout))
         try:
             await outcome_of(starting)

@@ -155,9 +155,9 @@ async def _acquire(
         raise
 
 
-async def _leave(bridge: Bridge, open: blocks.OpenBlocks, block: blocks.Block, error: BaseException | None) -> None:
+async def _leave(bridge: Bridge, siblings: blocks.OpenBlocks, block: blocks.Block, error: BaseException | None) -> None:
     """Release the block's hold. Raises LockLost if it was lost, unless the block has raised an error of its own."""
-    open.remove(block)
+    siblings.remove(block)
     interrupted = block.interruption.end(error)
     if block.interruption.loop.is_closed() and isinstance(error, GeneratorExit):
         give_up(block.hold)  # the block's coroutine is being garbage-collected, and cannot await
@@ -182,14 +182,14 @@ def locked(
                 if on_busy == "skip":
                     return None
                 raise LockTimeout(f"lock {lock.name!r} was not granted in time, so {function.label} was not called")
-            open, block = blocks.of_lock(bridge.caller, lock.name), blocks.Block(lock, hold, sys._getframe())
-            open.append(block)
+            siblings, block = blocks.of_lock(bridge.caller, lock.name), blocks.Block(lock, hold, sys._getframe())
+            siblings.append(block)
             try:
                 result = await function.call_async(arguments, keywords, hold=hold)
             except BaseException as error:
-                await _leave(bridge, open, block, error)
+                await _leave(bridge, siblings, block, error)
                 raise
-            await _leave(bridge, open, block, None)
+            await _leave(bridge, siblings, block, None)
             return result
 
         return function.wrap(call)

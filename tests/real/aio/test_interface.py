@@ -20,10 +20,12 @@ MISSING = {
     "Counter": {"__iadd__", "__isub__"},
     "Party": {"__contains__", "__iter__", "__len__"},
     "Observation": {"__iter__"},
-    "Watch": {"__iter__", "conflates"},
+    "Watch": {"__iter__"},
 }
 #: What only the async class has, besides `sync`.
 ADDED = {"Coordinator": {"call", "caller", "has_copy", "members"}}
+#: The other names of `coord.Watch` are for coord's engine.
+WATCH = {"close", "closed", "prefix", "__iter__", *PROTOCOLS.values()}
 #: Properties that may block, and so are coroutine functions.
 AWAITED_PROPERTIES = {"ConfigMap.revision", "Counter.value"}
 #: Required parameters that have a default, which is rejected, because a release took them as `**options`.
@@ -87,12 +89,10 @@ def test_every_class_with_methods_has_an_async_form(pairs) -> None:
 
 
 def test_names_match(pairs) -> None:
-    # The last methods of `coord.Watch` are for coord's engine.
-    engine = set(inspect.getsource(coord.Watch).partition("not for users")[2].replace("(", " ").split())
     for kind, (sync, awaited) in pairs.items():
         wanted = {PROTOCOLS.get(name, name) for name in names(sync)}
         if kind == "Watch":
-            wanted -= engine | {"first_revision", "drains"}
+            wanted &= WATCH
         if kind == "ThreePhaseTransaction":
             wanted.add("id")  # an attribute of the instance
         assert wanted - names(awaited) == MISSING.get(kind, set()), kind

@@ -458,6 +458,10 @@ class Service:
         index = self._replica.machine.applied_index
         for session, requests in concerned.items():
             client = self.sessions[session]
+            if session not in self._replica.machine.sessions:
+                # Report the end of the session instead, or the client would not know why it has lost its locks.
+                client.attach = client.attach or Attach(session, 0)
+                continue
             rows = [self._lock_row(session, request) for request in sorted(requests)]
             for start in range(0, len(rows), ROWS_MAX):
                 after, client.news = client.news, index

@@ -22,6 +22,8 @@ from node.group import PATIENCE
 _DECORATOR_FACTORIES = {"locked", "once", "leader_only"}
 #: Methods whose first argument is a coroutine function.
 _TAKE_COROUTINE_FUNCTION = {"run", "on_leader", "on_elected", "on_revoked", "on_jeopardy"}
+#: Properties that can wait, and so are coroutine methods in `coord.aio`.
+_AWAITED_PROPERTIES = {"revision", "value"}
 
 
 class _Calls:
@@ -74,7 +76,7 @@ class EventLoop:
         assert threading.current_thread() is not self._thread, "a blocking call on the event loop"
         done = concurrent.futures.Future()
         self._loop.call_soon_threadsafe(self._calls().queue.put_nowait, (function, done))
-        result, error = done.result()
+        result, error = done.result(2 * PATIENCE)
         if error is not None:
             raise error
         return self.wrap(result)
@@ -95,6 +97,8 @@ class EventLoop:
 
     def coroutine_function(self, body: Callable):
         """Return a coroutine function with the signature of `body`, which runs `body` on a thread."""
+        if not _is_plain(body):
+            return body
 
         @functools.wraps(body)
         async def run(*arguments, **keywords):
@@ -123,6 +127,12 @@ class EventLoop:
         return self._local.calls
 
 
+def _is_plain(body) -> bool:
+    """Return whether `body` is a regular function. Anything else reaches `coord.aio` unchanged."""
+    kinds = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
+    return inspect.isfunction(body) and not any(is_kind(body) for is_kind in kinds)
+
+
 async def _cancel_other_tasks() -> None:
     """As `asyncio.run` does at its end."""
     tasks = asyncio.all_tasks() - {asyncio.current_task()}
@@ -142,6 +152,8 @@ class Blocking:
         value = self.loop.call(lambda: getattr(self.target, name))
         if isinstance(value, Blocking) or not callable(value):
             return value
+        if name in _AWAITED_PROPERTIES:
+            return self.loop.call(value)
         return functools.partial(self._call_method, name, value)
 
     def __setattr__(self, name: str, value) -> None:
@@ -149,7 +161,7 @@ class Blocking:
 
     def _call_method(self, name, method, /, *arguments, **keywords):
         loop = self.loop
-        takes_function = name in _TAKE_COROUTINE_FUNCTION and arguments and inspect.isfunction(arguments[0])
+        takes_function = name in _TAKE_COROUTINE_FUNCTION and arguments and _is_plain(arguments[0])
         if takes_function:
             body, arguments = arguments[0], (loop.coroutine_function(arguments[0]), *arguments[1:])
         arguments = [each.target if isinstance(each, Blocking) else each for each in arguments]

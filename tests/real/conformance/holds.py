@@ -1,0 +1,66 @@
+"""Helpers for the tests of locks, elections, jobs and recipes."""
+
+from __future__ import annotations
+
+import threading
+from concurrent.futures import Future
+
+from conformance.blocking import Blocking
+from coord.api.caller import caller_of
+from node.group import PATIENCE, until
+
+
+def sync(coordinator):
+    """Return the synchronous coordinator behind an entry point, to inspect it."""
+    return coordinator.target.sync if isinstance(coordinator, Blocking) else coordinator
+
+
+def take(coordinator, name, **options):
+    hold = coordinator.lock(name, **options).acquire(timeout=PATIENCE)
+    assert hold is not None, f"{coordinator.name} was not granted {name!r}"
+    return hold
+
+
+def idle(coordinator, name):
+    """Return whether the lock has no holder, waiter or delay, and the coordinator has no request in flight."""
+    info = coordinator.lock(name).describe()
+    requests = caller_of(sync(coordinator)).running_loop().engine.requests
+    return (info.permits, info.why, len(requests)) == (0, "", 0)
+
+
+def catch_up(coordinator):
+    """Return `coordinator` once its plain reads include everything that has been committed."""
+    coordinator.config.get("no such key", linearizable=True)
+    return coordinator
+
+
+def election_lock(coordinator, election):
+    """Return the holders and the queue of an election, which the public API does not list."""
+    return caller_of(sync(catch_up(coordinator))).view.lock(f"election:{election}")
+
+
+def in_thread(function, /, *arguments, **keywords):
+    """Call `function` on a new thread, and return a future. The thread is a daemon: a failed test may leave it."""
+    future = Future()
+
+    def run():
+        try:
+            future.set_result(function(*arguments, **keywords))
+        except BaseException as error:
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future
+
+
+def in_threads(*functions):
+    """Call the functions concurrently, and return their results."""
+    return [future.result(PATIENCE) for future in [in_thread(function) for function in functions]]
+
+
+def enqueue(lock):
+    """Acquire `lock` on a new thread. Return the future of the hold, once the request is in the queue."""
+    waiting = len(lock.describe().waiting)
+    future = in_thread(lock.acquire, timeout=PATIENCE)
+    until(lambda: len(lock.describe().waiting) > waiting, "the request to be queued")
+    return future

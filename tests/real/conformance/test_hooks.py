@@ -1,0 +1,281 @@
+"""The hooks of an election, and the rule that a leader's work stops before its lock is released."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from contextlib import suppress
+from queue import SimpleQueue
+
+import pytest
+
+import coord
+from conformance.holds import election_lock, in_thread, sync
+from coord.api.caller import caller_of
+from coord.api.hold import request_of
+from coord.engine.lease import JEOPARDY
+from coord.system import logs
+from node.group import PATIENCE, await_renewal, until
+
+COVERS = (coord.Election, coord.Leadership)
+
+
+@pytest.fixture
+def name(prefix):
+    return f"{prefix}job"
+
+
+@pytest.fixture
+def expire(entry, forker):
+    """A function that ends the session of a stopped coordinator. A group of one has stopped with it."""
+    return (lambda session: None) if entry.name == "single" else forker.expire
+
+
+class Terms:
+    """Records the calls of `on_elected` and `on_revoked`."""
+
+    def __init__(self, election):
+        self.calls = []
+        election.on_elected(lambda leadership: self.calls.append(("elected", leadership, True)))
+        election.on_revoked(
+            lambda leadership, reason: self.calls.append((reason, leadership, leadership.stopping.is_set()))
+        )
+
+    def reasons(self, count):
+        """Wait for the end of `count` terms, check that the calls come in pairs, and return why the terms ended."""
+        until(lambda: len(self.calls) >= 2 * count, "the end of the term")
+        elected, revoked = self.calls[::2], self.calls[1::2]
+        assert [call[0] for call in elected] == ["elected"] * count
+        assert [call[1:] for call in revoked] == [call[1:] for call in elected]
+        tokens = [request_of(call[1]).token for call in elected]
+        assert tokens == sorted(set(tokens))
+        return [call[0] for call in revoked]
+
+
+class Stubborn:
+    """A hook that ignores `stopping`, and works until `may_end` is set."""
+
+    def __init__(self, election):
+        self.may_end, self.ended, started = threading.Event(), threading.Event(), SimpleQueue()
+
+        @election.on_elected
+        def work(leadership):
+            started.put(leadership)
+            assert self.may_end.wait(PATIENCE)
+            self.ended.set()
+
+        election.volunteer()
+        self.leadership = started.get(timeout=PATIENCE)
+
+
+def test_hooks_are_called_in_order_once_for_each_term(here, fork, name):
+    election, calls = here.election(name), SimpleQueue()
+
+    def first(leadership):
+        calls.put(("first", leadership.held()))
+
+    def revoked(leadership, reason):
+        calls.put((reason, leadership.held()))
+
+    assert election.on_elected(first) is first
+    assert election.on_revoked(revoked) is revoked
+    election.on_elected(lambda leadership: calls.put(("second", election.is_leader)))
+    fork()
+    for end, reason in ((election.resign, "resigned"), (election.close, "closed")):
+        election.volunteer()
+        assert [calls.get(timeout=PATIENCE) for _ in range(2)] == [("first", True), ("second", True)]
+        assert end()
+        assert calls.get_nowait() == (reason, True), "the lock is released after the hooks"
+    assert calls.empty() and election.failures == 0
+
+
+def test_a_candidate_campaigns_again_after_each_loss(here, name, lose_session, entry):
+    election, losses = here.election(name, lock_delay=0), entry.size(20)
+    terms = Terms(election)
+    election.volunteer()
+    for number in range(losses):
+        until(lambda number=number: len(terms.calls) > 2 * number, "the next term")
+        lose_session(here)
+    until(lambda: len(terms.calls) > 2 * losses, "the last term")
+    assert election.close()
+    assert terms.reasons(losses + 1) == [*["expired"] * losses, "closed"]
+
+
+class Cancelled(BaseException):
+    """Not an `Exception`, like `asyncio.CancelledError`."""
+
+
+@pytest.mark.parametrize("error", [KeyError, Cancelled])
+def test_a_hook_that_raises_ends_the_term(here, other, name, error):
+    election, skipped = here.election(name), []
+    terms = Terms(election)
+
+    @election.on_elected
+    def fail(leadership):
+        raise error
+
+    election.on_elected(lambda leadership: skipped.append(leadership))
+    election.volunteer()
+    assert terms.reasons(1) == ["failed"]
+    with other.election(name).lead(timeout=PATIENCE):
+        assert (election.is_leader, election.failures, skipped) == (False, 1, [])
+    assert election.close()
+
+
+def test_jeopardy_is_reported_while_another_hook_works(here, name):
+    election, warned = here.election(name), SimpleQueue()
+    election.on_jeopardy(lambda leadership: warned.put(leadership))
+    work = Stubborn(election)
+    # Report the state directly: it takes most of `session_ttl` to come about. tests/simulated covers when it does.
+    loop = caller_of(sync(here)).running_loop()
+    loop.post(lambda: [watcher(loop.engine.lease, JEOPARDY) for watcher in list(loop.engine.own.watchers)])
+    assert warned.get(timeout=PATIENCE) is work.leadership
+    work.may_end.set()
+    assert election.close()
+
+
+# -- stop first, then release
+
+
+def test_resign_keeps_the_lock_until_the_work_has_stopped(here, other, name):
+    election, successor = here.election(name, stop_timeout=0.02), other.election(name)
+    terms, work = Terms(election), Stubborn(election)
+    successor.volunteer()
+    assert election.resign() is False
+    assert not election.is_leader and work.leadership.stopping.is_set()
+    loop, renewal = caller_of(sync(here)).running_loop(), in_thread(await_renewal, work.leadership)
+    until(lambda: loop.post(loop.engine.own.renew_now) or renewal.done(), "a renewal")
+    renewal.result()
+    assert other.check_sequencer(work.leadership.sequencer)
+    assert not successor.is_leader and not work.leadership.lost.is_set()
+    work.may_end.set()
+    until(lambda: successor.is_leader, "the successor")
+    assert terms.reasons(1) == ["resigned"]
+    assert work.leadership.lost.is_set()
+
+
+@pytest.mark.parametrize(("method", "reason"), [("resign", "resigned"), ("close", "closed")])
+def test_a_hook_may_resign_and_does_not_wait_for_itself(here, other, name, method, reason):
+    election, results = here.election(name, stop_timeout=10 * PATIENCE), []
+    terms = Terms(election)
+
+    @election.on_elected
+    def end(leadership):
+        try:
+            results.append(getattr(election, method)())
+        except asyncio.CancelledError:  # which is how an asynchronous hook is told to stop
+            results.append(False)
+
+    election.volunteer()
+    assert terms.reasons(1) == [reason]
+    assert results == [False]
+    with other.election(name).lead(timeout=PATIENCE):
+        assert not election.is_leader
+
+
+def test_work_that_outlives_its_leadership_is_reported(here, other, name, lose_session, caplog, entry):
+    stuck = SimpleQueue()
+    election = here.election(name, stop_timeout=0.02, on_stuck=stuck.put, lock_delay=0)
+    terms, work = Terms(election), Stubborn(election)
+    lose_session(here)
+    assert stuck.get(timeout=PATIENCE) is work.leadership
+    assert work.leadership.lost.is_set()
+    logs.flush(PATIENCE)
+    (report,) = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
+    assert name in report
+    if not entry.is_aio:  # where this test's hook runs outside the task that awaits it
+        assert "assert self.may_end.wait(PATIENCE)" in report, "the report shows where the work is"
+    with other.election(name).lead(timeout=PATIENCE):
+        assert not election.is_leader
+        assert election_lock(here, name).queue == [], "it does not campaign while the old work runs"
+        work.may_end.set()
+        assert terms.reasons(1) == ["expired"]
+    until(lambda: election.is_leader, "another term")
+    election.close()
+    assert stuck.empty()
+
+
+def test_work_that_outlives_its_coordinator_is_reported(here, name, expire):
+    stuck = SimpleQueue()
+    election = here.election(name, stop_timeout=0.02, on_stuck=stuck.put)
+    terms, work = Terms(election), Stubborn(election)
+    session = here.session.id
+    caller_of(sync(here)).running_loop().stop(0.0, end_session=False)
+    assert stuck.get(timeout=PATIENCE) is work.leadership
+    work.may_end.set()
+    assert terms.reasons(1) == ["stopped"]
+    expire(session)
+
+
+@pytest.mark.not_on("single")
+def test_stop_ends_the_work_before_the_successor_begins(here, other, name):
+    election, successor, events = here.election(name), other.election(name), SimpleQueue()
+
+    @election.on_elected
+    def work(leadership):
+        events.put("began")
+        assert leadership.stopping.wait(PATIENCE)
+        events.put("stopped" if leadership.held() else "too late")
+
+    election.on_revoked(lambda leadership, reason: events.put(reason))
+    successor.on_elected(lambda leadership: events.put("successor"))
+    election.volunteer()
+    assert events.get(timeout=PATIENCE) == "began"
+    successor.volunteer()
+    here.stop(PATIENCE)
+    assert not election.is_leader
+    assert [events.get(timeout=PATIENCE) for _ in range(3)] == ["stopped", "closed", "successor"]
+
+
+@pytest.mark.not_on("single")
+def test_stop_keeps_the_lock_if_the_work_continues(here, connect, name, expire):
+    election = here.election(name, lock_delay=0)
+    work, session = Stubborn(election), here.session.id
+    here.stop(timeout=0.1)
+    other = connect("other")
+    successor = other.election(name)
+    successor.volunteer()
+    until(lambda: election_lock(other, name).queue or successor.is_leader, "an answer to the successor")
+    assert [holder.session for holder in election_lock(other, name).holders] == [session]
+    assert not successor.is_leader and not work.ended.is_set()
+    expire(session)
+    until(lambda: successor.is_leader, "the successor")
+    work.may_end.set()
+    assert work.ended.wait(PATIENCE)
+
+
+def test_a_hook_may_stop_its_coordinator(here, name, expire):
+    election, stopped, session = here.election(name), threading.Event(), here.session.id
+    terms = Terms(election)
+
+    @election.on_elected
+    def stop(leadership):
+        with suppress(asyncio.CancelledError):
+            here.stop(10 * PATIENCE)
+        stopped.set()
+
+    election.volunteer()
+    assert stopped.wait(PATIENCE), "it waits for itself"
+    assert terms.reasons(1) == ["closed"]
+    expire(session)
+
+
+def test_hooks_have_a_thread_only_while_they_need_one(here, other, name):
+    def threads():
+        return [thread.name for thread in threading.enumerate() if f"election {name}" in thread.name]
+
+    with sync(here).election(name).lead():
+        assert threads() == []
+    election, successor = here.election(name), other.election(name)
+    terms, _ = Terms(election), Terms(successor)
+    election.volunteer()
+    until(lambda: terms.calls, "the first term")
+    successor.volunteer()
+    until(lambda: election_lock(here, name).queue, "the successor to be queued")
+    assert len(threads()) == 1, threads()
+    election.close()
+    until(lambda: successor.is_leader, "the successor")
+    successor.close()
+    until(lambda: threads() == [], "the threads to end")
+    assert caller_of(sync(here)).elections[name] == []

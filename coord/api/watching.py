@@ -138,6 +138,7 @@ class _Source:
         if watch is None or watch.is_over:
             return
         if not forked:
+            self._find = lambda: None  # it has ended with its run, even if its reader has not noticed yet
             if self._loop is None:
                 self._end(watch, ClosedError(f"{self._caller.name!r} has been stopped."))
             return

@@ -272,6 +272,22 @@ def a_stopped_handle_stays_stopped_in_the_child_until_it_is_started() -> None:
     in_child(check)
 
 
+@scenario
+def a_watch_of_an_earlier_run_does_not_attach_the_child() -> None:
+    here, busy = open_here(), threading.Event()
+    here.config["k"] = 1
+    # The callback is still running, so the end of its watch has not been reported.
+    here.config.watch("k", callback=lambda event: (busy.set(), threading.Event().wait(PATIENCE)))
+    assert busy.wait(PATIENCE)
+    here.stop(0.2)
+    here.start()
+
+    def check() -> None:
+        assert not here._caller.activities()
+
+    in_child(check)
+
+
 if __name__ == "__main__":
     for line in sys.stdin:
         with tempfile.TemporaryDirectory(prefix="coord") as directory:

@@ -22,7 +22,7 @@ def directory() -> Iterator[str]:
 
 @pytest.fixture
 def alone(directory: str) -> Iterator[coord.Client]:
-    """A client of a volatile group of one; what the tests of a node get a node for."""
+    """A client of a volatile group of one."""
     address = f"ipc://{directory}/a"
     with (
         coord.Node("a", bind=address, peers={"a": address}, options=STEADY, registry=None),

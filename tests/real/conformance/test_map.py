@@ -64,6 +64,7 @@ def test_what_cannot_be_stored_is_refused_with_its_place(cfg):
         with pytest.raises(ValueError, match="k") as caught:
             cfg["k"] = value
         assert path in str(caught.value)
+        assert isinstance(caught.value, coord.UnstorableValue) and isinstance(caught.value, coord.CoordError)
         assert "k" not in cfg
 
 
@@ -156,7 +157,7 @@ def test_compare_and_set(cfg):
     first = cfg.compare_and_set("k", 1, revision=coord.ABSENT)
     with pytest.raises(coord.Conflict) as caught:
         cfg.compare_and_set("k", 2, revision=coord.ABSENT)
-    assert caught.value.entry == cfg.entry("k")
+    assert (caught.value.key, caught.value.entry) == ("k", cfg.entry("k"))
     second = cfg.compare_and_set("k", 2, revision=first)
     with pytest.raises(coord.Conflict):
         cfg.compare_and_set("k", 3, revision=first)
@@ -166,7 +167,7 @@ def test_compare_and_set(cfg):
     assert cfg.delete("k", revision=second) is True
     with pytest.raises(coord.Conflict) as caught:
         cfg.compare_and_set("k", 3, revision=second)
-    assert caught.value.entry is None
+    assert (caught.value.key, caught.value.entry) == ("k", None)
     assert "k" not in cfg
     assert cfg.delete("k", revision=coord.ABSENT) is False
     for revision in (-1, 1.5, None, True, "1", 2**63):
@@ -518,8 +519,9 @@ def test_an_ephemeral_key_of_another_session_cannot_be_changed(cfg, other):
         lambda: cfg.update("k", lambda value: 2),
         lambda: cfg.renew("k", 1000),
     ):
-        with pytest.raises(coord.Conflict):
+        with pytest.raises(coord.Conflict) as caught:
             change()
+        assert caught.value.key == "k"
     assert cfg.setdefault("k", 2) == 1
     other.stop()
     assert cfg.get("k", linearizable=True) is None

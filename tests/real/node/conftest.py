@@ -27,12 +27,6 @@ def alone() -> Iterator[coord.Node]:
 
 
 @pytest.fixture
-def cfg(alone: coord.Node) -> coord.ConfigMap:
-    """The config map of a volatile group of one."""
-    return alone.config
-
-
-@pytest.fixture
 def make_group(directory: str) -> Iterator[Callable[..., Group]]:
     """Makes groups of three, not started. Arguments: `durable`, and fields of Options."""
     made: list[Group] = []

@@ -42,10 +42,4 @@ def connect(shared_etcd, group):
 
 @pytest.fixture
 def alone(connect):
-    """What the tests of a node get a node for."""
     return connect("node")
-
-
-@pytest.fixture
-def cfg(alone):
-    return alone.config

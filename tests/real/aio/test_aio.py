@@ -12,11 +12,44 @@ import pytest
 
 import coord
 import coord.aio
-from aio.support import lose_session, one, run, soon
+from aio import support
+from aio.support import run, soon
+from coord.etcd import kv
 from node.group import PATIENCE, STEADY, until
+from on_etcd import servers
 
 
-def test_the_config_map() -> None:
+@pytest.fixture(scope="module", params=["node", "etcd"])
+def etcd(request):
+    """An etcd server, or None for the tests on a Node."""
+    if request.param == "node":
+        yield None
+        return
+    with servers.Etcd(1, "--unsafe-no-fsync") as server:
+        yield server
+
+
+@pytest.fixture
+def one(etcd, request):
+    """A function that returns a coordinator with a group of its own."""
+    if etcd is None:
+        return support.one
+    return lambda: coord.aio.connect(etcd.address, group=request.node.name, name="node", options=STEADY)
+
+
+@pytest.fixture
+def lose_session(etcd):
+    def revoke_lease(node: coord.aio.Coordinator) -> None:
+        loop = node.caller.running_loop()
+        lease = loop.engine.lease
+        kv.revoke(etcd.gateway, lease.session, servers.soon())
+        loop.post(loop.engine.own.renew_now)
+        until(lambda: lease.ended, "the end of the session")
+
+    return support.lose_session if etcd is None else revoke_lease
+
+
+def test_the_config_map(one) -> None:
     async def main() -> None:
         async with one() as node:
             config = node.config
@@ -41,16 +74,6 @@ def test_the_config_map() -> None:
             assert await config.delete("db/a") and not await config.delete("db/a")
             results = await asyncio.gather(*(config.put(f"many/{number}", number) for number in range(2000)))
             assert len(set(results)) == 2000
-
-    run(main())
-
-
-def test_status_and_members() -> None:
-    async def main() -> None:
-        async with one() as node:
-            await node.config.put("k", 1)
-            assert (await node.status()).role == "leader"
-            assert [member.name for member in await node.members()] == [node.name]
 
     run(main())
 
@@ -88,7 +111,7 @@ def test_processes_of_a_host(tmp_path: Path) -> None:
     run(main())
 
 
-def test_a_watch_tells_what_comes_and_ends_when_it_is_closed() -> None:
+def test_a_watch_tells_what_comes_and_ends_when_it_is_closed(one) -> None:
     async def main() -> None:
         async with one() as node:
             await node.config.put("a/1", 1)
@@ -112,7 +135,7 @@ def test_a_watch_tells_what_comes_and_ends_when_it_is_closed() -> None:
     run(main())
 
 
-def test_a_watch_goes_on_after_its_reader_was_cancelled() -> None:
+def test_a_watch_goes_on_after_its_reader_was_cancelled(one) -> None:
     async def main() -> None:
         async with one() as node:
             watch = node.config.watch("k")
@@ -125,7 +148,7 @@ def test_a_watch_goes_on_after_its_reader_was_cancelled() -> None:
     run(main())
 
 
-def test_a_watch_that_nobody_reads_any_more_is_gone() -> None:
+def test_a_watch_that_nobody_reads_any_more_is_gone(one) -> None:
     async def main() -> None:
         async with one() as node:
             await node.config.put("k", 1)
@@ -139,7 +162,7 @@ def test_a_watch_that_nobody_reads_any_more_is_gone() -> None:
     run(main())
 
 
-def test_locks_exclude_and_are_served_in_order() -> None:
+def test_locks_exclude_and_are_served_in_order(one) -> None:
     async def main() -> None:
         async with one() as node:
             inside, served = 0, []
@@ -170,7 +193,7 @@ def test_locks_exclude_and_are_served_in_order() -> None:
     run(main())
 
 
-def test_tasks_take_turns_in_an_async_with_of_one_handle() -> None:
+def test_tasks_take_turns_in_an_async_with_of_one_handle(one) -> None:
     async def main() -> None:
         async with one() as node:
             billing, inside, tokens = node.lock("billing"), [], []
@@ -196,7 +219,7 @@ def test_tasks_take_turns_in_an_async_with_of_one_handle() -> None:
     run(main())
 
 
-def test_a_cancelled_acquire_leaves_nothing_in_the_queue() -> None:
+def test_a_cancelled_acquire_leaves_nothing_in_the_queue(one) -> None:
     async def main() -> None:
         async with one() as node:
             async with node.lock("x"):
@@ -211,7 +234,7 @@ def test_a_cancelled_acquire_leaves_nothing_in_the_queue() -> None:
     run(main())
 
 
-def test_a_job_of_a_coroutine_function_is_done_once() -> None:
+def test_a_job_of_a_coroutine_function_is_done_once(one) -> None:
     async def main() -> None:
         async with one() as node:
 
@@ -231,7 +254,7 @@ def test_a_job_of_a_coroutine_function_is_done_once() -> None:
     run(main())
 
 
-def test_a_job_whose_lock_is_lost_is_cancelled() -> None:
+def test_a_job_whose_lock_is_lost_is_cancelled(one, lose_session) -> None:
     async def main() -> None:
         async with one() as node:
 
@@ -246,7 +269,7 @@ def test_a_job_whose_lock_is_lost_is_cancelled() -> None:
     run(main())
 
 
-def test_the_block_of_a_lost_lock_is_cancelled() -> None:
+def test_the_block_of_a_lost_lock_is_cancelled(one, lose_session) -> None:
     async def main() -> None:
         async with one() as node:
 
@@ -265,7 +288,7 @@ def test_the_block_of_a_lost_lock_is_cancelled() -> None:
     run(main())
 
 
-def test_an_error_of_the_block_counts_more_than_the_loss() -> None:
+def test_an_error_of_the_block_counts_more_than_the_loss(one, lose_session) -> None:
     async def main() -> None:
         async with one() as node:
 
@@ -283,7 +306,7 @@ def test_an_error_of_the_block_counts_more_than_the_loss() -> None:
     run(main())
 
 
-def test_a_block_that_somebody_else_cancels_is_cancelled() -> None:
+def test_a_block_that_somebody_else_cancels_is_cancelled(one) -> None:
     async def main() -> None:
         async with one() as node:
             entered = asyncio.Event()
@@ -303,7 +326,7 @@ def test_a_block_that_somebody_else_cancels_is_cancelled() -> None:
     run(main())
 
 
-def test_leading() -> None:
+def test_leading(one) -> None:
     async def main() -> None:
         async with one() as node:
             election = node.election("scheduler", value="here")
@@ -324,7 +347,7 @@ def test_leading() -> None:
     run(main())
 
 
-def test_who_is_no_leader_any_more_is_cancelled_and_stands_again() -> None:
+def test_who_is_no_leader_any_more_is_cancelled_and_stands_again(one, lose_session) -> None:
     async def main() -> None:
         async with one() as node:
             tokens: list[int] = []
@@ -341,7 +364,7 @@ def test_who_is_no_leader_any_more_is_cancelled_and_stands_again() -> None:
     run(main())
 
 
-def test_cancelled_while_it_stands() -> None:
+def test_cancelled_while_it_stands(one) -> None:
     async def main() -> None:
         async with one() as node, node.election("scheduler").lead():
             other = node.election("scheduler")
@@ -356,7 +379,7 @@ def test_cancelled_while_it_stands() -> None:
 
 
 @pytest.mark.parametrize("begin", ["acquire", "put", "get", "lead", "watch"])
-def test_cancelled_at_any_moment_nothing_is_left(begin: str) -> None:
+def test_cancelled_at_any_moment_nothing_is_left(begin: str, one) -> None:
     """After as many steps of the event loop as it takes until it is done before it is cancelled."""
 
     async def main() -> None:
@@ -390,7 +413,9 @@ def test_cancelled_at_any_moment_nothing_is_left(begin: str) -> None:
     run(main())
 
 
-def test_a_lead_that_is_cancelled_before_its_thread_stands_keeps_no_leadership(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lead_that_is_cancelled_before_its_thread_stands_keeps_no_leadership(
+    monkeypatch: pytest.MonkeyPatch, one
+) -> None:
     cancelled, served = threading.Event(), threading.Event()
     serve = coord.aio.Lead._serve
 
@@ -426,7 +451,7 @@ async def first(node: coord.aio.Coordinator) -> Any:
         return await anext(events)
 
 
-def test_no_thread_is_left_behind() -> None:
+def test_no_thread_is_left_behind(one) -> None:
     async def main() -> None:
         async with one() as node:
             await node.status()

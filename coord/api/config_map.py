@@ -51,7 +51,6 @@ _log = blocking_logger("coord.config")
 #: For the `revision` of `compare_and_set` or `require_revision`: the key must be absent.
 ABSENT = commands.ABSENT
 
-_NANOSECONDS = 1_000_000_000
 #: Callers of `update` queue for a lock whose name is this and the last letters of the key, as many as always fit.
 _QUEUE, _QUEUE_LETTERS = "update:", 62
 #: Seconds after which a caller writes without its turn in that queue: the holder may be dead.

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, SupportsFloat
 from coord.engine.moved import moved
 from coord.errors import Conflict, CoordError, LeadershipLost, LockLost, OutcomeUnknown, QuotaExceeded, Unavailable
 from coord.machine import commands, replies
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.values import Value, decode_value, encode_value
 from coord.security.permissions import not_allowed
 from coord.system.texts import plain
@@ -20,8 +21,6 @@ from coord.system.texts import plain
 if TYPE_CHECKING:
     from coord.engine.view import Reader
     from coord.machine.records import Record
-
-_NANOSECONDS = 1_000_000_000
 
 
 @dataclass(slots=True, frozen=True)
@@ -58,7 +57,7 @@ def renew_arguments(key: str, ttl: float, revision: int | None) -> tuple[str, in
 def _nanoseconds(ttl: float) -> int:
     if not (isinstance(ttl, int | float) and 0 < ttl < 1e9):
         raise ValueError(f"ttl={ttl!r}: expected seconds, more than 0 and less than a billion")
-    return max(1, int(ttl * _NANOSECONDS))
+    return max(1, int(ttl * NANOSECONDS))
 
 
 def prefix_arguments(prefix: str) -> tuple[str]:
@@ -94,7 +93,7 @@ def check_revision(revision: int) -> int:
 def entry_of(key: str, record: Record, now: int = 0) -> Entry:
     """now: cluster time, nanoseconds; 0: not known."""
     value, revision, created, version, session, expires_at, _ = record
-    expires = max(0.0, (expires_at - now) / _NANOSECONDS) if expires_at and now else None
+    expires = max(0.0, (expires_at - now) / NANOSECONDS) if expires_at and now else None
     return Entry(key, decode_value(value), revision, created, version, session, expires)
 
 

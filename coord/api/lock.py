@@ -36,6 +36,7 @@ from coord.errors import (
     NotHeld,
 )
 from coord.machine import commands
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.security.permissions import ELECTION as ELECTION
 from coord.system.scopes import Scope
 from coord.system.threads import fresh
@@ -46,7 +47,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_NANOSECONDS = 1_000_000_000
 #: The longest lock-delay, in seconds.
 DELAY_SECONDS_MAX = 60.0
 
@@ -485,7 +485,7 @@ def lock_delay(given: float | None, fenced: bool, loop: Loop, ttl: float | None 
     """The lock-delay in nanoseconds: as given, or the default if that is None."""
     if given is None:
         given = 0.0 if fenced else min(loop.engine.options.session_ttl, ttl or FOR_EVER, DELAY_SECONDS_MAX)
-    return int(given * _NANOSECONDS)
+    return int(given * NANOSECONDS)
 
 
 def _describe(facts: LockFacts, lock: Lock, pins: Sequence[tuple[str, int, bool]] = ()) -> LockInfo:
@@ -526,4 +526,4 @@ def _why(lock: Lock, holders: tuple[Holder, ...], waiting: tuple[WaiterInfo, ...
 
 
 def _seconds(nanoseconds: int) -> float:
-    return max(0.0, nanoseconds / _NANOSECONDS)
+    return max(0.0, nanoseconds / NANOSECONDS)

@@ -42,6 +42,7 @@ from coord.errors import (
     QueueFull,
     Unavailable,
 )
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.commands import FIRST_VERSION, KEY_BYTES_MAX
 from coord.machine.lock_table import Hold, Waiting
 from coord.machine.records import Record
@@ -62,7 +63,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_NANOSECONDS = 1_000_000_000
 #: How often to begin anew with a range, if reading it takes so long that the home forgets its revision.
 _RANGE_TRIES = 10
 #: The longest pause between two attempts to ask the leader, in seconds.
@@ -191,7 +191,7 @@ class RemoteView:
         loop = self._loop
         began = loop.clock()
         revision, nanoseconds = self.ask("revision", timeout=timeout, deadline=deadline).value
-        age = nanoseconds / _NANOSECONDS if nanoseconds < NEVER else math.inf
+        age = nanoseconds / NANOSECONDS if nanoseconds < NEVER else math.inf
         if age > max_age and self.leader() is not None:
             with suppress(Unavailable):
                 deadline = min(deadline, loop.clock() + max_age)
@@ -430,7 +430,7 @@ class RemoteView:
 
     def history(self, timeout: float | None) -> list[tuple[float | None, int, str, str]]:
         rows = self.ask("history", timeout=timeout).value
-        return [(None if ago < 0 else ago / _NANOSECONDS, term, leader, reason) for ago, term, leader, reason in rows]
+        return [(None if ago < 0 else ago / NANOSECONDS, term, leader, reason) for ago, term, leader, reason in rows]
 
 
 class RemoteReader:

@@ -40,6 +40,7 @@ from coord.engine.lock_requests import GRANTED, REFUSED
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError, LockLost, NotHeld, OutcomeUnknown
 from coord.machine import commands
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.member.promised_leases import Promises
 from coord.options import Options
 from coord.system.clock import clock
@@ -58,7 +59,6 @@ _FRAME_SECONDS = 1.0
 #: Seconds by which a lease has to grow before the command is told.
 _GAIN_SECONDS = 0.001
 _STOPPING = "the node is being stopped"
-_NANOSECONDS = 1_000_000_000
 
 
 class Holds:
@@ -169,7 +169,7 @@ class _Held:
         self._election = kind == "election"
         arguments = _checked(caller, self._loop, kind, name, shared, permits, priority, lock_delay, value)
         #: Whether its lock-delay is too short to keep the lock closed, once it is lost, until the lease is over.
-        self.undelayed = arguments["delay"] < self._loop.engine.options.session_ttl * _NANOSECONDS
+        self.undelayed = arguments["delay"] < self._loop.engine.options.session_ttl * NANOSECONDS
         self._wake_read, self._wake_write = owned_socket_pair()
         self._wake_read.setblocking(False)
         self._wake_write.setblocking(False)

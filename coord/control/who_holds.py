@@ -11,11 +11,10 @@ from typing import Any
 from coord.api.caller import Caller
 from coord.api.local_view import LocalView
 from coord.engine.view import LockFacts
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.lock_table import Hold as Granted
 from coord.member.replica import member_of
 from coord.wire.owner_names import shown
-
-_NANOSECONDS = 1_000_000_000
 
 
 def has_quorum(caller: Caller) -> bool:
@@ -73,5 +72,5 @@ def _describe(holder: Granted, now: int) -> dict[str, Any]:
         "session": f"{holder.session:016x}",
         "token": holder.token,
         "slot": holder.slot,
-        "held_s": max(0, now - holder.granted_at) / _NANOSECONDS,
+        "held_s": max(0, now - holder.granted_at) / NANOSECONDS,
     }

@@ -20,6 +20,7 @@ from coord.engine.lease import LAPSED, TTL, HoldLease, Lease, Renewal
 from coord.engine.moved import moved
 from coord.errors import ConfigurationError, CoordError, OutcomeUnknown, QueueFull, QuotaExceeded
 from coord.machine import commands, replies
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.lock_table import LockEvent
 from coord.security.permissions import not_allowed
 
@@ -35,7 +36,6 @@ GRANTED, DENIED, REFUSED = "granted", "denied", "refused"
 #: Called with a reply of the machine, or with an exception.
 Done = Callable[[Any], None]
 
-_NANOSECONDS = 1_000_000_000
 _NOT_HELD: replies.Reply = (replies.NOT_HELD,)
 
 
@@ -141,7 +141,7 @@ class Request:
             self.delay,
             self.reclaim,
             self.value,
-            0 if self.own_lease is None else int(self.own_lease.ttl * _NANOSECONDS),
+            0 if self.own_lease is None else int(self.own_lease.ttl * NANOSECONDS),
         )
 
     @property
@@ -237,7 +237,7 @@ class Requests:
         """Let the hold last for `ttl` seconds from `now`. `done` is called with the reply, or an exception."""
         lease = request.own_lease = request.own_lease or HoldLease(float("inf"), now, self._context.options)
         renewed = partial(self._renewed, request, lease, lease.send(ttl, now), done)
-        self._while_held(request, commands.renew_hold, (request.name, request.id, int(ttl * _NANOSECONDS)), renewed)
+        self._while_held(request, commands.renew_hold, (request.name, request.id, int(ttl * NANOSECONDS)), renewed)
 
     def _renewed(self, request: Request, lease: HoldLease, renewal: Renewal, done: Done, reply: Any) -> None:
         self.end_if_run_out(request, self._context.now)

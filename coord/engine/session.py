@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from coord.engine.lease import EXPIRED, JEOPARDY, LAPSED, SUSPENDED, VALID, Lease
 from coord.errors import ClosedError, CoordError, OutcomeUnknown, QuotaExceeded
 from coord.machine import commands, replies, sessions
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.raft.batch import encode_entry
 from coord.raft.messages import KeepaliveResponse
 from coord.raft.roles import LEADER
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
     from coord.engine.context import Context
     from coord.engine.proposals import Proposal
 
-_NANOSECONDS = 1_000_000_000
 #: How many unanswered renewals are remembered.
 _SENT_MAX = 32
 #: The longest delay, in seconds, before a session that was refused is requested again. Callers wait for that attempt.
@@ -105,7 +105,7 @@ class OwnSession:
         if self._asked_at is None:
             self._asked_at = self._context.now
         self._replaces = self._context.machine.session_of(self._context.identity.name) or self._replaces
-        ttl = int(self._options.session_ttl * _NANOSECONDS)
+        ttl = int(self._options.session_ttl * NANOSECONDS)
         name = self._context.identity.name
         opening = commands.open_session(self.lease.session, name, self._instance, ttl, self._replaces, self._alone)
         return [encode_entry(opening)]

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from coord.engine.watches import Watch
 from coord.errors import CoordError, OutcomeUnknown, TooStale, Unavailable
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.records import Record
 from coord.wire.owner_names import shown
 
@@ -27,8 +28,6 @@ Answered = tuple[int, int, Any, int]
 Later = Callable[[float], Answered | None]
 #: The leader of an election, as members send it: (owner, token, encoded value, nanoseconds since it was elected).
 LeaderRow = tuple[str, int, bytes, int]
-
-_NANOSECONDS = 1_000_000_000
 
 
 class Reader(Protocol):
@@ -79,7 +78,7 @@ class LockFacts(NamedTuple):
         still delayed."""
         taken = {hold.slot for hold in self.holders}
         ends = {slot: delay[1] if shared else delay[0] for slot, delay in self.delays.items() if slot not in taken}
-        return {slot: (end - self.time) / _NANOSECONDS for slot, end in ends.items() if end > self.time}
+        return {slot: (end - self.time) / NANOSECONDS for slot, end in ends.items() if end > self.time}
 
 
 class Sighting(NamedTuple):
@@ -98,7 +97,7 @@ def sighting_of(row: LeaderRow | None) -> Sighting | None:
     if row is None:
         return None
     owner, token, value, since = row
-    return Sighting(shown(owner), token, value, since / _NANOSECONDS)
+    return Sighting(shown(owner), token, value, since / NANOSECONDS)
 
 
 class Following(Protocol):

@@ -18,11 +18,11 @@ from coord.etcd.lock_state import TAKEN, LockState
 from coord.etcd.locks import still_there
 from coord.etcd.session import NEVER, EtcdSession
 from coord.machine import commands, replies
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.commands import Command
 from coord.machine.replies import Reply
 from coord.system.clock import clock
 
-_NANOSECONDS = 1_000_000_000
 #: Seconds spent on revoking leases that are of no use any more. They also expire by themselves.
 _TIDY_SECONDS = 0.5
 
@@ -174,7 +174,7 @@ def _has_length(session: EtcdSession, lease: int, ttl: int) -> bool:
 
 
 def _seconds(ttl: int) -> int:
-    return -(-ttl // _NANOSECONDS)
+    return -(-ttl // NANOSECONDS)
 
 
 def _grant(session: EtcdSession, ttl: int) -> int:

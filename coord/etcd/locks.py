@@ -23,12 +23,11 @@ from coord.etcd.layout import OTHER, new_lease, to_etcd
 from coord.etcd.lock_state import DELAY, EXCLUSIVE, SHARED, TAKEN, WAITING, Claim, Found, LockState
 from coord.etcd.session import NEVER, Ended, EtcdSession
 from coord.machine import replies
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.commands import Command
 from coord.machine.replies import Reply
 from coord.system.clock import clock
 from coord.wire.owner_names import shown
-
-_NANOSECONDS = 1_000_000_000
 
 
 class Standing(NamedTuple):
@@ -56,8 +55,8 @@ class SessionLocks:
 
     def acquire(self, command: Command) -> Reply:
         _, id, request, _, name, shared, permits, priority, wait, delay, reclaim, value = command[:12]
-        session, ttl = self._session, command[12] / _NANOSECONDS if command[12:] else math.inf
-        seconds = -(-delay // _NANOSECONDS)
+        session, ttl = self._session, command[12] / NANOSECONDS if command[12:] else math.inf
+        seconds = -(-delay // NANOSECONDS)
         claim = Claim(session.owner, id, request, shared, permits, priority, seconds, _text(value), time.time_ns())
         # Most locks are free, and to try that spares a read.
         state = LockState(session.layout.lock(name), 0, ())
@@ -111,7 +110,7 @@ class SessionLocks:
         return replies.OK, self._session.revision, 0
 
     def renew(self, command: Command) -> Reply:
-        name, request, ttl = command[4], command[5], command[6] / _NANOSECONDS
+        name, request, ttl = command[4], command[5], command[6] / NANOSECONDS
         while (hold := self._read(name).holders.get((self._session.id, request))) and request in self._requests:
             if revision := self._session.commit([still_there(hold)], self._puts(name, hold.claim, ttl)):
                 self._note(request, Standing(name, hold.claim, hold.token, ttl, clock() + ttl))

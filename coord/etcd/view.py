@@ -26,13 +26,13 @@ from coord.etcd.feed import Feed
 from coord.etcd.gateway import Gateway, Json
 from coord.etcd.layout import Layout, from_etcd, record_of, session_of
 from coord.etcd.lock_state import EXCLUSIVE, TAKEN, Claim, Found, LockState
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.lock_table import Delay, Hold, Waiting
 from coord.machine.records import DELETE, PUT, Change, Record
 from coord.remote.subscriptions import Mirror, WatchSink
 from coord.system.threads import fresh
 from coord.wire.owner_names import shown
 
-_NANOSECONDS = 1_000_000_000
 #: The longest pause between two looks whether etcd has come to a revision, in seconds.
 _LOOK_SECONDS = 0.1
 
@@ -108,7 +108,7 @@ class EtcdView:
 
     def group_time(self) -> int:
         """etcd tells durations only, so any clock will do."""
-        return int(self._loop.clock() * _NANOSECONDS)
+        return int(self._loop.clock() * NANOSECONDS)
 
     def saw(self, revision: int) -> None:
         """Every read includes it anyway."""
@@ -150,7 +150,7 @@ class EtcdView:
         with self.asking(timeout) as deadline:
             state, now = self._lock(name, b"", deadline), time.time_ns()
             for claim, pair in state.delays.values():
-                until = now + (kv.lifetime(self.gateway, pair.lease, deadline)[0] + 1) * _NANOSECONDS
+                until = now + (kv.lifetime(self.gateway, pair.lease, deadline)[0] + 1) * NANOSECONDS
                 delay = until, 0 if claim.shared else until, claim.owner
                 delays[claim.slot] = max(delay, delays.get(claim.slot, delay))
         holders = [_hold(name, one) for one in state.holders.values()]
@@ -248,7 +248,7 @@ class EtcdReader:
         if not pair.lease or session_of(pair):
             return record_of(pair)
         now, left = self._view.group_time(), kv.lifetime(self._gateway, pair.lease, deadline)[0]
-        return record_of(pair)._replace(expires_at=now + left * _NANOSECONDS)
+        return record_of(pair)._replace(expires_at=now + left * NANOSECONDS)
 
     def _find(self, key: str, deadline: float) -> list[kv.Pair]:
         if not is_possible(key):
@@ -293,18 +293,18 @@ def _published(claim: Claim) -> bytes:
 
 def _hold(name: str, found: Found) -> Hold:
     claim, pair = found
-    rest = claim.delay * _NANOSECONDS, _published(claim), claim.since, pair.created
+    rest = claim.delay * NANOSECONDS, _published(claim), claim.since, pair.created
     return Hold(name, claim.session, claim.request, claim.owner, claim.shared, claim.slot, found.token, *rest)
 
 
 def _waiting(name: str, found: Found) -> Waiting:
     claim, pair = found
-    rest = claim.delay * _NANOSECONDS, _published(claim), claim.since, pair.created
+    rest = claim.delay * NANOSECONDS, _published(claim), claim.since, pair.created
     return Waiting(name, claim.session, claim.request, claim.owner, claim.shared, claim.priority, *rest)
 
 
 def _sighting(state: LockState) -> Sighting | None:
     for found in state.holders.values():
-        since = max(0.0, (time.time_ns() - found.claim.since) / _NANOSECONDS)
+        since = max(0.0, (time.time_ns() - found.claim.since) / NANOSECONDS)
         return Sighting(shown(found.claim.owner), found.token, _published(found.claim), since)
     return None

@@ -6,6 +6,8 @@ there is no leader. It is no wall clock: only differences mean anything.
 
 from __future__ import annotations
 
+#: Nanoseconds in a second. The replicated state and the wire count time in nanoseconds, and the API in seconds.
+NANOSECONDS = 1_000_000_000
 #: The latest cluster time (292 years). Later stamps count as this, so that every time fits a signed 64-bit integer.
 TIME_MAX = (1 << 63) - 1
 

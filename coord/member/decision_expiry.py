@@ -20,6 +20,7 @@ from functools import partial
 
 from coord.engine.view import Answered
 from coord.machine import commands
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.expiry import Expiry
 from coord.member.context import MemberContext
 from coord.paxos import expiring
@@ -27,7 +28,6 @@ from coord.paxos.engine import Paxos
 from coord.paxos.operations import GET, OK, SET, SETTLE, Call
 from coord.raft.batch import encode_entry
 
-_NANOSECONDS = 1_000_000_000
 #: Timers are rounded up to steps of this many seconds, so that decisions share wake-ups and log entries.
 _STEP_SECONDS = 0.1
 #: Seconds until a failed attempt is repeated, and until a follower steps in for the leader.
@@ -72,7 +72,7 @@ class DecisionExpiry:
         if decision is None:
             self._timers.set(key, 0)
             return
-        left = max(0, decision.deadline - self._member.group_time()) / _NANOSECONDS
+        left = max(0, decision.deadline - self._member.group_time()) / NANOSECONDS
         self._set_timer(key, left if self._member.core.leads_surely else left + _RETRY_SECONDS)
 
     def _set_timer(self, key: str, seconds: float) -> None:

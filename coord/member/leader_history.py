@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.member.context import MemberContext
 from coord.raft.batch import NOOP, Batch
 from coord.raft.membership import is_name
@@ -17,7 +18,6 @@ _log = Log("coord.raft")
 #: Leaderships remembered; older ones are forgotten.
 REIGNS_MAX = 100
 _REASON_MAX = 200
-_NANOSECONDS = 1_000_000_000
 
 
 class Reign(NamedTuple):
@@ -47,7 +47,7 @@ class LeaderHistory:
         leader = leader or (core.leader if current else None) or ""
         if not leader:
             return
-        ago = max(0, self._replica.group_time() - batch.time) / _NANOSECONDS
+        ago = max(0, self._replica.group_time() - batch.time) / NANOSECONDS
         reign = Reign(core.now - ago if current else None, batch.term, leader, reason)
         self.known = (*self.known[1 - REIGNS_MAX :], reign)
         if current:

@@ -24,6 +24,7 @@ from typing import Any
 
 from coord.engine.reads import Confirmation, Read
 from coord.machine import commands
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.limits import Limits
 from coord.machine.sessions import ending_key
 from coord.machine.state_machine import Machine
@@ -31,7 +32,6 @@ from coord.options import Options
 from coord.raft.batch import encode_entry
 from coord.raft.core import Core
 
-_NANOSECONDS = 1_000_000_000
 #: A renewal waits for the next heartbeat if its session has this share of its ttl left even then.
 _UNHURRIED = 0.8
 
@@ -103,7 +103,7 @@ class LeaderTasks:
             return math.inf
         if not self._settled or due is None:
             return core.now
-        return core.now + max(0.0, (due - core.cluster_time()) / _NANOSECONDS)
+        return core.now + max(0.0, (due - core.cluster_time()) / NANOSECONDS)
 
     # -- sessions
 
@@ -123,7 +123,7 @@ class LeaderTasks:
         for session in sessions:
             found = self._machine.sessions.get(session)
             left = self._due.get(session, then) - then if session in self._known else 0.0
-            if found is None or left < _UNHURRIED * found.ttl / _NANOSECONDS:
+            if found is None or left < _UNHURRIED * found.ttl / NANOSECONDS:
                 self._confirm([Confirmation(done)])
                 return
         self.unhurried.append(Confirmation(done))
@@ -150,7 +150,7 @@ class LeaderTasks:
             return
         found = self._machine.sessions.get(session)
         if found is not None:
-            due = received_at + found.ttl / _NANOSECONDS
+            due = received_at + found.ttl / NANOSECONDS
             self._due[session] = max(due, self._due.get(session, due))
             self._known.add(session)
         answer(found is not None)
@@ -172,7 +172,7 @@ class LeaderTasks:
         for session, found in sessions.items():
             due = self._due.get(session)
             if due is None:
-                self._due[session] = core.now + found.ttl / _NANOSECONDS
+                self._due[session] = core.now + found.ttl / NANOSECONDS
             elif core.now > due and session not in self._expiring and session not in self._doubted:
                 self._doubted.add(session)
                 self._confirm([Confirmation(partial(self._expire, session))])

@@ -11,14 +11,13 @@ from typing import NamedTuple, Protocol
 
 from coord.engine.view import LeaderRow, LockFacts
 from coord.machine import transaction_rows
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.transaction_commands import decision_of
 from coord.machine.transaction_table import INTENT
 from coord.member.context import MemberContext
 from coord.member.joining import Joining
 from coord.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
 from coord.wire.owner_names import shown
-
-_NANOSECONDS = 1_000_000_000
 
 
 class QueriedMember(MemberContext, Protocol):
@@ -101,7 +100,7 @@ def sessions(replica: MemberContext, limit: int | None = None) -> list[SessionRo
         held = sorted(name for request, name in session.requests.items() if machine.locks.hold(session.id, request))
         waiting = len(session.requests) - len(held)
         rows.append(
-            SessionRow(session.id, shown(session.owner), session.ttl / _NANOSECONDS, held, waiting, len(session.keys))
+            SessionRow(session.id, shown(session.owner), session.ttl / NANOSECONDS, held, waiting, len(session.keys))
         )
     return rows
 

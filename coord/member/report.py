@@ -8,6 +8,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any, Protocol
 
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.lock_table import LockRecord
 from coord.machine.transaction_table import INTENT, Decision
 from coord.member import queries
@@ -23,7 +24,6 @@ from coord.wire.owner_names import shown
 _ROWS_MAX, _REQUESTS_MAX = 200, 10
 #: How many locks are looked at, to find the elections among them.
 _LOCKS_MAX = 10_000
-_NANOSECONDS = 1_000_000_000
 
 
 class Reported(queries.QueriedMember, Protocol):
@@ -119,7 +119,7 @@ def _transaction(record: Decision, now: int) -> dict[str, Any]:
         "id": record.id,
         "state": record.state,
         "owner": shown(record.owner),
-        "age": max(0, now - record.since) / _NANOSECONDS,
+        "age": max(0, now - record.since) / NANOSECONDS,
         "awaited": [record.marker] if record.state == INTENT else list(record.pending[:_REQUESTS_MAX]),
     }
 
@@ -135,13 +135,13 @@ def _lock(lock: LockRecord, now: int) -> dict[str, Any]:
                 "token": hold.token,
                 # JavaScript rounds numbers above 2**53.
                 "token_text": str(hold.token),
-                "held": max(0, now - hold.granted_at) / _NANOSECONDS,
+                "held": max(0, now - hold.granted_at) / NANOSECONDS,
             }
             for hold in islice(lock.holders.values(), _REQUESTS_MAX)
         ],
         "holder_count": len(lock.holders),
         "queue": [
-            {"owner": shown(waiting.owner), "waited": max(0, now - waiting.asked_at) / _NANOSECONDS}
+            {"owner": shown(waiting.owner), "waited": max(0, now - waiting.asked_at) / NANOSECONDS}
             for waiting in lock.queue[:_REQUESTS_MAX]
         ],
         "queue_count": len(lock.queue),

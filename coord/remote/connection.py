@@ -11,6 +11,7 @@ from typing import Any
 
 from coord.engine.counters import Counters
 from coord.engine.turn import Turn
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.options import Options
 from coord.remote.member_selector import HELLO_AGAIN, MemberSelector
 from coord.system.logs import Log
@@ -34,8 +35,6 @@ from coord.wire.client_messages import (
 )
 from coord.wire.frame import Identity
 from coord.wire.version import OLDEST
-
-_NANOSECONDS = 1_000_000_000
 
 _log = Log("coord.net")
 
@@ -160,7 +159,7 @@ class HomeConnection(Turn):
 
     def _home_is_behind(self) -> bool:
         """Whether the home does not keep up. It may still renew sessions, but commands through it get no answer."""
-        return self._home_age > _TIMEOUTS_BEHIND * self.options.election_timeout[1] * _NANOSECONDS
+        return self._home_age > _TIMEOUTS_BEHIND * self.options.election_timeout[1] * NANOSECONDS
 
     def _ping(self, now: float) -> None:
         """Ask the home how old its copy is."""
@@ -266,7 +265,7 @@ class HomeConnection(Turn):
         the revision in the response to a ping. See `RenewedWithAge`."""
         self._home_age = age
         if age < NEVER:
-            self.confirm(self._pinged_revision, asked_at - age / _NANOSECONDS)
+            self.confirm(self._pinged_revision, asked_at - age / NANOSECONDS)
 
     def _say(self, message: Any) -> bool:
         home = self.selector.home

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from coord.engine.reads import Read, Reads
 from coord.errors import CoordError
 from coord.machine import commands
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.lock_table import Hold, Waiting
 from coord.machine.records import Row, Write
 from coord.member import queries
@@ -52,7 +53,6 @@ from coord.wire.client_messages import (
 if TYPE_CHECKING:
     from coord.member.clients.connections import Client
 
-_NANOSECONDS = 1_000_000_000
 #: Bytes that a row takes in a message beside its key and value; a generous estimate.
 ROW_BYTES = 64
 #: The share of its time after which a call on a register is given up, so that its client still hears "no effect".
@@ -250,7 +250,7 @@ class QueryService:
     def age(self) -> int:
         """Of this member's copy, as clients are told it; nanoseconds."""
         age = self._replica.age(self._replica.now)
-        return min(int(age * _NANOSECONDS), (1 << 62)) if age != float("inf") else 1 << 62
+        return min(int(age * NANOSECONDS), (1 << 62)) if age != float("inf") else 1 << 62
 
     def _revision(self, pending: _Pending) -> Reply:
         return OK, (self._replica.machine.store.revision, self.age())
@@ -362,7 +362,7 @@ class QueryService:
 
     def _history(self, pending: _Pending) -> Reply:
         return OK, tuple(
-            (-1 if ago is None else int(ago * _NANOSECONDS), *rest) for ago, *rest in self._replica.leaders.ago()
+            (-1 if ago is None else int(ago * NANOSECONDS), *rest) for ago, *rest in self._replica.leaders.ago()
         )
 
     def _confirm(self, pending: _Pending) -> Reply:
@@ -476,7 +476,7 @@ def _lock_rows(requests: Sequence[Hold] | Sequence[Waiting]) -> tuple[tuple[Any,
 
 def _member_row(member: queries.MemberRow) -> tuple[Any, ...]:
     """Encode a member. The time since the last contact is sent in nanoseconds, or as -1 if there was none."""
-    contact = -1 if member.last_contact == float("inf") else int(member.last_contact * _NANOSECONDS)
+    contact = -1 if member.last_contact == float("inf") else int(member.last_contact * NANOSECONDS)
     return tuple(member._replace(last_contact=contact))
 
 

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from coord.machine import command_checks, commands, replies
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.commands import BadCommand
 from coord.machine.lock_table import LockEvent
 from coord.member.clients.connections import Client
@@ -80,7 +81,6 @@ from coord.wire.frame import BadFrame, Identity, group_hash
 
 _log = Log("coord.net")
 
-_NANOSECONDS = 1_000_000_000
 #: Streams of commands remembered for each client, as a leader does for each member.
 _STREAMS_KEPT = 4
 #: How many unknown senders are told in one heartbeat to say Hello.
@@ -88,7 +88,7 @@ _STRANGERS_TOLD = 256
 #: Bytes of a Hello at most: a client with a longer one is refused.
 _HELLO_BYTES_MAX = 1024
 #: The shortest and longest time to live of a session a client may open, nanoseconds: as `Options.session_ttl`.
-_TTL_RANGE = (_NANOSECONDS // 10, 300 * _NANOSECONDS)
+_TTL_RANGE = (NANOSECONDS // 10, 300 * NANOSECONDS)
 
 #: What is counted as refused or dropped: the reasons of Busy; frames dropped unread because there were too many;
 #: clients forgotten because they were silent; replies that the transport did not take.
@@ -507,7 +507,7 @@ class Service:
         for client in list(self.clients.values()):
             client.rights = self.rights_of(client.route, client.name)  # they may have been changed
             session = machine.sessions.get(client.session)
-            patience = self._options.session_ttl if session is None else session.ttl / _NANOSECONDS
+            patience = self._options.session_ttl if session is None else session.ttl / NANOSECONDS
             if replica.now - client.heard_at > max(patience, self._options.session_ttl):
                 self.shed["silent"] += 1
                 self.forget(client)

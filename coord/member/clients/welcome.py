@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.member.clients.queries import Asked
 from coord.wire.client_codec import ADDRESS_BYTES_MAX
 from coord.wire.client_messages import OTHER_GROUP, ROWS_MAX, Welcome
-
-_NANOSECONDS = 1_000_000_000
 
 
 def welcome(replica: Asked, group_hash: int, state: str) -> Welcome:
     """The answer to a Hello."""
     core, options = replica.core, replica.options
     settings = {
-        "heartbeat": int(options.heartbeat * _NANOSECONDS),
-        "election_timeout": int(options.election_timeout[1] * _NANOSECONDS),
-        "session_ttl": int(options.session_ttl * _NANOSECONDS),
+        "heartbeat": int(options.heartbeat * NANOSECONDS),
+        "election_timeout": int(options.election_timeout[1] * NANOSECONDS),
+        "session_ttl": int(options.session_ttl * NANOSECONDS),
         "max_value_bytes": options.max_value_bytes,
         "max_transaction_bytes": options.max_transaction_bytes,
         "max_batch_bytes": options.max_batch_bytes,

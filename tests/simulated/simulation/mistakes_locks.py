@@ -98,8 +98,8 @@ LEASES = [
         (
             LeaderTasks,
             "expire_sessions",
-            "self._due[session] = core.now + found.ttl / _NANOSECONDS",
-            "self._due[session] = core.now + 0.3 * found.ttl / _NANOSECONDS",
+            "self._due[session] = core.now + found.ttl / NANOSECONDS",
+            "self._due[session] = core.now + 0.3 * found.ttl / NANOSECONDS",
         ),
         world=held_locks,
     ),

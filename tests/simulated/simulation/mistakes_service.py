@@ -202,7 +202,7 @@ SESSIONS = [
         (
             LeaderTasks,
             "expire_sessions",
-            "self._due[session] = core.now + found.ttl / _NANOSECONDS",
+            "self._due[session] = core.now + found.ttl / NANOSECONDS",
             "self._due[session] = core.now",
         ),
         world=silent_members,
@@ -213,8 +213,8 @@ SESSIONS = [
         (
             LeaderTasks,
             "_renewed",
-            "received_at + found.ttl / _NANOSECONDS",
-            "received_at + found.ttl / 2 / _NANOSECONDS",
+            "received_at + found.ttl / NANOSECONDS",
+            "received_at + found.ttl / 2 / NANOSECONDS",
         ),
         world=silent_members,
     ),

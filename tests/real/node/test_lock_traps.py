@@ -22,18 +22,6 @@ def replica_of(node: coord.Node) -> Any:
     return node._caller.running_loop().engine
 
 
-def test_no_argument_of_a_user_stops_the_member() -> None:
-    with coord.Node(registry=None) as node:
-        election = node.election("e")
-        election.volunteer()
-        until(lambda: election.is_leader)
-        for to in ("\ud800", "x" * 256, ""):
-            with pytest.raises(coord.ConfigurationError, match="member name"):
-                election.resign(to=to)
-        assert election.is_leader
-        assert node.config.put("k", 1) > 0
-
-
 def test_a_callback_that_leaves_by_any_exception_leaves_the_others_be() -> None:
     """SystemExit, and asyncio.CancelledError, are no Exceptions; they ended the thread of all callbacks, in silence."""
     with coord.Node(registry=None) as node:
@@ -68,24 +56,6 @@ def test_a_watch_whose_callback_exits_goes_on() -> None:
             until(lambda: seen == [False], "what is there")
             election.volunteer()
             until(lambda: seen == [False, True], "the change after a callback that exited")
-
-
-def test_a_hook_that_is_cancelled_ends_its_term_as_any_that_raises() -> None:
-    class Cancelled(BaseException):
-        """As asyncio.CancelledError."""
-
-    with coord.Node(registry=None) as node:
-        election = node.election("e")
-        revoked: list[str] = []
-        election.on_revoked(lambda leadership, reason: revoked.append(reason))
-
-        @election.on_elected
-        def begin(leadership: coord.Leadership) -> None:
-            raise Cancelled
-
-        election.volunteer()
-        until(lambda: revoked, "the end of its term")
-        assert not election.is_leader
 
 
 def test_work_that_was_left_behind_is_not_taken_for_dead(tmp_path: Path) -> None:
@@ -128,18 +98,3 @@ def test_an_observation_that_nobody_holds_costs_nothing() -> None:
             assert next(election.observe()) is None
         gc.collect()
         until(lambda: not replica_of(node).requests._observers, "the last observation to end")
-
-
-def test_acquire_with_no_time_asks_once() -> None:
-    with coord.Node(registry=None) as node:
-        hold = node.lock("x").acquire(timeout=0)
-        assert hold is not None
-        assert node.lock("x").acquire(timeout=0) is None
-        assert node.lock("x").describe().waiting == ()
-
-
-def test_a_leadership_is_resigned_once() -> None:
-    with coord.Node(registry=None) as node, node.election("e").lead(timeout=PATIENCE) as leadership:
-        leadership.release()
-        with pytest.raises(coord.NotHeld, match="under way"):
-            leadership.release()

@@ -57,7 +57,7 @@ _log = Log("coord.locks")
 T = TypeVar("T")
 
 _PRIORITY_MAX = 1000
-#: For so long the first call of a `leader_only` function waits until somebody leads.
+#: Seconds from the first call of a `leader_only` function during which its calls wait for the result of a campaign.
 _FIRST_SECONDS = 5.0
 
 
@@ -440,7 +440,11 @@ def leader_only(
         raise ConfigurationError(f'otherwise={otherwise!r}: expected "skip" or "raise"')
     own = Election(caller, name, lock_delay=lock_delay)
 
+    # The run of the coordinator in which the first call was made, and until when calls wait for the election.
+    first: tuple[Loop | None, float] = None, 0.0
+
     def find() -> Leadership | None:
+        nonlocal first
         caller.start_if_waiting()
         with registering.lock:
             known = caller.elections.get(own.name)
@@ -448,10 +452,15 @@ def leader_only(
         if known is None:
             own.volunteer()
             handles = [own]
-            if caller.loop is not None:
-                # Whoever leads has to be known, or the first call in each process would run the function in none.
-                await_answer(own, caller.running_loop(), min(_FIRST_SECONDS, caller.default_timeout))
-        return next((found for handle in handles if (found := handle._leadership()) is not None), None)
+        if caller.loop is not None and _leadership_of(handles) is None:
+            loop = caller.running_loop()
+            if known is None or first[0] is not loop:
+                first = loop, loop.clock() + min(_FIRST_SECONDS, caller.default_timeout)
+            # Wait for the result of a new campaign, or the first calls would be skipped in every process.
+            for handle in handles:
+                if (seconds := first[1] - loop.clock()) > 0:
+                    await_answer(handle, loop, seconds)
+        return _leadership_of(handles)
 
     def decorate(fn: Callable[..., T]) -> Callable[..., T | None]:
         decorated = Decorated(fn, "leader_only", ("leadership",), own.name)
@@ -471,6 +480,10 @@ def leader_only(
         return wrapper
 
     return decorate
+
+
+def _leadership_of(candidates: list[Election]) -> Leadership | None:
+    return next((found for candidate in candidates if (found := candidate._leadership()) is not None), None)
 
 
 def on_leader(caller: Caller, fn: Callable[..., T]) -> Callable[..., T]:

@@ -55,19 +55,22 @@ class Barrier:
         return self._config.delete(self._key, timeout=timeout)
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until the barrier is down; True at once if it is not up. -1: for ever. False after `timeout` seconds,
-        whether nobody has removed it or the group cannot be asked."""
+        """Wait until the barrier is removed, even if it is then created again. Return True immediately if it is not up.
+        Return False after `timeout` seconds (-1: forever), whether it is still up or the group is unreachable."""
         config, loop = self._config, self._caller.running_loop()
         deadline = deadline_of(self._caller, loop, timeout)
         try:
             # A caller may know that the barrier is up before this member does, so a plain read could find it down.
             self._caller.confirm_reads(max(0.0, deadline - loop.clock()))
-            while True:
+            first = config.entry(self._key)
+            while first is not None:
                 with config.watch(self._key, initial=False, timeout=seconds_left(loop, deadline)) as watch:
-                    if self._key not in config:
-                        return True
+                    current = config.entry(self._key)
+                    if current is None or current.created != first.created:
+                        break
                     if next(watch, None) is None:
                         return False
+            return True
         except Unavailable:
             return False
 

@@ -11,7 +11,7 @@ from coord.api.checks import NAME_BYTES_MAX, check_name
 from coord.api.config_map import ConfigMap
 from coord.api.recipes.keeper import Command, Keeper
 from coord.engine.watches import PUT, Event, Watch
-from coord.errors import CoordError, OutcomeUnknown
+from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
 from coord.machine import commands
 from coord.machine.records import Change, Record
 from coord.machine.values import Value, decode_value, encode_value
@@ -148,10 +148,15 @@ class Party:
 
         OutcomeUnknown if that takes too long: the attempt is withdrawn, but others may see this coordinator until the
         group has heard of that. QuotaExceeded; Conflict if the key belongs to another session. After an exception this
-        handle has not joined.
+        handle has not joined. ConfigurationError if the names of the party and the member together are too long.
         """
         loop = self._caller.running_loop()
         loop.check()
+        if (size := len(self._key().encode())) > commands.KEY_BYTES_MAX:
+            raise ConfigurationError(
+                f"The names of party {self.name!r} and its member are too long. With the member's name percent-encoded "
+                f"their key has {size} bytes, and the limit is {commands.KEY_BYTES_MAX}. Pass a shorter `member=`."
+            )
         deadline = self._caller.deadline(loop, timeout)
         self._caller.require_time(timeout)
         self._caller.await_session(deadline)

@@ -10,7 +10,7 @@ from queue import SimpleQueue
 import pytest
 
 import coord
-from conformance.holds import election_lock, idle, in_thread, sync, take
+from conformance.holds import election_lock, idle, in_thread, in_threads, sync, take
 from coord.api.once import records
 from node.group import PATIENCE, until
 
@@ -112,6 +112,13 @@ def test_leader_only_runs_in_the_leader_alone(here, other, name):
         here.leader_only(name, otherwise="wait")
 
 
+def test_the_first_call_of_leader_only_waits_for_a_new_candidate(here, name):
+    election, job = here.election(name), here.leader_only(name)(lambda: "done")
+    election.volunteer()
+    assert job() == "done"
+    election.close()
+
+
 def test_leader_only_and_on_leader_campaign_by_themselves(here, other, fork, name):
     calls, blocker = SimpleQueue(), other.election("leader")
     job = here.leader_only(name, lock_delay=0)(lambda: "done")
@@ -126,7 +133,7 @@ def test_leader_only_and_on_leader_campaign_by_themselves(here, other, fork, nam
     here.on_leader(lambda leadership: calls.put(("second", leadership.token)))
     fork(lambda: (here.stop(), other.stop()))
 
-    assert job() == "done", "the first call waits for the election"
+    assert in_threads(*[job] * 4) == ["done"] * 4, "the first calls wait for the election"
     blocker.close()
     received = [calls.get(timeout=PATIENCE) for _ in range(2)]
     assert received == [("first", tick()), ("second", tick())]

@@ -20,6 +20,8 @@ def test_invalid_arguments(here):
                 make(name)
     with pytest.raises(coord.ConfigurationError, match="name of 0 bytes"):
         here.party("gpus", member="")
+    with pytest.raises(coord.ConfigurationError, match="too long"):
+        here.party("gpus", member="ü" * 100).join()
     with pytest.raises(coord.UnstorableValue):
         here.party("gpus", {1, 2})
     for count in (0, 128, True):
@@ -150,6 +152,21 @@ def test_a_barrier_holds_its_waiters_until_it_is_removed(here, other, fork):
     assert barrier.remove()
     assert [waiter.result(PATIENCE) for waiter in waiters] == [True] * 6
     assert here.config.keys("coord/") == []
+
+
+def test_a_waiter_passes_a_barrier_that_is_created_again_immediately(here, other, monkeypatch):
+    barrier, watch = other.barrier("go"), coord.ConfigMap.watch
+    barrier.create()
+
+    def reopen_before_the_watch(config, *arguments, **options):
+        monkeypatch.undo()
+        assert barrier.remove() and barrier.create()
+        catch_up(sync(here))
+        return watch(config, *arguments, **options)
+
+    monkeypatch.setattr(coord.ConfigMap, "watch", reopen_before_the_watch)
+    assert here.barrier("go").wait(timeout=PATIENCE)
+    assert not here.barrier("go").wait(timeout=0.01)
 
 
 def test_a_double_barrier_begins_and_ends_each_round_together(here, other, fork, entry):

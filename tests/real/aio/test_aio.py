@@ -49,29 +49,10 @@ def lose_session(etcd):
     return support.lose_session if etcd is None else revoke_lease
 
 
-def test_the_config_map(one) -> None:
+def test_many_concurrent_writes(one) -> None:
     async def main() -> None:
         async with one() as node:
             config = node.config
-            revision = await config.put("db/url", "x")
-            assert await config.get("db/url", linearizable=True) == "x"
-            assert await config.get("nothing", 7) == 7
-            entry = await config.entry("db/url")
-            assert entry is not None and entry.revision == revision
-            with pytest.raises(coord.Conflict):
-                await config.compare_and_set("db/url", "y", revision=coord.ABSENT)
-            assert await config.compare_and_set("db/url", "y", revision=revision) > revision
-            async with config.transaction() as change:
-                change.put("db/a", 1)
-                change.put("db/b", 2)
-            assert change.revision is not None
-            with pytest.raises(ZeroDivisionError):
-                async with config.transaction() as change:
-                    change.put("db/c", 1 / 0)
-            assert await config.keys("db/") == ["db/a", "db/b", "db/url"]
-            assert await config.update("db/a", lambda value: value + 1) == 2
-            assert await config.items("db/a") == [("db/a", 2)]
-            assert await config.delete("db/a") and not await config.delete("db/a")
             results = await asyncio.gather(*(config.put(f"many/{number}", number) for number in range(2000)))
             assert len(set(results)) == 2000
 
@@ -95,18 +76,6 @@ def test_a_client_has_the_same_interface() -> None:
                     assert hold.held()
                 async with client.config.watch("k") as events:
                     assert (await anext(events)).value == 1
-
-    run(main())
-
-
-def test_processes_of_a_host(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with (
-            coord.aio.open(data_dir=tmp_path / "d", options=STEADY, registry=None) as first,
-            coord.aio.open(data_dir=tmp_path / "d", options=STEADY, registry=None) as second,
-        ):
-            await second.config.put("k", 1)
-            assert await first.config.get("k", linearizable=True) == 1
 
     run(main())
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Literal, NoReturn, cast
 
 from coord.api.config_map import ConfigMap
-from coord.api.config_writes import Entry
+from coord.api.config_writes import Entry, check_prefix
 from coord.api.coordinator import Coordinator
 from coord.api.status import Status
 from coord.engine.loop import Loop
@@ -101,7 +101,7 @@ class EtcdConfigMap(ConfigMap):
     def entries(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[Entry]:
         reader = self._caller.config_as_of(linearizable, timeout)
         if isinstance(reader, EtcdReader):
-            return reader.entries(prefix)
+            return reader.entries(check_prefix(prefix))
         return super().entries(prefix, linearizable=linearizable, timeout=timeout)  # under `coord.testing.in_memory`
 
 

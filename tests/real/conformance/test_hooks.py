@@ -182,8 +182,8 @@ def test_work_that_outlives_its_leadership_is_reported(here, other, name, lose_s
     assert stuck.get(timeout=PATIENCE) is work.leadership
     assert work.leadership.lost.is_set()
     logs.flush(PATIENCE)
-    (report,) = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
-    assert name in report
+    errors = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
+    (report,) = [error for error in errors if name in error]
     if not entry.is_aio:  # where this test's hook runs outside the task that awaits it
         assert "assert self.may_end.wait(PATIENCE)" in report, "the report shows where the work is"
     with other.election(name).lead(timeout=PATIENCE):

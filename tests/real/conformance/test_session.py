@@ -55,7 +55,7 @@ def test_on_change_reports_the_loss_of_the_session(here, fork, lose_session, cap
     lose_session(here)
     await_state(states, here.session.EXPIRED)
     await_state(states, "VALID")
-    assert "callbacks may raise" in caplog.text
+    until(lambda: "callbacks may raise" in caplog.text, "the log record")
     here.stop()
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import logging
+import math
 import threading
 from dataclasses import replace
 from itertools import takewhile
@@ -59,10 +60,12 @@ def test_without_initial_only_what_happens(cfg):
 
 def test_there_is_no_gap_between_initial_state_and_updates(entry, cfg):
     """Watches begun at any moment of a stream of writes end up with the same map."""
-    writer = threading.Thread(target=lambda: [cfg.put(f"k{number % 7}", number) for number in range(entry.size(300))])
+    # On a client, each open watch makes every write more expensive.
+    writes, most = (300, math.inf) if entry.name == "single" else (30, 10)
+    writer = threading.Thread(target=lambda: [cfg.put(f"k{number % 7}", number) for number in range(writes)])
     writer.start()
     watches = []
-    while writer.is_alive() and (entry.name == "single" or len(watches) < entry.size(100)):
+    while writer.is_alive() and len(watches) < most:
         watches.append(cfg.watch(conflate=len(watches) % 2 == 0))
     writer.join()
     watches.append(cfg.watch())
@@ -327,7 +330,7 @@ def test_a_callbacks_watch_that_falls_behind_says_so(cfg, backlog, caplog):
                     t.put(f"k{key}", number)
         gate.set()
         until(lambda: watch.closed, "the end of the watch")
-    assert "events behind" in caplog.text
+        until(lambda: "events behind" in caplog.text, "the log record")
 
 
 def test_many_watches(entry, here, cfg):

@@ -154,11 +154,13 @@ def backlog(entry, monkeypatch):
 
 
 def test_falling_behind_is_told(cfg, backlog):
-    with cfg.watch(conflate=False) as watch:
+    ends = SimpleQueue()
+    with cfg.watch(conflate=False, on_end=ends.put) as watch:
         for number in range(0, backlog + 128, 128):
             with cfg.transaction() as t:
                 for key in range(128):
                     t.put(f"k{key}", number)
+        assert isinstance(ends.get(timeout=PATIENCE), coord.Compacted), "reading earlier would make room"
         take(watch, backlog)
         with pytest.raises(coord.Compacted):
             next(watch)

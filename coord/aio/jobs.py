@@ -95,6 +95,8 @@ async def _run(
     run = None if key is None else job.new_run(name, key, explicit)
     if run is None or await bridge.call(run.is_done):
         return job.report(run)
+    task = weakref.ref(this_task())
+    run.check_not_inside(task, job.timeout)
     lock = Lock(job.caller, run.lock_name)
     hold = await acquire(bridge, lock, True, job.timeout)
     if hold is None and not job.waits and (grace := await bridge.call(run.grace)):
@@ -102,7 +104,7 @@ async def _run(
     if hold is None:
         return job.report(run)
     try:
-        run.enter(hold)
+        run.enter(hold, task)
         result = await _execute(run, hold, function, arguments, keywords) if await bridge.call(run.begin) else None
     except GeneratorExit:
         # The task is being garbage-collected, because its event loop was closed without cancelling it.

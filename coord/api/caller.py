@@ -64,6 +64,8 @@ class Jobs:
         self.condition = threading.Condition()
         #: Ids of the threads that run them.
         self.threads: list[int] = []
+        #: For each run, the name of its lock, and the thread or task that executes its function.
+        self.executing: set[tuple[str, object]] = set()
         #: The coordinator is being stopped, so no other job begins.
         self.over = False
 

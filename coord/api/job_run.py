@@ -17,6 +17,7 @@ from coord.api.hold import Hold, end_of, give_up
 from coord.api.job_records import BUSY, DONE, FAILED, LOCK, RAN, timestamp
 from coord.api.lock import Lock
 from coord.errors import (
+    AlreadyHeld,
     ClosedError,
     Conflict,
     CoordError,
@@ -84,15 +85,24 @@ class Run:
         lock = Lock(self._caller, self.lock_name).describe()
         return 0.0 if lock.holders or lock.waiting or lock.delay else _READY_SECONDS
 
-    def enter(self, hold: Hold) -> None:
+    def check_not_inside(self, owner: object, timeout: float | None) -> None:
+        """Raise AlreadyHeld if the thread or task `owner` runs this job, and would wait forever for its lock."""
+        if timeout == -1 and (self.lock_name, owner) in self._caller.jobs.executing:
+            raise AlreadyHeld(
+                f"Job {self._period.name!r} was called from its own function, and would wait for itself. A job runs "
+                "one period at a time. Call it for the other period after this run."
+            )
+
+    def enter(self, hold: Hold, owner: object) -> None:
         """Take over `hold`, and make `stop` wait for this run. ClosedError if it is too late for that. Never blocks.
-        Call `finish` or `abandon` afterwards, even if this raises."""
-        self._hold, self._jobs = hold, self._caller.jobs
+        Call `finish` or `abandon` afterwards, even if this raises. owner: the thread or task of the function."""
+        self._hold, self._owner, self._jobs = hold, owner, self._caller.jobs
         with self._jobs.condition:
             if self._jobs.over:
                 raise ClosedError(f"Job {self._period.name!r} was not started, because the coordinator is stopping.")
             self._thread = threading.get_ident()
             self._jobs.threads.append(self._thread)
+            self._jobs.executing.add((self.lock_name, owner))
 
     def move_to(self, thread: int | None) -> None:
         """Record that the run now depends on `thread`, so that a `stop` on that thread does not wait for itself, and
@@ -101,6 +111,7 @@ class Run:
             if self._thread is None:
                 return
             self._jobs.threads.remove(self._thread)
+            self._jobs.executing.discard((self.lock_name, self._owner))
             self._thread = thread
             if thread is not None:
                 self._jobs.threads.append(thread)

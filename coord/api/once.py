@@ -131,6 +131,7 @@ def _run(
     run = None if key is None else job.new_run(name, key, explicit)
     if run is None or run.is_done():
         return job.report(run)
+    run.check_not_inside(threading.get_ident(), job.timeout)
     lock = Lock(job.caller, run.lock_name)
     hold = lock.acquire(timeout=job.timeout)
     if hold is None and not job.waits and (grace := run.grace()):
@@ -138,7 +139,7 @@ def _run(
     if hold is None:
         return job.report(run)
     try:
-        run.enter(hold)
+        run.enter(hold, threading.get_ident())
         result = function.call(arguments, keywords, key=run.key, hold=hold) if run.begin() else None
     except BaseException as error:
         run.finish(error)

@@ -78,6 +78,21 @@ def test_a_running_job_is_skipped_or_waited_for(here, other, name):
     assert (running.result(PATIENCE), waiter.result(PATIENCE)) == (True, "done")
 
 
+def test_a_job_that_calls_itself_does_not_deadlock(here, name):
+    @here.once(name, key="monday", on_busy="wait")
+    def job():
+        assert here.once(name, key="sunday")(lambda: None).run().outcome == "busy"
+        assert here.once(f"{name}-2", key="monday", on_busy="wait")(lambda: "another job")() == "another job"
+        with pytest.raises(coord.AlreadyHeld, match="would wait for itself"):
+            job(key="sunday")
+        return here.once(name, key="sunday", on_busy="wait", timeout=0.01)(lambda: None).run().outcome
+
+    def run_twice():
+        return job(), here.once(name, key="sunday", on_busy="wait")(lambda: "afterwards")()
+
+    assert in_thread(run_twice).result(PATIENCE) == ("busy", "afterwards")
+
+
 def test_a_failed_job_is_not_retried_during_its_retry_delay(here, other, name):
     with pytest.raises(ZeroDivisionError):
         here.once(name, key="monday", retry=1000)(lambda: 1 / 0)()

@@ -81,10 +81,11 @@ class Pump:
 
     def wake(self) -> None:
         """From any thread; never blocks."""
+        was_waiting = self in self._callbacks.busy
         self._callbacks.busy.add(self)
         if (loop := self._callbacks.event_loop) is not None:
             tell(loop, self._start)
-        else:
+        elif not was_waiting:
             _log.warning("The async function passed to %s waits for an event loop to use the coordinator.", self._what)
 
     def _start(self) -> None:

@@ -22,7 +22,7 @@ from coord.api import leadership as leaderships
 from coord.api.callables import Decorated
 from coord.api.hold import why_not_held
 from coord.api.leadership import Leader, Leadership
-from coord.errors import LeadershipLost, LockTimeout, NotHeld
+from coord.errors import ClosedError, LeadershipLost, LockTimeout, NotHeld
 from coord.system.callbacks import check_callable, check_result
 from coord.system.event_loops import Interruption, Landing, outcome_of
 from coord.system.threads import Cancellation
@@ -218,7 +218,10 @@ def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> Callab
         except asyncio.CancelledError:
             if leadership.stopping.is_set():
                 return None
-            raise
+        raise ClosedError(
+            f"The async function passed to {what} was cancelled while this process was the leader, probably because "
+            "its event loop ended. Start and stop the coordinator with `async with`."
+        )
 
     return hook
 

@@ -13,7 +13,10 @@ from coord.node import Node
 from coord.options import for_member
 from coord.runtime.client import ClientBackend
 from coord.runtime.host import attach_address
+from coord.system.logs import Log
 from coord.wire.client_messages import CLIENT_NAME_BYTES_MAX
+
+_log = Log("coord.host")
 
 
 @contextmanager
@@ -40,6 +43,12 @@ def in_memory(coordinator: Coordinator | aio.Coordinator) -> Iterator[Node]:
 @contextmanager
 def _redirected(handle: Coordinator, address: str) -> Iterator[None]:
     caller, backend = caller_of(handle), backend_of(handle)
+    if caller.loop is not None and caller.loop.running:
+        _log.warning(
+            "%r was already running in its real group. It is stopped now, and its watches have ended. To keep tests "
+            "away from that group, pass lazy=True and make no calls at import.",
+            handle,
+        )
     handle.stop()
     name, owner, starter = caller.name, caller.owner, caller.starter
     client = ClientBackend(handle, (address,), name=name[:CLIENT_NAME_BYTES_MAX].replace("~", "-"))

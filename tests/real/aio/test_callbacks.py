@@ -11,6 +11,8 @@ import pytest
 import coord
 import coord.aio
 from aio.support import lose_session, one, run, soon
+from coord.aio.callbacks import Callbacks, Pump
+from coord.system.logs import Log
 from node.group import PATIENCE, STEADY, until
 
 
@@ -325,3 +327,30 @@ def test_synchronous_update_rejects_coroutines(kind):
             update(fn)
         with pytest.raises(TypeError, match="instead of finishing"):
             update(lambda value: fn(value))
+
+
+def test_a_hook_that_ends_with_its_event_loop_logs_the_remedy(caplog):
+    with coord.Node(options=STEADY, registry=None) as node:
+        here = coord.aio.Coordinator(node)
+
+        async def main():
+            leading = asyncio.Event()
+
+            @here.on_leader
+            async def lead(leadership):
+                leading.set()
+                await asyncio.Event().wait()
+
+            await leading.wait()
+
+        run(main())
+        until(lambda: "event loop ended" in caplog.text, "the error")
+
+
+def test_a_callback_without_an_event_loop_warns_once(caplog):
+    pump = Pump(Callbacks(), lambda: None, "watch")
+    for _ in range(3):
+        pump.wake()
+    Log("coord.host").warning("last")
+    until(lambda: "last" in caplog.messages, "all records")
+    assert caplog.text.count("waits for an event loop") == 1

@@ -12,6 +12,7 @@ import coord
 import coord.aio
 from checkout import search_path
 from coord.testing import in_memory
+from node.group import until
 from pages import blocks, read
 
 TIMEOUT = 60.0
@@ -59,13 +60,14 @@ def test_hooks_run_in_each_block_and_decisions_are_not_remembered(tmp_path):
     assert not (tmp_path / "data").exists()
 
 
-def test_the_real_group_is_unchanged_and_usable_afterwards(tmp_path):
+def test_the_real_group_is_unchanged_and_usable_afterwards(tmp_path, caplog):
     here = HANDLES["open"](tmp_path / "data")
     job = here.once("daily", key="today")(lambda: "ran")
     here.config["k"] = "real"
     with in_memory(here):
         here.config["k"] = "test"
         assert job() == "ran"
+    until(lambda: "already running in its real group" in caplog.text, "the warning")
     with here:
         assert here.config["k"] == "real"
         assert job() == "ran"

@@ -194,10 +194,13 @@ def lose_session(forker):
     def lose(coordinator):
         loop = deployments.loop_of(coordinator)
         until(lambda: loop.engine.own.is_open, "a session")
-        lease = loop.engine.lease
+        # On the loop's thread, so that the callbacks that the test has just registered are in place.
+        lease = loop.call(lambda: loop.engine.lease, PATIENCE)
         forker.expire(lease.session)
         loop.post(loop.engine.own.renew_now)
-        until(lambda: lease.ended, "the end of the session")
+        # A refused renewal ends the lease earlier, but until now a write would still be sent in the old session.
+        until(lambda: loop.engine.lease is not lease, "the end of the session")
+        loop.call(lambda: None, PATIENCE)
 
     return lose
 

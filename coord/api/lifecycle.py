@@ -76,8 +76,8 @@ class Lifecycle:
             if self._stopped and not self._starting:
                 if not self._stop_ended.wait_for(lambda: not self._stops, deadline - clock()):
                     raise self._busy("stopping", timeout)
-                self._renew(forked=False)
-            if self._caller.loop is None and not self._starting:
+                self._begin(timeout, again=True)
+            elif self._caller.loop is None and not self._starting:
                 self._begin(timeout)
         finally:
             lock.release()
@@ -111,13 +111,16 @@ class Lifecycle:
             self._stops.pop()
             self._stop_ended.ring()
 
-    def _begin(self, timeout: float) -> None:
+    def _begin(self, timeout: float, *, again: bool = False) -> None:
         """Start a run. If that fails, return to the previous state, with the registrations still waiting."""
         caller = self._caller
         waited, was_stopped = caller.waits, self._stopped
         self._starting = caller.waits = True
         self._stopped = False
         try:
+            # Only now: a concurrent `stop` must leave its work to this thread, or it would end parts of the new run.
+            if again:
+                self._renew(forked=False)
             self._runs.begin_run(timeout)
         except BaseException:
             if caller.waits:

@@ -13,6 +13,7 @@ import pytest
 import coord
 from coord.api.lock import ELECTION
 from coord.runtime.client import ClientBackend
+from coord.runtime.shared import SharedBackend
 from node.group import PATIENCE, until
 from opening.conftest import SMALL, Opener
 
@@ -190,6 +191,23 @@ def test_start_waits_for_a_stop_in_progress(opened: Opener) -> None:
         stopping.result(PATIENCE)
         starting.result(PATIENCE)
     assert terms.get(timeout=PATIENCE).held()
+
+
+def test_a_stop_at_the_beginning_of_a_restart_is_not_lost(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
+    here, forget_run = opened(), SharedBackend.forget_run
+    here.stop()
+
+    def interrupted(backend: SharedBackend, forked: bool) -> None:
+        here.stop()  # as from a signal handler or another thread
+        forget_run(backend, forked)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(SharedBackend, "forget_run", interrupted)
+        with pytest.raises(coord.ClosedError):
+            here.start()
+    with pytest.raises(coord.ClosedError):
+        here.config["k"] = 1
+    here.start().config["k"] = 1
 
 
 def test_a_node_in_a_process_of_its_own_runs_only_once(directory: Path) -> None:

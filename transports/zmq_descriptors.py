@@ -1,8 +1,8 @@
 """Tracks the eventfd and epoll descriptors inside libzmq, so that a forked child can close them.
 
 libzmq cannot be called in a child, and reports only the descriptor of each socket. The descriptors of a context are
-identified by their numbers: the kernel always assigns the lowest free one. If another thread opens a file at the same
-moment, or the system is not Linux, they stay open in children. They hold no lock, port or connection.
+identified by their kinds and numbers: the kernel always assigns the lowest free one. If another thread opens a file at
+the same moment, or the system is not Linux, they stay open in children. They hold no lock, port or connection.
 """
 
 from __future__ import annotations
@@ -16,8 +16,9 @@ import zmq
 
 from coord.system import forks
 
-#: Descriptors that libzmq opens for a new context, and with its first socket: two for each thread, and the socket's.
-_FOR_CONTEXT, _FOR_FIRST_SOCKET = 1, 5
+_EVENTFD, _EPOLL = "anon_inode:[eventfd]", "anon_inode:[eventpoll]"
+#: What libzmq opens, in order: for a context or a monitor; and for the two threads that start with the first socket.
+_MAILBOX, _THREADS = (_EVENTFD,), (_EVENTFD, _EPOLL) * 2
 
 
 class _TrackedSocket(zmq.Socket[bytes]):
@@ -31,7 +32,7 @@ class _TrackedSocket(zmq.Socket[bytes]):
         opened: set[int] = set()
         with forks.postponed():
             self.context.descriptors -= self._of_monitor
-            with _recording(opened, 0 if addr is None else 1):
+            with _recording(opened, () if addr is None else _MAILBOX):
                 super().monitor(addr, events)
             self._of_monitor = frozenset(opened)
             self.context.descriptors |= opened
@@ -52,13 +53,13 @@ class TrackedContext(zmq.Context[zmq.Socket[bytes]]):
 
     def __init__(self) -> None:
         descriptors: set[int] = set()
-        with _recording(descriptors, _FOR_CONTEXT):
+        with _recording(descriptors, _MAILBOX):
             super().__init__(io_threads=1)
             self.descriptors = descriptors
             forks.mind(self)
 
     def socket(self, socket_type: int, socket_class: Any = _TrackedSocket, **options: Any) -> zmq.Socket[bytes]:
-        with _recording(self.descriptors, 0 if self._has_threads else _FOR_FIRST_SOCKET):
+        with _recording(self.descriptors, () if self._has_threads else _THREADS + _MAILBOX):
             made = super().socket(socket_type, socket_class, **options)
             self._has_threads = True
             made.descriptor = descriptor = made.fileno()
@@ -71,18 +72,31 @@ class TrackedContext(zmq.Context[zmq.Socket[bytes]]):
 
     def _let_go_in_child(self) -> None:
         while self.descriptors:
-            if _is_anonymous(descriptor := self.descriptors.pop()):
+            if _kind(descriptor := self.descriptors.pop()) in (_EVENTFD, _EPOLL):
                 os.close(descriptor)
 
 
 @contextmanager
-def _recording(descriptors: set[int], count: int) -> Iterator[None]:
-    """Add the `count` descriptors that the block opens to `descriptors`, unless it is uncertain which they are."""
+def _recording(descriptors: set[int], kinds: tuple[str, ...]) -> Iterator[None]:
+    """Add the descriptors of these `kinds` that the block opens to `descriptors`, unless they are in doubt."""
     with forks.postponed():
-        free = _lowest_free(count + 1) if count else []
+        free = _lowest_free(len(kinds) + 1) if kinds else []
         yield
-        if free and _lowest_free(1) == free[-1:] and all(map(_is_anonymous, free[:-1])):
+        if free and _lowest_free(1) == free[-1:] and _are_of_libzmq(free[:-1], kinds):
             descriptors.update(free[:-1])
+
+
+def _are_of_libzmq(numbers: list[int], kinds: tuple[str, ...]) -> bool:
+    """The predicted numbers are also all taken if another thread has closed one event loop and opened another."""
+    return tuple(map(_kind, numbers)) == kinds and all(
+        _watches(numbers[place], numbers[place - 1]) for place, kind in enumerate(kinds) if kind == _EPOLL
+    )
+
+
+def _watches(epoll: int, descriptor: int) -> bool:
+    with suppress(OSError), open(f"/proc/self/fdinfo/{epoll}", "rb") as file:
+        return any(line.split()[:2] == [b"tfd:", b"%d" % descriptor] for line in file)
+    return False
 
 
 def _lowest_free(count: int) -> list[int]:
@@ -96,8 +110,8 @@ def _lowest_free(count: int) -> list[int]:
     return []
 
 
-def _is_anonymous(descriptor: int) -> bool:
+def _kind(descriptor: int) -> str:
     try:
-        return os.readlink(f"/proc/self/fd/{descriptor}") in ("anon_inode:[eventfd]", "anon_inode:[eventpoll]")
+        return os.readlink(f"/proc/self/fd/{descriptor}")
     except OSError:
-        return False
+        return ""

@@ -8,6 +8,8 @@ from __future__ import annotations
 import os
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Protocol
 
 from coord.api.caller import Caller
@@ -63,32 +65,35 @@ class Lifecycle:
         #: The lock for starts, which its first user creates: gevent may patch `threading` after a fork.
         self._locks: dict[str, threading.RLock] = {}
 
-    def _lock(self) -> threading.RLock:
-        return self._locks.setdefault("start", threading.RLock())
+    @contextmanager
+    def _only_starter(self, timeout: float) -> Iterator[float]:
+        """Wait for starts on other threads, and keep new ones out. Yields the deadline that `timeout` sets."""
+        deadline, lock = clock() + timeout, self._locks.setdefault("start", threading.RLock())
+        if not lock.acquire(timeout=min(max(0.0, timeout), threading.TIMEOUT_MAX)):
+            raise self._busy("starting", timeout)
+        try:
+            yield deadline
+        finally:
+            lock.release()
 
     def start(self, timeout: float) -> None:
         """Start or restart the coordinator, unless it is running."""
         forks.catch_up()
-        deadline, lock = clock() + timeout, self._lock()
-        if not lock.acquire(timeout=min(max(0.0, timeout), threading.TIMEOUT_MAX)):
-            raise self._busy("starting", timeout)
-        try:
+        with self._only_starter(timeout) as deadline:
             if self._stopped and not self._starting:
                 if not self._stop_ended.wait_for(lambda: not self._stops, deadline - clock()):
                     raise self._busy("stopping", timeout)
-                self._begin(timeout, again=True)
+                self._begin(deadline, again=True)
             elif self._caller.loop is None and not self._starting:
-                self._begin(timeout)
-        finally:
-            lock.release()
+                self._begin(deadline)
         self._caller.running_loop().check()
 
     def start_if_waiting(self) -> None:
         caller = self._caller
         if caller.waits:
-            with self._lock():
+            with self._only_starter(_START_SECONDS) as deadline:
                 if caller.waits and not self._starting and not self._stopped:
-                    self._begin(_START_SECONDS)
+                    self._begin(deadline)
         if self._stopped and caller.loop is None:
             raise ClosedError(f"{caller.name!r} has been stopped. Call start(), or use it in a with statement.")
 
@@ -111,7 +116,7 @@ class Lifecycle:
             self._stops.pop()
             self._stop_ended.ring()
 
-    def _begin(self, timeout: float, *, again: bool = False) -> None:
+    def _begin(self, deadline: float, *, again: bool = False) -> None:
         """Start a run. If that fails, return to the previous state, with the registrations still waiting."""
         caller = self._caller
         waited, was_stopped = caller.waits, self._stopped
@@ -121,7 +126,7 @@ class Lifecycle:
             # Only now: a concurrent `stop` must leave its work to this thread, or it would end parts of the new run.
             if again:
                 self._renew(forked=False)
-            self._runs.begin_run(timeout)
+            self._runs.begin_run(round(max(0.0, deadline - clock()), 2))  # rounded for error messages
         except BaseException:
             if caller.waits:
                 caller.loop, caller.waits = None, waited
@@ -138,7 +143,7 @@ class Lifecycle:
         self._caller.renew(forked)
 
     def _busy(self, what: str, timeout: float) -> Unavailable:
-        return Unavailable(f"Another call is still {what} {self._caller.name!r} after {timeout:g} s. Retry start().")
+        return Unavailable(f"Another call is still {what} {self._caller.name!r} after {timeout:g} s. Retry later.")
 
     # -- in a forked child
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 import threading
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from queue import Queue
@@ -11,6 +12,7 @@ from queue import Queue
 import pytest
 
 import coord
+from coord.api import lifecycle
 from coord.api.lock import ELECTION
 from coord.runtime.client import ClientBackend
 from coord.runtime.shared import SharedBackend
@@ -208,6 +210,42 @@ def test_a_stop_at_the_beginning_of_a_restart_is_not_lost(opened: Opener, monkey
     with pytest.raises(coord.ClosedError):
         here.config["k"] = 1
     here.start().config["k"] = 1
+
+
+def test_a_first_use_waits_for_another_start_only_until_its_timeout(
+    opened: Opener, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    here, begin_run = opened(lazy=True), SharedBackend.begin_run
+    starting, finish = threading.Event(), threading.Event()
+
+    def slow(backend: SharedBackend, timeout: float) -> None:
+        starting.set()
+        finish.wait(PATIENCE)
+        begin_run(backend, timeout)
+
+    monkeypatch.setattr(SharedBackend, "begin_run", slow)
+    monkeypatch.setattr(lifecycle, "_START_SECONDS", 0.01)
+    with ThreadPoolExecutor(1) as threads:
+        started = threads.submit(here.start, 2 * PATIENCE)
+        assert starting.wait(PATIENCE)
+        with pytest.raises(coord.Unavailable, match="still starting"):
+            here.config.get("k")
+        finish.set()
+        started.result(PATIENCE)
+
+
+@pytest.mark.parametrize("call", [lambda here: here.start(30.0), lambda here: here.config.get("k")])
+def test_the_wait_for_another_start_counts_toward_the_timeout(
+    opened: Opener, monkeypatch: pytest.MonkeyPatch, call: Callable[[coord.Client], object]
+) -> None:
+    def fail(backend: SharedBackend, timeout: float) -> None:
+        raise coord.Unavailable(f"{timeout:g} s were left")
+
+    here, times = opened(lazy=True), [0.0]
+    monkeypatch.setattr(lifecycle, "clock", lambda: times.pop() if times else 20.0)
+    monkeypatch.setattr(SharedBackend, "begin_run", fail)
+    with pytest.raises(coord.Unavailable, match="10 s were left"):
+        call(here)
 
 
 def test_a_node_in_a_process_of_its_own_runs_only_once(directory: Path) -> None:

@@ -49,6 +49,8 @@ class Decorated:
         self._shown = Signature([one for one in declared.parameters.values() if one.name not in self._injected])
         # Another decorator may supply or consume arguments, and still show the signature of the function that it wraps.
         self._signature_is_exact = not any(hasattr(one, "__wrapped__") for one in (self._fn, implementation(self._fn)))
+        if not self._signature_is_exact and _takes_other_positions(self._fn, declared):
+            self._injected = dict.fromkeys(self._injected)
         #: The parameters to pass to the name function by keyword; None if it takes the same arguments as the call.
         self._name_parameters: list[str] | None = None
         if callable(name):
@@ -176,14 +178,14 @@ def _bind_job(job: Callable[..., Any], target: object) -> MethodType:
     return MethodType(bound, target)
 
 
-def _signature(fn: Callable[..., Any]) -> Signature:
+def _signature(fn: Callable[..., Any], *, follow_wrapped: bool = True) -> Signature:
     """Return the signature of `fn`. Annotations are not evaluated: only type checkers may import their names."""
     try:
         if sys.version_info >= (3, 14):
             from annotationlib import Format
 
-            return signature(fn, annotation_format=Format.STRING)
-        return signature(fn)
+            return signature(fn, follow_wrapped=follow_wrapped, annotation_format=Format.STRING)
+        return signature(fn, follow_wrapped=follow_wrapped)
     except ValueError:
         # Some built-in functions have no signature.
         return signature(lambda *arguments, **keywords: None)
@@ -202,6 +204,14 @@ def _injection_points(declared: Signature, names: Sequence[str], label: str) -> 
         followed = any(later.kind in _POSITIONAL and later.name not in names for later in parameters[position:])
         points[parameter.name] = position if followed else None
     return points
+
+
+def _takes_other_positions(wrapper: Callable[..., Any], declared: Signature) -> bool:
+    """Return whether another decorator's `wrapper` takes a positional argument that the function does not declare. The
+    declared positions then do not apply to a call."""
+    own = _signature(wrapper, follow_wrapped=False).parameters.values()
+    kinds = Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD
+    return any(one.kind in kinds and one.name not in declared.parameters for one in own)
 
 
 def _warn_of_template(name: str, declared: Signature, decorator: str) -> None:

@@ -80,6 +80,13 @@ def test_an_inner_decorator_may_supply_arguments() -> None:
     assert decorator()(functools.wraps(work)(lambda *rest, **named: work("db", *rest, **named)))(1) == ("db", 1, "H")
 
 
+def test_an_inner_decorator_may_consume_arguments() -> None:
+    def work(hold: str, verbose: bool = False) -> Any:
+        return hold, verbose
+
+    assert decorator()(functools.wraps(work)(lambda event, *rest, **named: work(*rest, **named)))("e") == ("H", False)
+
+
 class Billing:
     @decorator()
     def method(self, hold: str, a: int) -> Any:

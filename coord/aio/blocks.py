@@ -26,7 +26,10 @@ class Block:
     def __init__(self, handle: object, hold: Hold, caller: FrameType) -> None:
         """caller: the frame that awaited `__aenter__`."""
         self.handle, self.hold, self.interruption = handle, hold, Interruption(hold.lost)
-        self._owner = _owner(caller)
+        owner = _owner(caller)
+        self._owner = id(owner)
+        #: Keeps the id from being reused: `pop_all` moves the block to another stack, and the first one is discarded.
+        self._manager = None if owner is caller else owner
         in_generator = bool(caller.f_code.co_flags & CO_ASYNC_GENERATOR)
         #: Another task may end the block.
         self._is_movable = in_generator or caller.f_code.co_name in _DELEGATING
@@ -37,7 +40,7 @@ class Block:
         """Return whether `caller`, which awaited `__aexit__`, belongs to the statement that entered the block."""
         # If `__aenter__` was called by hand, its caller has returned, and a frame of another task may reuse the id.
         is_possible = self._is_movable or self.interruption.is_current() or self.interruption.loop.is_closed()
-        return is_possible and _owner(caller) == self._owner
+        return is_possible and id(_owner(caller)) == self._owner
 
     def encloses_caller(self) -> bool:
         """Return whether the running code is inside the block, so that the block cannot end while that code waits."""
@@ -73,9 +76,9 @@ def ending(blocks: list[Block], caller: FrameType) -> Block | None:
     return next((block for block in reversed(candidates) if block.interruption.is_current()), None)
 
 
-def _owner(caller: FrameType) -> int:
-    """Identify the `async with` statement by its frame, or the context manager that delegates to ours."""
-    return id(caller.f_locals.get("self", caller) if caller.f_code.co_name in _DELEGATING else caller)
+def _owner(caller: FrameType) -> object:
+    """Return the frame of the `async with` statement, or the context manager that delegates to ours."""
+    return caller.f_locals.get("self", caller) if caller.f_code.co_name in _DELEGATING else caller
 
 
 def _module(frame: FrameType | None) -> str | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import weakref
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
@@ -51,6 +52,38 @@ def test_block_that_another_task_ends_releases_its_own_hold(enter):
             for ended, (_, leave) in enumerate(blocks, 1):
                 await in_new_task(leave())
                 assert [hold.held() for hold, _ in blocks] == [False] * ended + [True] * (3 - ended)
+
+    run(main())
+
+
+def test_block_that_moved_to_another_stack_releases_its_own_hold(monkeypatch):
+    # Like the allocator, but deterministic: a new object gets the id of one that no longer exists.
+    slots_in_use: list[weakref.ref] = []
+
+    def reused_id(target):
+        if not isinstance(target, AsyncExitStack):
+            return id(target)
+        for wanted in (target, None):
+            for number, slot in enumerate(slots_in_use):
+                if slot() is wanted:
+                    slots_in_use[number] = weakref.ref(target)
+                    return number
+        slots_in_use.append(weakref.ref(target))
+        return len(slots_in_use) - 1
+
+    monkeypatch.setattr("coord.aio.blocks.id", reused_id, raising=False)
+
+    async def main():
+        async with one() as here:
+            slots, first = here.lock("slots", permits=2), AsyncExitStack()
+            theirs = await in_new_task(first.enter_async_context(slots))
+            second = AsyncExitStack()
+            mine = await second.enter_async_context(slots)
+            first = first.pop_all()
+            gc.collect()
+            await second.pop_all().aclose()
+            assert (theirs.held(), mine.held()) == (True, False)
+            await first.aclose()
 
     run(main())
 

@@ -24,7 +24,7 @@ from coord.api.hold import why_not_held
 from coord.api.leadership import Leader, Leadership
 from coord.errors import ClosedError, LeadershipLost, LockTimeout, NotHeld
 from coord.system.callbacks import check_callable, check_result
-from coord.system.event_loops import Interruption, Landing, outcome_of
+from coord.system.event_loops import Interruption, TaskWaiter, outcome_of
 from coord.system.threads import Cancellation
 
 T = TypeVar("T")
@@ -168,16 +168,20 @@ class Lead:
 
     async def __aenter__(self) -> Leadership:
         await self._bridge.running_loop()
-        elected, campaign = Landing[Leadership](), Cancellation()
+        elected, campaign = TaskWaiter(), Cancellation()
         self._left = threading.Event()
         self._served = spawn(partial(self._serve, campaign, elected, self._left))
         try:
-            leadership = await elected.future
-        except asyncio.CancelledError:
+            await elected.wait(float("inf"))
+        except BaseException as error:
             self._left.set()
             campaign.cancel()
-            await wound_up(self._served)
+            if not isinstance(error, GeneratorExit):  # a coroutine that is being garbage-collected cannot await
+                await wound_up(self._served)
             raise
+        leadership: Leadership | Exception = elected.answer
+        if isinstance(leadership, Exception):
+            raise leadership
         self._interruption, self._was_elected = Interruption(leadership.stopping), True
         return leadership
 
@@ -197,12 +201,12 @@ class Lead:
         if interrupted:
             raise LeadershipLost(f"election {self._election.name!r} was resigned while its work ran")
 
-    def _serve(self, campaign: Cancellation, elected: Landing[Leadership], left: threading.Event) -> None:
+    def _serve(self, campaign: Cancellation, elected: TaskWaiter, left: threading.Event) -> None:
         with ExitStack() as stack:
             try:
-                elected.set_result(campaign.run(partial(stack.enter_context, self._election.lead(self._timeout))))
+                elected.done(campaign.run(partial(stack.enter_context, self._election.lead(self._timeout))))
             except Exception as error:
-                elected.set_exception(error)
+                elected.done(error)
             else:
                 left.wait()
 

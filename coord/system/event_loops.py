@@ -38,27 +38,42 @@ class Landing(Generic[T]):
 
 
 class TaskWaiter:
-    """Like `coord.system.threads.Waiter`, for a task."""
+    """Like `coord.system.threads.Waiter`, for a task.
+
+    Only the event loop keeps the waiting task alive. If the loop is closed without cancelling the task, the garbage
+    collector ends the wait, and the task withdraws its request.
+    """
 
     def __init__(self) -> None:
         self.answer: Any = None
-        self._landing = Landing[bool]()
+        self._loop = asyncio.get_running_loop()
+        self._answered = False
+        self._future: Callable[[], asyncio.Future[bool] | None] = lambda: None
 
     def done(self, answer: Any) -> None:
         self.answer = answer
-        self._landing.set_result(True)
+        tell(self._loop, self._wake)
 
     async def wait(self, seconds: float) -> bool:
         """Return False if there is no answer within `seconds`."""
-        future = self._landing.future
-        if seconds == float("inf"):
-            return await future
+        if self._answered:
+            return True
+        future: asyncio.Future[bool] = self._loop.create_future()
+        self._future = weakref.ref(future)
         # Cheaper than `asyncio.wait`, and each write comes here.
-        timer = future.get_loop().call_later(seconds, self._landing.set_result, False)
+        timer = self._loop.call_later(min(seconds, _NEVER_SECONDS), self._settle, future)
         try:
             return await future
         finally:
             timer.cancel()
+
+    def _wake(self) -> None:
+        self._answered = True
+        self._settle(self._future())
+
+    def _settle(self, future: asyncio.Future[bool] | None) -> None:
+        if future is not None and not future.done():
+            future.set_result(self._answered)
 
 
 def outcome_of(work: Future[T]) -> asyncio.Future[T]:

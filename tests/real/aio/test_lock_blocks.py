@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
@@ -12,6 +13,7 @@ import pytest
 import coord
 import coord.aio
 from aio.support import lose_session, one, run, soon
+from coord.api.lock import ELECTION
 from node.group import STEADY, until
 
 
@@ -219,3 +221,33 @@ def test_end_of_the_event_loop_releases_the_lock(form, cancels):
             loop.close()
             gc.collect()
         until(lambda: not is_held())
+
+
+@pytest.mark.parametrize("form", ["lock", "lead"])
+def test_task_that_waits_when_its_event_loop_is_closed_withdraws(form):
+    def block(coordinator):
+        return coordinator.lock("l") if form == "lock" else coordinator.election("l").lead()
+
+    def requests():
+        facts = node._caller.view.lock("l" if form == "lock" else ELECTION + "l")
+        return len(facts.holders) + len(facts.queue)
+
+    async def wait():
+        async with block(coord.aio.Coordinator(node)):
+            pass
+
+    async def main():
+        task = weakref.ref(asyncio.create_task(wait()))
+        await soon(lambda: requests() == 2)
+        gc.collect()
+        assert task() is not None, "an open event loop keeps the task"
+        return task
+
+    with coord.Node(options=STEADY, registry=None) as node:
+        with block(node), ThreadPoolExecutor(1) as pool:
+            loop = asyncio.new_event_loop()
+            task = pool.submit(loop.run_until_complete, main()).result()
+            loop.close()
+            gc.collect()
+            assert task() is None
+        until(lambda: not requests())

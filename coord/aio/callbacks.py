@@ -21,6 +21,7 @@ from coord.errors import ClosedError
 from coord.system.callbacks import check_callable, check_ignored, is_async
 from coord.system.event_loops import running_event_loop, tell, this_task, when_set
 from coord.system.logs import Log
+from coord.system.threads import waiting_for_task
 
 _log = Log("coord.host")
 
@@ -160,16 +161,17 @@ def block_on(
         task.add_done_callback(inbox.put)
 
     if loop is not None and loop is not running_event_loop():
-        tell(loop, partial(start, loop))
-        while not loop.is_closed() or not inbox.empty():
-            try:
-                item = inbox.get(timeout=_CHECK_SECONDS)
-            except queue.Empty:
-                continue
-            if isinstance(item, asyncio.Task):
-                _discard(result)
-                return item.result()
-            item()
+        with waiting_for_task(lambda: running_event_loop() is loop):
+            tell(loop, partial(start, loop))
+            while not loop.is_closed() or not inbox.empty():
+                try:
+                    item = inbox.get(timeout=_CHECK_SECONDS)
+                except queue.Empty:
+                    continue
+                if isinstance(item, asyncio.Task):
+                    _discard(result)
+                    return item.result()
+                item()
     _discard(result)
     raise ClosedError(
         f"The async function passed to {what} could not run to its end, because the coordinator has no event loop. "

@@ -24,8 +24,8 @@ from coord.api.hold import why_not_held
 from coord.api.leadership import Leader, Leadership
 from coord.errors import ClosedError, LeadershipLost, LockTimeout, NotHeld
 from coord.system.callbacks import check_callable, check_result
-from coord.system.event_loops import Interruption, TaskWaiter, outcome_of
-from coord.system.threads import Cancellation
+from coord.system.event_loops import Interruption, TaskWaiter, outcome_of, running_event_loop
+from coord.system.threads import Cancellation, waiting_for_task
 
 T = TypeVar("T")
 Hook = TypeVar("Hook", bound=Callable[..., object])
@@ -170,7 +170,7 @@ class Lead:
         await self._bridge.running_loop()
         elected, campaign = TaskWaiter(), Cancellation()
         self._left = threading.Event()
-        self._served = spawn(partial(self._serve, campaign, elected, self._left))
+        self._served = spawn(partial(self._serve, campaign, elected, self._left, asyncio.get_running_loop()))
         try:
             await elected.wait(float("inf"))
         except BaseException as error:
@@ -201,8 +201,10 @@ class Lead:
         if interrupted:
             raise LeadershipLost(f"election {self._election.name!r} was resigned while its work ran")
 
-    def _serve(self, campaign: Cancellation, elected: TaskWaiter, left: threading.Event) -> None:
-        with ExitStack() as stack:
+    def _serve(
+        self, campaign: Cancellation, elected: TaskWaiter, left: threading.Event, loop: asyncio.AbstractEventLoop
+    ) -> None:
+        with waiting_for_task(lambda: running_event_loop() is loop), ExitStack() as stack:
             try:
                 elected.done(campaign.run(partial(stack.enter_context, self._election.lead(self._timeout))))
             except Exception as error:

@@ -30,7 +30,7 @@ from coord.engine.lock_requests import GRANTED, WAITING
 from coord.errors import CoordError, Moved, Unavailable
 from coord.system import forks, logs
 from coord.system.callbacks import check_ignored
-from coord.system.threads import BRIEFLY
+from coord.system.threads import BRIEFLY, needs_caller
 
 if TYPE_CHECKING:
     from coord.engine.lease import Lease
@@ -200,7 +200,9 @@ class Candidate:
     def _is_called_by_work(self, term: Term) -> bool:
         """Return whether the caller would wait for itself if it waited for the work of `term`."""
         body = term.body
-        return threading.get_ident() in self._working or (body is not None and body.needs_this_thread())
+        if body is not None and (body.needs_this_thread() or needs_caller(body.thread.ident)):
+            return True
+        return any(thread == threading.get_ident() or needs_caller(thread) for thread in self._working[:])
 
     def _say_stuck(self, term: Term, what: str, member: str) -> None:
         frames, body = sys._current_frames(), term.body

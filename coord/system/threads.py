@@ -95,6 +95,28 @@ def is_awaited() -> bool:
     return process is not None and process == os.getpid()
 
 
+#: The threads that wait for a task of asyncio, each with a function that returns whether it is called on that task's
+#: event loop.
+_task_waits: dict[int, Callable[[], bool]] = {}
+
+
+@contextmanager
+def waiting_for_task(is_on_its_loop: Callable[[], bool]) -> Iterator[None]:
+    """Mark this thread as one that cannot continue while an event loop is blocked."""
+    number = threading.get_ident()
+    _task_waits[number] = is_on_its_loop
+    try:
+        yield
+    finally:
+        _task_waits.pop(number, None)
+
+
+def needs_caller(thread: int | None) -> bool:
+    """Return whether `thread` waits for a task of the event loop that is running the caller."""
+    is_on_its_loop = _task_waits.get(thread or 0)
+    return is_on_its_loop is not None and is_on_its_loop()
+
+
 def wait_for(waits: Waits, predicate: Callable[[], bool], seconds: float | None) -> object:
     """Wait until it is true; but on a thread that others wait for, only look. See also `Cancellation`."""
     if is_awaited():

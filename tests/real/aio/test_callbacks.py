@@ -162,6 +162,27 @@ def test_leader_hook_is_cancelled_at_resignation_and_keeps_the_lock_until_it_end
     run(main())
 
 
+@pytest.mark.parametrize("form", ["lead", "on_elected"])
+def test_release_of_a_leadership_by_its_async_work_does_not_wait_for_that_work(form, caplog):
+    async def work(leadership):
+        leadership.release()
+        await asyncio.Event().wait()
+
+    async def main():
+        async with one() as here:
+            election, ended = here.election("e", stop_timeout=PATIENCE), asyncio.Queue()
+            election.on_revoked(lambda leadership, reason: ended.put(reason))
+            if form == "lead":
+                assert await election.run(work) is None
+            else:
+                election.on_elected(work)
+                election.volunteer()
+            assert await ended.get() == "resigned"
+
+    run(main())
+    assert "after it was to stop" not in caplog.text
+
+
 def test_hook_that_closes_its_election_does_not_wait_for_itself():
     async def main():
         async with one() as here:

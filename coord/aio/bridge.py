@@ -73,6 +73,11 @@ class Bridge:
         finally:
             work.cancel()
 
+    async def query(self, function: Callable[..., T], /, *arguments: Any) -> T:
+        """Like `call`, for a call to the group that takes no timeout. Raises Unavailable if no thread becomes free
+        within `default_timeout`, so that the queue cannot grow without limit while the group is unreachable."""
+        return await self.request(lambda timeout: function(*arguments), None)
+
     async def request(self, function: Callable[..., T], timeout: float | None, pool: str = _CALLS) -> T:
         """Like `call`, for `function(timeout=timeout)`. The wait for a free thread counts towards the timeout."""
         seconds, began = self.caller.default_timeout if timeout is None else timeout, clock()

@@ -23,11 +23,11 @@ class Cluster:
 
     async def members(self) -> list[Member]:
         """Return all members, sorted by name."""
-        return await self._bridge.call(self.sync.members)
+        return await self._bridge.query(self.sync.members)
 
     async def leader(self) -> str | None:
         """Return the leader's name, or None if no leader is known."""
-        return await self._bridge.call(self.sync.leader)
+        return await self._bridge.query(self.sync.leader)
 
     async def add(self, name: str, address: str, *, learner: bool = False, timeout: float | None = None) -> None:
         """Add a member, which the others dial at `address`."""

@@ -91,11 +91,11 @@ class ConfigMap:
 
     async def snapshot(self) -> Mapping[str, Any]:
         """Return an immutable copy of the whole map at one revision."""
-        return await self._bridge.call(self.sync.snapshot)
+        return await self._bridge.query(self.sync.snapshot)
 
     async def revision(self) -> int:
         """Return the revision of the newest change that plain reads include."""
-        return await self._bridge.call(lambda: self.sync.revision)
+        return await self._bridge.query(lambda: self.sync.revision)
 
     def age(self) -> float:
         """Return an upper bound on the staleness of plain reads, in seconds. Infinite before a lazy start."""
@@ -145,15 +145,15 @@ class ConfigMap:
 
     async def pop(self, key: str, *default: Any) -> Any:
         """Delete `key` and return its value. If it does not exist, return `default` or raise KeyError."""
-        return await self._bridge.call(self.sync.pop, key, *default)
+        return await self._bridge.query(self.sync.pop, key, *default)
 
     async def popitem(self) -> tuple[str, Any]:
         """Delete the first key, and return it with its value. Raises KeyError if the map is empty."""
-        return await self._bridge.call(self.sync.popitem)
+        return await self._bridge.query(self.sync.popitem)
 
     async def setdefault(self, key: str, default: Any = None) -> Any:
         """Return the value of `key`. If it does not exist, set it to `default` first."""
-        return await self._bridge.call(self.sync.setdefault, key, default)
+        return await self._bridge.query(self.sync.setdefault, key, default)
 
     def clear(self) -> None:
         """Always raise TypeError, because it would delete the configuration of all processes."""

@@ -141,7 +141,7 @@ class Coordinator:
 
     async def status(self) -> Status:
         """Return the state of this coordinator and its group."""
-        return await self._bridge.call(self.sync.status)
+        return await self._bridge.query(self.sync.status)
 
     async def members(self) -> list[Member]:
         """Short for `cluster.members`."""

@@ -116,7 +116,7 @@ class Election:
 
     async def leader(self) -> Leader | None:
         """Return the current leader, or None."""
-        return await self._bridge.call(self.sync.leader)
+        return await self._bridge.query(self.sync.leader)
 
     def observe(self, callback: Callable[[Leader | None], object] | None = None) -> Observation:
         """Report the current `Leader` or None, and then each change: to `async for`, or to `callback`."""
@@ -244,7 +244,7 @@ def leader_only(
 
         async def call(*arguments: Any, **keywords: Any) -> Any:
             function.prepare(arguments, keywords)
-            leadership: Leadership | None = await bridge.call(find)
+            leadership: Leadership | None = await bridge.query(find)
             if leadership is None:
                 if otherwise == "raise":
                     raise NotHeld(f"{bridge.sync.name!r} does not lead {name!r}, so {function.label} was not called")

@@ -93,19 +93,19 @@ async def _run(
     if key is None:
         key = await _current_key(bridge, job.key) if callable(job.key) else job.key
     run = None if key is None else job.new_run(name, key, explicit)
-    if run is None or await bridge.call(run.is_done):
+    if run is None or await bridge.query(run.is_done):
         return job.report(run)
     task = weakref.ref(this_task())
     run.check_not_inside(task, job.timeout)
     lock = Lock(job.caller, run.lock_name)
     hold = await acquire(bridge, lock, True, job.timeout)
-    if hold is None and not job.waits and (grace := await bridge.call(run.grace)):
+    if hold is None and not job.waits and (grace := await bridge.query(run.grace)):
         hold = await acquire(bridge, lock, True, grace)
     if hold is None:
         return job.report(run)
     try:
         run.enter(hold, task)
-        result = await _execute(run, hold, function, arguments, keywords) if await bridge.call(run.begin) else None
+        result = await _execute(run, hold, function, arguments, keywords) if await bridge.query(run.begin) else None
     except GeneratorExit:
         # The task is being garbage-collected, because its event loop was closed without cancelling it.
         run.abandon()

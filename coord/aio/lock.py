@@ -71,11 +71,11 @@ class Lock:
 
     async def describe(self) -> LockInfo:
         """Return the lock's holders and queue."""
-        return await self._bridge.call(self.sync.describe)
+        return await self._bridge.query(self.sync.describe)
 
     async def locked(self) -> bool:
         """Return whether this handle would have to wait for a release."""
-        return await self._bridge.call(self.sync.locked)
+        return await self._bridge.query(self.sync.locked)
 
     async def __aenter__(self) -> Hold:
         if self._enclosing_hold() is not None:

@@ -131,7 +131,7 @@ class Counter:
 
     async def value(self) -> int:
         """Return the value by a plain read, which may miss recent additions of other processes."""
-        return await self._bridge.call(lambda: self.sync.value)
+        return await self._bridge.query(lambda: self.sync.value)
 
     async def get(self, *, timeout: float | None = None) -> int:
         """Return the value by a linearizable read."""

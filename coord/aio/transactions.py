@@ -150,7 +150,7 @@ class Transactions:
 
     async def blocked(self) -> list[TransactionStatus]:
         """Return the three-phase commits for which this member reaches no majority of the participants."""
-        return await self._bridge.call(self.sync.blocked)
+        return await self._bridge.query(self.sync.blocked)
 
     async def status(self, id: str, *, timeout: float | None = None) -> TransactionStatus:
         """Return what the group knows of a transaction."""

@@ -128,6 +128,37 @@ def test_call_that_finds_no_free_thread_keeps_its_timeout(monkeypatch):
     run(main())
 
 
+QUERIES = {
+    "status": lambda here: here.status(),
+    "leader": lambda here: here.election("e").leader(),
+    "describe": lambda here: here.lock("l").describe(),
+    "setdefault": lambda here: here.config.setdefault("k"),
+    "counter": lambda here: here.counter("c").value(),
+    "once": lambda here: here.once("job", key="k")(asyncio.sleep)(0),
+    "leader_only": lambda here: here.leader_only("e")(asyncio.sleep)(0),
+}
+
+
+@pytest.mark.parametrize("name", QUERIES)
+def test_call_without_a_timeout_waits_for_a_thread_for_the_default_timeout(name, monkeypatch):
+    monkeypatch.setattr("coord.aio.bridge.THREADS", 1)
+    monkeypatch.setattr("coord.aio.bridge.RESPONSE_SECONDS", 0)
+
+    async def main():
+        async with one() as here:
+            release, default = threading.Event(), here.default_timeout
+            busy = asyncio.create_task(here.call(release.wait, PATIENCE))
+            await asyncio.sleep(0)
+            here.default_timeout = 0.01
+            with pytest.raises(coord.Unavailable, match="threads of the coordinator are busy"):
+                await QUERIES[name](here)
+            here.default_timeout = default
+            release.set()
+            assert await busy
+
+    run(main())
+
+
 @pytest.mark.parametrize("end", ["resign", "close"])
 def test_run_returns_none_when_the_election_is_ended_elsewhere(end):
     async def main():

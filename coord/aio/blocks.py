@@ -12,9 +12,10 @@ import weakref
 from inspect import CO_ASYNC_GENERATOR
 from types import FrameType
 
+from coord.api.blocks import in_tasks
 from coord.api.caller import Caller
 from coord.api.hold import Hold, end_of
-from coord.system.event_loops import Interruption
+from coord.system.event_loops import Interruption, running_event_loop
 
 #: The methods through which another context manager enters and leaves ours.
 _DELEGATING = ("__aenter__", "__aexit__", "enter_async_context")
@@ -23,7 +24,7 @@ _DELEGATING = ("__aenter__", "__aexit__", "enter_async_context")
 class Block:
     """One open block. The task that entered it is cancelled when the hold is lost."""
 
-    def __init__(self, handle: object, hold: Hold, caller: FrameType) -> None:
+    def __init__(self, handle: object, coordinator: Caller, hold: Hold, caller: FrameType) -> None:
         """caller: the frame that awaited `__aenter__`."""
         self.handle, self.hold, self.interruption = handle, hold, Interruption(hold.lost)
         owner = _owner(caller)
@@ -35,6 +36,13 @@ class Block:
         self._is_movable = in_generator or caller.f_code.co_name in _DELEGATING
         #: The block is in a generator that is not an `@asynccontextmanager`, so it does not enclose its consumer.
         self._is_suspendable = in_generator and _module(caller.f_back) != "contextlib"
+        loop = self.interruption.loop
+        in_tasks[hold] = (coordinator, hold.name), lambda: running_event_loop() is loop
+
+    def end(self, error: BaseException | None) -> bool:
+        """The block has ended with `error`. Return whether only the loss of its hold caused that."""
+        del in_tasks[self.hold]
+        return self.interruption.end(error)
 
     def is_left_by(self, caller: FrameType) -> bool:
         """Return whether `caller`, which awaited `__aexit__`, belongs to the statement that entered the block."""

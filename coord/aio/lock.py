@@ -88,7 +88,7 @@ class Lock:
         hold = await _acquire(self._bridge, self.sync, True, self.timeout, user, True)
         if hold is None:
             raise LockTimeout(f"lock {self.name!r} was not granted in time; lock.describe() says who has it")
-        self._blocks.append(blocks.Block(self, hold, sys._getframe(1)))
+        self._blocks.append(blocks.Block(self, self._bridge.caller, hold, sys._getframe(1)))
         return hold
 
     async def __aexit__(
@@ -110,7 +110,7 @@ class Lock:
             self._unmatched_exits = 0
             for other in own:
                 self._blocks.remove(other)
-                other.interruption.end(None)
+                other.end(None)
                 give_up(other.hold)
         if block is not None:
             await _leave(self._bridge, self._blocks, block, error)
@@ -158,7 +158,7 @@ async def _acquire(
 async def _leave(bridge: Bridge, siblings: blocks.OpenBlocks, block: blocks.Block, error: BaseException | None) -> None:
     """Release the block's hold. Raises LockLost if it was lost, unless the block has raised an error of its own."""
     siblings.remove(block)
-    interrupted = block.interruption.end(error)
+    interrupted = block.end(error)
     if block.interruption.loop.is_closed() and isinstance(error, GeneratorExit):
         give_up(block.hold)  # the block's coroutine is being garbage-collected, and cannot await
     else:
@@ -182,7 +182,8 @@ def locked(
                 if on_busy == "skip":
                     return None
                 raise LockTimeout(f"lock {lock.name!r} was not granted in time, so {function.label} was not called")
-            siblings, block = blocks.of_lock(bridge.caller, lock.name), blocks.Block(lock, hold, sys._getframe())
+            siblings = blocks.of_lock(bridge.caller, lock.name)
+            block = blocks.Block(lock, bridge.caller, hold, sys._getframe())
             siblings.append(block)
             try:
                 result = await function.call_async(arguments, keywords, hold=hold)

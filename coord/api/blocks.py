@@ -7,6 +7,7 @@ does: see `coord.system.scopes`. No mutex guards the registry, because finalizer
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from types import FrameType
 from typing import Any
@@ -30,6 +31,9 @@ class Block:
 
 #: An ordered set, oldest first.
 _open: dict[Block, None] = {}
+#: The holds of open `async with` blocks, each with its `Block.lock`, and a function that returns whether it is called
+#: on the block's event loop. `coord.aio.blocks` maintains it.
+in_tasks: dict[Any, tuple[tuple[object, str], Callable[[], bool]]] = {}
 
 
 def add(block: Block) -> None:
@@ -44,6 +48,11 @@ def remove(block: Block) -> None:
 def of_lock(lock: tuple[object, str]) -> list[Block]:
     """Return the blocks of a lock, on any handle, except those inherited from a parent process."""
     return [block for block in _open.copy() if block.lock == lock and block.pid == os.getpid()]
+
+
+def held_on_this_event_loop(lock: tuple[object, str]) -> list[Any]:
+    """Return the holds of a lock's `async with` blocks that cannot end while the running code blocks."""
+    return [hold for hold, (held, is_on_its_loop) in in_tasks.copy().items() if held == lock and is_on_its_loop()]
 
 
 def of_handle(handle: object) -> list[Block]:

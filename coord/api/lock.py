@@ -170,6 +170,8 @@ class Lock:
         return self._acquire(Acquisition(self, blocking, timeout, ref(threading.current_thread())))
 
     def _acquire(self, acquisition: Acquisition) -> Hold | None:
+        if blocks.in_tasks and acquisition.waits_forever:
+            self._check_event_loop()
         try:
             run(acquisition.steps(lambda loop: loop.waiter()))
             return acquisition.hold
@@ -349,6 +351,15 @@ class Lock:
                 "re-entrant, and a shared one cannot be made exclusive. Leave that first, or use a timeout"
             )
 
+    def _check_event_loop(self) -> None:
+        """Raise AlreadyHeld if all permits are taken by tasks of the event loop that the caller would block."""
+        holds = blocks.held_on_this_event_loop((self._caller, self.name))
+        if sum(not end_of(hold) and not (self.shared and hold.shared) for hold in holds) >= self.permits:
+            raise AlreadyHeld(
+                f"A task of this thread's event loop holds lock {self.name!r}, and cannot release it while this call "
+                "blocks the loop. Use coord.aio, or make the call on another thread."
+            )
+
 
 class Acquisition:
     """The steps to acquire a lock, the same for a thread and for a task of asyncio."""
@@ -362,6 +373,7 @@ class Acquisition:
         self._lock, self._user, self._in_block = lock, user, in_block
         self._loop, self._waits, seconds = lock._begin(blocking, timeout)
         self._deadline = self._loop.clock() + seconds
+        self.waits_forever = seconds == FOR_EVER
         #: The hold that is being acquired, and is held at the end of the steps; None if it was not granted in time.
         self.hold: Hold | None = None
 

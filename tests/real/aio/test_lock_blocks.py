@@ -14,7 +14,7 @@ import coord
 import coord.aio
 from aio.support import lose_session, one, run, soon
 from coord.api.lock import ELECTION
-from node.group import STEADY, until
+from node.group import PATIENCE, STEADY, until
 
 
 async def in_new_task(awaitable):
@@ -165,6 +165,23 @@ def test_reentry_is_reported():
             await lock.acquire()
             with pytest.raises(coord.AlreadyHeld):
                 await lock.__aenter__()
+
+    run(main())
+
+
+def test_synchronous_wait_that_would_block_the_holders_event_loop_is_reported():
+    async def main():
+        async with one() as here:
+            # The ttl ends the wait if it is not reported.
+            async with here.lock("l", shared=True, ttl=PATIENCE, lock_delay=0):
+                with pytest.raises(coord.AlreadyHeld, match="event loop holds"), here.sync.lock("l"):
+                    pass
+                assert here.sync.lock("l").acquire(blocking=False) is None
+                with here.sync.lock("l", shared=True):
+                    pass
+                elsewhere = asyncio.create_task(here.call(here.sync.lock("l").acquire))
+                await soon(lambda: here.sync.lock("l").describe().waiting)
+            assert (await elsewhere).held()
 
     run(main())
 

@@ -104,3 +104,17 @@ def test_a_forked_child_holds_nothing_and_takes_nothing_away() -> None:
         [sys.executable, "-c", FORK], capture_output=True, text=True, env=environment, timeout=60, check=False
     )
     assert (done.returncode, done.stdout, done.stderr) == (0, "done\n", "")
+
+
+def test_a_loss_that_is_reported_after_the_release_is_ignored(alone: coord.Node) -> None:
+    """The session may end between the call of `release` and the moment that the loop's thread handles it."""
+    reasons: list[str] = []
+    hold = alone.lock("lock").acquire()
+    assert hold is not None
+    hold.on_lost(reasons.append)
+    hold.release()
+    hold._was_lost(hold._request, "expired")
+    assert not hold.lost.is_set()
+    with pytest.raises(coord.NotHeld, match="released before"):
+        hold.release()
+    assert reasons == []

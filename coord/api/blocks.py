@@ -29,6 +29,8 @@ class Block:
     pid: int = field(default_factory=os.getpid)
 
 
+#: The number of blocks in exit stacks that may wait for their `__exit__` after their holds were released.
+_RELEASED_MAX = 256
 #: An ordered set, oldest first.
 _open: dict[Block, None] = {}
 #: The holds of open `async with` blocks, each with its `Block.lock`, and a function that returns whether it is called
@@ -36,7 +38,13 @@ _open: dict[Block, None] = {}
 in_tasks: dict[Any, tuple[tuple[object, str], Callable[[], bool]]] = {}
 
 
-def add(block: Block) -> None:
+def add(block: Block, is_released: Callable[[Any], bool]) -> None:
+    """Register a block. is_released: returns whether the application has released a hold."""
+    if block.scope.is_in_exit_stack and len(_open) > _RELEASED_MAX:
+        # After `ExitStack.pop_all()` and `release()`, the `__exit__` of a block may never come.
+        released = [old for old in _open.copy() if old.scope.is_in_exit_stack and is_released(old.hold)]
+        for old in released[:-_RELEASED_MAX]:
+            remove(old)
     _open[block] = None
 
 

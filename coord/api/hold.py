@@ -258,7 +258,7 @@ class Hold:
 
     def __enter__(self) -> Hold:
         check_granted(self)
-        blocks.add(blocks.Block(self, (self._caller, self._request.name), Scope(sys._getframe(1)), self))
+        blocks.add(blocks.Block(self, (self._caller, self._request.name), Scope(sys._getframe(1)), self), is_released)
         return self
 
     def __exit__(
@@ -386,6 +386,10 @@ def lease_of(hold: Hold) -> Lease:
 def end_of(hold: Hold) -> str:
     """How it has ended: RELEASED, LOST or GIVEN_UP; "" while it is held, or still being acquired."""
     return hold._ended
+
+
+def is_released(hold: Hold | None) -> bool:
+    return hold is not None and hold._ended == RELEASED
 
 
 def reason_of(hold: Hold) -> str:

@@ -23,7 +23,7 @@ from coord.api import blocks
 from coord.api.callables import Decorated, Name
 from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import FOR_EVER, check_name, check_number, check_ttl, patience
-from coord.api.hold import GIVEN_UP, check_granted, end_of, give_up, lease_of, leave, request_of
+from coord.api.hold import GIVEN_UP, check_granted, end_of, give_up, is_released, lease_of, leave, request_of
 from coord.api.hold import Hold as Hold
 from coord.api.steps import Step, W, run
 from coord.engine.engine import Submission
@@ -210,7 +210,7 @@ class Lock:
         try:
             acquisition = Acquisition(self, True, self.timeout, None, in_block=True)
             self._check_not_reentered()
-            blocks.add(block)
+            blocks.add(block, is_released)
             hold = self._acquire(acquisition)
             if hold is None:
                 raise LockTimeout(f"lock {self.name!r} was not granted in time; lock.describe() says who has it")

@@ -49,6 +49,10 @@ class Scope:
         self._callers = _callers(frame) if in_generator or _module(frame) == "contextlib" else None
         _entered.set((*[scope for scope in _entered.get() if scope() is not None], ref(self)))
 
+    @property
+    def is_in_exit_stack(self) -> bool:
+        return _module(self._caller) == "contextlib" and self._caller.f_code.co_name == "enter_context"
+
     def is_left_by(self, caller: FrameType) -> bool:
         """Return whether `caller`, which called `__exit__`, runs the `with` statement that entered the block."""
         return self._is_statement(_statement_frame(caller))

@@ -17,6 +17,7 @@ import pytest
 from greenlet import greenlet
 
 import coord
+from coord.api import blocks
 from node.group import PATIENCE, until
 
 
@@ -273,3 +274,15 @@ def test_resign_inside_lead_does_not_wait_for_itself_on_another_thread(alone: co
     on(workers[0], next, steps)
     assert on(workers[1], next, steps) is False
     on(workers[0], next, steps, None)
+
+
+def test_blocks_that_were_popped_from_their_stack_and_released_do_not_accumulate(alone, monkeypatch):
+    monkeypatch.setattr(blocks, "_RELEASED_MAX", 5)
+    monkeypatch.setattr(blocks, "_open", {})
+    lock = alone.lock("lock")
+    for _ in range(20):
+        with ExitStack() as stack:
+            stack.enter_context(lock)
+            stack.pop_all()
+        lock.release()
+    assert len(blocks.of_handle(lock)) <= 6

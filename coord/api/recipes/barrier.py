@@ -61,8 +61,7 @@ class Barrier:
         deadline = deadline_of(self._caller, loop, timeout)
         try:
             # A caller may know that the barrier is up before this member does, so a plain read could find it down.
-            self._caller.confirm_reads(max(0.0, deadline - loop.clock()))
-            first = config.entry(self._key)
+            first = config.entry(self._key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
             while first is not None:
                 with config.watch(self._key, initial=False, timeout=seconds_left(loop, deadline)) as watch:
                     current = config.entry(self._key)

@@ -6,6 +6,7 @@ import asyncio
 import contextvars
 import os
 import threading
+import weakref
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
@@ -43,6 +44,8 @@ class Bridge:
         self.callbacks = Callbacks()
         self.callbacks.bind()
         self._pools: dict[tuple[int, str], ThreadPoolExecutor] = {}
+        #: The loop whose end releases the threads.
+        self._loop: Loop | None = None
 
     @property
     def is_deferred(self) -> bool:
@@ -59,7 +62,18 @@ class Bridge:
         # A forked child inherits the parent's pools, but not their threads.
         key = os.getpid(), pool
         executor = self._pools.get(key) or self._pools.setdefault(key, ThreadPoolExecutor(THREADS, "coord-aio"))
-        return executor.submit(function)
+        work = executor.submit(function)
+        work.add_done_callback(self._end_threads_with_run)
+        return work
+
+    def _end_threads_with_run(self, work: Future[Any]) -> None:
+        """Release the threads when the coordinator stops, even if it is stopped through `sync` or by an error."""
+        loop = self.caller.loop
+        if loop is not None and loop is not self._loop:
+            self._loop = loop
+            loop.at_end.append(partial(_release_threads, weakref.ref(self)))
+        if not self.caller.waits and (loop is None or not loop.running):
+            self.release_threads()
 
     def release_threads(self) -> None:
         """Let the pools' threads exit when their queues are empty. They do when the pool is no longer referenced."""
@@ -155,6 +169,11 @@ class Bridge:
             return
         finally:
             steps.close()
+
+
+def _release_threads(find: Callable[[], Bridge | None]) -> None:
+    if (bridge := find()) is not None:
+        bridge.release_threads()
 
 
 def spawn(function: Callable[[], T], execute: Callable[[Callable[[], None]], None] | None = None) -> Future[T]:

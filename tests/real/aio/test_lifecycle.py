@@ -231,3 +231,18 @@ def test_celery_beat_starts_an_async_coordinator():
     finally:
         scheduler.close()
         here.sync.stop()
+
+
+def test_the_pool_threads_end_when_the_synchronous_coordinator_stops():
+    def pool_threads():
+        return {thread for thread in threading.enumerate() if thread.name.startswith("coord-aio")} - before
+
+    before = set(threading.enumerate())
+    with coord.Node(registry=None) as node:
+        here = coord.aio.Coordinator(node)
+        run(here.status())
+        assert pool_threads()
+    until(lambda: not pool_threads(), "the end of the threads")
+    with pytest.raises(coord.ClosedError):
+        run(here.status())
+    until(lambda: not pool_threads(), "the end of the thread of a later call")

@@ -88,7 +88,11 @@ def _findings(settings: NodeSettings, place: Place, control: Address, duration: 
     finding, disk = checks.check_disk(place, duration / 2)
     yield finding
     rate, began = ClockRate(), clock()
-    lag = host_lag(duration) if place.says is None else member_lag(control, duration)
+    try:
+        lag = host_lag(duration) if place.says is None else member_lag(control, duration)
+    except CommandError:
+        # The member has stopped or hangs, and the remaining checks may explain why.
+        place, lag = replace(place, says=None), host_lag(duration)
     yield checks.check_lag(place, lag)
     yield checks.check_clock(place, rate.error(), clock() - began)
     yield checks.check_port(place)

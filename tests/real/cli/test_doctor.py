@@ -46,6 +46,17 @@ def test_before_the_first_start(folder: Path) -> None:
     assert list(folder.iterdir()) == []
 
 
+def test_a_member_that_stops_during_the_examination(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def stop_first(*arguments):
+        node.stop()
+        return measure.member_lag(*arguments)
+
+    monkeypatch.setattr(doctor, "member_lag", stop_first)
+    with coord.Node(data_dir=folder / "data", registry=None) as node:
+        _, findings = examined("-d", str(folder / "data"))
+    assert marks(findings, "voters") == [FINE]
+
+
 def test_a_group_that_runs_is_asked_by_its_directory_alone(
     folder: Path, start_node: StartNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

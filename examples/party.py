@@ -57,6 +57,7 @@ def main(folder: str) -> None:
     others = {name: start(name, folder) for name in NAMES[1:]}
     try:
         with member("a", folder) as node:
+            node.wait_ready(PATIENCE)
             party = node.party("workers", value={"role": "parent"})
             told: queue.SimpleQueue[dict[str, Any]] = queue.SimpleQueue()
             party.watch(told.put)

@@ -15,7 +15,7 @@ import pytest
 import coord
 from cli.holding import Asker
 from cli.lab import PATIENCE, complaint, output
-from coord.control import server
+from coord.control import operations
 from coord.control.client import ControlClient
 from coord.control.errors import CommandError
 from coord.control.listener import SOCKET, address_in, target_of
@@ -193,7 +193,7 @@ def test_what_programs_may_still_use_outlasts_a_stop(directory: str, delay: floa
 
 def test_saving_a_large_state_lets_others_go_on(directory: str, monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[bool] = []
-    monkeypatch.setattr(server, "breathe", lambda: pauses.append(True))
+    monkeypatch.setattr(operations, "breathe", lambda: pauses.append(True))
     with coord.Node(data_dir=f"{directory}/data", registry=None) as node:
         for part in range(3):
             with node.config.transaction() as changes:

@@ -41,7 +41,6 @@ def _open_ways() -> str:
         for parent in reversed(path.parents):
             if not parent.stat().st_mode & 0o001:
                 needed.setdefault(parent, set()).add(path.relative_to(parent).parts[0])
-                break
     commands = ["mount --make-rprivate /"]
     for number, (closed, names) in enumerate(sorted(needed.items())):
         place, aside = shlex.quote(str(closed)), f"/tmp/coord-aside-{os.getpid()}-{number}"

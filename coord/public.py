@@ -17,10 +17,6 @@ from coord.api.recipes.party import Party
 from coord.api.register import Register, RegisterEntry
 from coord.api.session import Session
 from coord.api.status import LeaderChange, Member, Status
-from coord.api.transactions.records import TransactionStatus
-from coord.api.transactions.registry import Transactions
-from coord.api.transactions.three_phase import ThreePhaseTransaction
-from coord.api.transactions.transaction import DistributedTransaction
 from coord.client import Client, connect
 from coord.cluster import Cluster
 from coord.engine.watches import Event, Watch
@@ -58,8 +54,12 @@ from coord.errors import (
 from coord.node import Node
 from coord.opening import open
 from coord.options import Options
-from coord.participants.base import MarkableParticipant, Participant, Xid
 from coord.security.keys import Keys
+from coord.transactions.participants.base import MarkableParticipant, Participant, Xid
+from coord.transactions.records import TransactionStatus
+from coord.transactions.registry import Transactions
+from coord.transactions.three_phase import ThreePhaseTransaction
+from coord.transactions.transaction import DistributedTransaction
 
 __all__ = [
     "ABSENT",

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from coord.api.config_map import Transaction
 from coord.api.hold import Hold
-from coord.api.transactions.three_phase import ThreePhaseTransaction
 from coord.machine.values import Value
+from coord.transactions.three_phase import ThreePhaseTransaction
 
 
 class Changes:

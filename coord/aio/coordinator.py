@@ -25,11 +25,11 @@ from coord.api import coordinator as coordinators
 from coord.api.callables import Name
 from coord.api.local_view import LocalView
 from coord.api.status import Member, Status
-from coord.api.transactions import three_phase
 from coord.machine.values import Value
 from coord.options import Options
 from coord.system.callbacks import is_async, name_of
 from coord.system.event_loops import outcome_of
+from coord.transactions import three_phase
 
 T = TypeVar("T")
 

@@ -12,13 +12,13 @@ from typing import Any, Generic, Literal, TypeVar
 
 from coord.aio.bridge import Bridge
 from coord.aio.changes import Changes
-from coord.api.transactions import registry, three_phase, transaction
-from coord.api.transactions.records import TransactionStatus
 from coord.errors import ConfigurationError, HeuristicMixed, OutcomeUnknown
 from coord.machine.values import Value
-from coord.participants.adapt import Mode, adapt
-from coord.participants.base import Participant
 from coord.system.logs import Log
+from coord.transactions import registry, three_phase, transaction
+from coord.transactions.participants.adapt import Mode, adapt
+from coord.transactions.participants.base import Participant
+from coord.transactions.records import TransactionStatus
 
 T = TypeVar("T")
 Sync = TypeVar("Sync", transaction.DistributedTransaction, three_phase.ThreePhaseTransaction)

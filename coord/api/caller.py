@@ -147,7 +147,7 @@ class Caller:
         self.jobs = Jobs()
         #: See `coord.api.schedule_timer`; None until a schedule is declared and the coordinator has started.
         self.schedule_timer: Any = None
-        #: See `coord.api.transactions.ledger`.
+        #: See `coord.transactions.ledger`.
         self.ledgers: dict[Loop, Any] = {}
 
     def when_started(self, act: Callable[[Loop], None], activity: str = "") -> None:

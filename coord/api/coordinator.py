@@ -27,13 +27,13 @@ from coord.api.recipes.party import Party
 from coord.api.register import Decisions, Register
 from coord.api.session import Session
 from coord.api.status import Status
-from coord.api.transactions.registry import Transactions
-from coord.api.transactions.three_phase import ThreePhaseTransaction
-from coord.api.transactions.transaction import DistributedTransaction
 from coord.errors import ClosedError, ConfigurationError
 from coord.health import Health
 from coord.options import Options
 from coord.system import forks
+from coord.transactions.registry import Transactions
+from coord.transactions.three_phase import ThreePhaseTransaction
+from coord.transactions.transaction import DistributedTransaction
 
 T = TypeVar("T")
 CoordinatorT = TypeVar("CoordinatorT", bound="Coordinator")

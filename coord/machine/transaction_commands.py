@@ -1,6 +1,6 @@
 """What the commands of two-phase commit do. A decision is made once: every later command is told it, and obeys.
 
-What must not live here: how records are kept (`coord.machine.transaction_table`), databases (`coord.participants`).
+What must not live here: how records are kept (`coord.machine.transaction_table`), databases (`coord.transactions`).
 """
 
 from __future__ import annotations

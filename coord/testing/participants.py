@@ -13,13 +13,13 @@ from functools import partial
 from itertools import product
 from typing import Any
 
-from coord.api.transactions.recovery import Branch
 from coord.errors import TransactionAborted, TransactionInDoubt
 from coord.options import Options
-from coord.participants.adapt import Mode, adapt
-from coord.participants.base import MARKABLE
 from coord.system.callbacks import check_result, check_sync
 from coord.testing.group import Group
+from coord.transactions.participants.adapt import Mode, adapt
+from coord.transactions.participants.base import MARKABLE
+from coord.transactions.recovery import Branch
 
 _NAME = "checked"
 _GRACE = 2.0

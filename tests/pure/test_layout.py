@@ -64,6 +64,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     ),
     "coord.metrics.files": ("coord.metrics", "coord.system", "coord.storage.directory"),
     "coord.metrics.register": ("coord.metrics", "coord.errors", "coord.system", "coord.transports.address"),
+    "coord.transactions.participants": ("coord.transactions.participants", "coord.errors", "coord.system"),
     "coord.control.listener": ("coord.errors", "coord.transports"),
     "coord.cli": ("coord",),
     "coord.__main__": ("coord.cli",),

@@ -18,8 +18,8 @@ from conformance.holds import catch_up, election_lock, enqueue, in_thread
 from coord.api.job_records import record_path
 from coord.api.once import records
 from coord.machine.sessions import ending_key
-from coord.participants.adapt import adapt
 from coord.testing.participants import Watched
+from coord.transactions.participants.adapt import adapt
 from node.group import PATIENCE, until
 
 pytestmark = [pytest.mark.only_on("node", "open", "worker", "helper", "connect"), pytest.mark.not_on("aio")]

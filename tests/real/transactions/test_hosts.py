@@ -20,8 +20,8 @@ from sqlalchemy import orm
 import coord
 import coord.aio
 from cli.lab import complaint, output, parsed
-from coord.participants.adapt import adapt
 from coord.testing.participants import Watched
+from coord.transactions.participants.adapt import adapt
 from transactions.databases import PATIENCE, dsn, until, write
 
 on_sqlite = pytest.mark.parametrize("database", ["sqlite"], indirect=True)

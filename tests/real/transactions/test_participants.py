@@ -11,10 +11,10 @@ import pytest
 
 import coord
 from commits.databases import Database
-from coord.participants.adapt import adapt
-from coord.participants.postgresql import Prepared
-from coord.participants.sqlite import SQLite
 from coord.testing import check_participant
+from coord.transactions.participants.adapt import adapt
+from coord.transactions.participants.postgresql import Prepared
+from coord.transactions.participants.sqlite import SQLite
 from transactions.databases import DRIVERS, Postgres, connect, dsn, make_sqlite, read, run, write
 
 

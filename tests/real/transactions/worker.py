@@ -9,10 +9,10 @@ import sys
 import threading
 
 import coord
-from coord.api.transactions.commit import Commit
 from coord.machine import commands
-from coord.participants.adapt import adapt
 from coord.testing.participants import Watched
+from coord.transactions.commit import Commit
+from coord.transactions.participants.adapt import adapt
 from processes import member
 from transactions.databases import PATIENCE, connect, write
 

@@ -7,7 +7,7 @@ import sqlite3
 from contextlib import closing
 
 import coord
-from coord.participants.decision_table import CREATE, DecisionTable
+from coord.transactions.participants.decision_table import CREATE, DecisionTable
 
 
 class Database:

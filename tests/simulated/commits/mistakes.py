@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from commits.world import Violation, World
-from coord.api.transactions.commit import Commit
-from coord.api.transactions.ledger import Ledger
-from coord.api.transactions.recovery import Branch, Resolver
 from coord.machine import state_snapshot
 from coord.machine import transaction_commands as rules
 from coord.machine.state_machine import Machine
 from coord.machine.transaction_table import TransactionTable
-from coord.participants.decision_table import DecisionTable
+from coord.transactions.commit import Commit
+from coord.transactions.ledger import Ledger
+from coord.transactions.participants.decision_table import DecisionTable
+from coord.transactions.recovery import Branch, Resolver
 from simulation.rewrite import Edit, rewritten
 
 _NEEDED = "not table.records[id].unfinished and not is_open(state, id)"

@@ -12,10 +12,10 @@ import pytest
 import coord
 from commits.databases import Database
 from coord.api.caller import caller_of
-from coord.participants.base import FORMAT_ID
 from coord.system import logs
 from coord.testing import Group
 from coord.testing.participants import Watched
+from coord.transactions.participants.base import FORMAT_ID
 
 
 @pytest.fixture

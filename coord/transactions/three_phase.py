@@ -10,10 +10,6 @@ from typing import Any, NoReturn, TypeVar
 
 from coord.api.caller import Caller
 from coord.api.register import check_frames
-from coord.api.transactions.ledger import ledger_of
-from coord.api.transactions.recovery import Branch, check_name
-from coord.api.transactions.registry import Transactions, is_registered
-from coord.api.transactions.sites import branch_id, is_retryable, must_prepare
 from coord.errors import (
     ConfigurationError,
     HeuristicMixed,
@@ -24,12 +20,16 @@ from coord.errors import (
 )
 from coord.machine.values import Value, decode_value, encode_value
 from coord.member.replica import Replica
-from coord.participants.adapt import adapt
 from coord.paxos.operations import VALUE_BYTES_MAX
 from coord.paxos.sites import RECORDS_MAX
 from coord.paxos.three_phase import ABORT, COMMIT, YES
 from coord.system.logs import Log, clean_up
 from coord.system.texts import plain
+from coord.transactions.ledger import ledger_of
+from coord.transactions.participants.adapt import adapt
+from coord.transactions.recovery import Branch, check_name
+from coord.transactions.registry import Transactions, is_registered
+from coord.transactions.sites import branch_id, is_retryable, must_prepare
 
 T = TypeVar("T")
 

@@ -16,18 +16,18 @@ from typing import Any, cast
 from coord.api.caller import Caller
 from coord.api.hold import Hold, give_up
 from coord.api.lock import Lock
-from coord.api.transactions.records import Records, TransactionStatus
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError
 from coord.machine import commands
 from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, INTENT
-from coord.participants.adapt import Mode, adapt
-from coord.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
-from coord.participants.orm import is_in_use
 from coord.security.permissions import TRANSACTIONS
 from coord.system.callbacks import check_result
 from coord.system.logs import Log, clean_up
 from coord.system.texts import plain
+from coord.transactions.participants.adapt import Mode, adapt
+from coord.transactions.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
+from coord.transactions.participants.orm import is_in_use
+from coord.transactions.records import Records, TransactionStatus
 
 _log = Log("coord.transactions")
 

@@ -9,11 +9,11 @@ from typing import Any
 
 from coord.api.caller import Caller
 from coord.api.config_writes import outcome
-from coord.api.transactions.ledger import ledger_of
 from coord.engine.proposals import Maker
 from coord.machine import commands
 from coord.machine.transaction_rows import PAGE_ROWS, Row
 from coord.machine.transaction_table import FORGOTTEN, UNDECIDED
+from coord.transactions.ledger import ledger_of
 from coord.wire.owner_names import shown
 
 

@@ -8,10 +8,10 @@ from functools import partial
 from typing import Any, Literal
 
 from coord.errors import ConfigurationError
-from coord.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE, BestEffort, Participant
-from coord.participants.orm import DjangoConnection, SQLAlchemySession
-from coord.participants.postgresql import Await, Marked, Prepared
-from coord.participants.sqlite import SQLite
+from coord.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE, BestEffort, Participant
+from coord.transactions.participants.orm import DjangoConnection, SQLAlchemySession
+from coord.transactions.participants.postgresql import Await, Marked, Prepared
+from coord.transactions.participants.sqlite import SQLite
 
 Mode = Literal["prepare", "marker", "best effort"] | None
 #: The guarantees that each mode accepts.

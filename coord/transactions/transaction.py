@@ -9,15 +9,15 @@ from typing import Any, TypeVar
 
 from coord.api.caller import Caller
 from coord.api.config_map import ConfigMap, Transaction, changes_of
-from coord.api.transactions.commit import Commit
-from coord.api.transactions.records import Records
-from coord.api.transactions.recovery import Branch, check_name
-from coord.api.transactions.registry import Transactions, warn_if_unattended
 from coord.errors import ConfigurationError, ForkedError, HeuristicMixed
 from coord.machine.commands import BRANCHES_MAX
-from coord.participants.adapt import Mode, adapt
-from coord.participants.base import MARKABLE
 from coord.system.logs import Log
+from coord.transactions.commit import Commit
+from coord.transactions.participants.adapt import Mode, adapt
+from coord.transactions.participants.base import MARKABLE
+from coord.transactions.records import Records
+from coord.transactions.recovery import Branch, check_name
+from coord.transactions.registry import Transactions, warn_if_unattended
 
 T = TypeVar("T")
 

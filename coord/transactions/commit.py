@@ -12,9 +12,6 @@ from functools import partial
 
 from coord.api.caller import Caller
 from coord.api.config_writes import outcome
-from coord.api.transactions.ledger import ledger_of
-from coord.api.transactions.records import Records
-from coord.api.transactions.recovery import Branch, is_due
 from coord.errors import (
     Conflict,
     CoordError,
@@ -27,8 +24,11 @@ from coord.errors import (
 from coord.machine import commands, replies
 from coord.machine.commands import Command
 from coord.machine.transaction_table import ABORTED, COMMITTED, INTENT
-from coord.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE, may_pass
 from coord.system.logs import Log
+from coord.transactions.ledger import ledger_of
+from coord.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE, may_pass
+from coord.transactions.records import Records
+from coord.transactions.recovery import Branch, is_due
 
 _log = Log("coord.transactions")
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from coord.errors import TransactionAborted
-from coord.participants.base import MARKABLE, Xid
+from coord.transactions.participants.base import MARKABLE, Xid
 
 CREATE = "CREATE TABLE IF NOT EXISTS coord_decisions (id TEXT PRIMARY KEY, outcome TEXT NOT NULL)"
 _INSERT = "INSERT INTO coord_decisions VALUES (?, ?) ON CONFLICT DO NOTHING"

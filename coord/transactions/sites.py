@@ -11,18 +11,18 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Any
 
-from coord.api.transactions.records import TransactionStatus
-from coord.api.transactions.recovery import Branch, Resource
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, TransactionAborted
 from coord.machine.transaction_table import FORGOTTEN, UNDECIDED
 from coord.machine.values import decode_value
 from coord.member.replica import member_of
-from coord.participants.adapt import Mode, adapt
-from coord.participants.base import RECOVERABLE, may_pass
 from coord.paxos.three_phase import ABORT, COMMIT
 from coord.system.callbacks import check_result
 from coord.system.logs import Log
+from coord.transactions.participants.adapt import Mode, adapt
+from coord.transactions.participants.base import RECOVERABLE, may_pass
+from coord.transactions.records import TransactionStatus
+from coord.transactions.recovery import Branch, Resource
 
 _log = Log("coord.transactions")
 

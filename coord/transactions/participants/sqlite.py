@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Any
 
 from coord.errors import ConfigurationError, TransactionAborted
-from coord.participants.base import Xid, ended_early, in_transaction, may_pass
-from coord.participants.decision_table import CREATE, DecisionTable
+from coord.transactions.participants.base import Xid, ended_early, in_transaction, may_pass
+from coord.transactions.participants.decision_table import CREATE, DecisionTable
 
 _FULL = 2
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from coord.errors import ConfigurationError, TransactionAborted
-from coord.participants.base import Participant, Xid, in_transaction, may_pass
+from coord.transactions.participants.base import Participant, Xid, in_transaction, may_pass
 
 _FLUSHES_MAX = 100
 _ONE_DATABASE = "enlist one Session for each database"

@@ -8,19 +8,19 @@ from dataclasses import replace
 from typing import Any, Literal
 
 from coord.api.caller import Caller
-from coord.api.transactions.records import Records, TransactionStatus
-from coord.api.transactions.recovery import Branch, Resolver, Resource, check_name
-from coord.api.transactions.sites import BLOCKED, ID, SiteHost, status_at, unfinished_at
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, Conflict, QueueFull, Unavailable
 from coord.machine.commands import fits
 from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, INTENT
 from coord.member.replica import Replica
-from coord.participants.adapt import Mode, check_mode
-from coord.participants.base import BEST_EFFORT
 from coord.security.permissions import TRANSACTIONS
 from coord.system.callbacks import check_sync
 from coord.system.logs import Log
+from coord.transactions.participants.adapt import Mode, check_mode
+from coord.transactions.participants.base import BEST_EFFORT
+from coord.transactions.records import Records, TransactionStatus
+from coord.transactions.recovery import Branch, Resolver, Resource, check_name
+from coord.transactions.sites import BLOCKED, ID, SiteHost, status_at, unfinished_at
 
 _log = Log("coord.transactions")
 

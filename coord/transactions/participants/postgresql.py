@@ -14,8 +14,16 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from coord.errors import ConfigurationError, TransactionAborted
-from coord.participants.base import FORMAT_ID, RECOVERABLE, Xid, ended_early, in_transaction, may_pass, sqlstate
-from coord.participants.decision_table import CREATE, DecisionTable
+from coord.transactions.participants.base import (
+    FORMAT_ID,
+    RECOVERABLE,
+    Xid,
+    ended_early,
+    in_transaction,
+    may_pass,
+    sqlstate,
+)
+from coord.transactions.participants.decision_table import CREATE, DecisionTable
 
 #: libpq's states of a connection.
 _IDLE, _IN_TRANSACTION, _FAILED = 0, 2, 3

@@ -1,1 +1,0 @@
-"""Two-phase commit: a transaction of databases and the config map, and its recovery."""

@@ -1,0 +1,31 @@
+"""The base of the ORM participants, which delegate to the participant of the driver's connection."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from coord.transactions.participants.base import Participant, Xid
+
+Adapt = Callable[[Any], Participant]
+
+
+class Wrapper:
+    _inner: Participant
+    _prepared = False
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._inner, name)
+
+    def _flush(self) -> None:
+        raise AssertionError("a wrapper says how")
+
+    def tpc_prepare(self) -> None:
+        self._flush()
+        self._inner.tpc_prepare()
+        self._prepared = True
+
+    def tpc_commit(self, xid: Xid | None = None) -> None:
+        if xid is None and not self._prepared:
+            self._flush()
+        self._inner.tpc_commit(xid)

@@ -113,6 +113,8 @@ class Caller:
         self.schedules: dict[str, Any] = {}
         #: False inside `coord.testing.in_memory`, where a scheduled job runs only when it is called.
         self.runs_schedules = True
+        #: False inside `coord.testing.in_memory`, where background recovery must not connect to the databases.
+        self.runs_recovery = True
         self._reset()
 
     def rename(self, name: str, owner: str) -> None:

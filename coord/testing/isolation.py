@@ -26,6 +26,7 @@ def in_memory(coordinator: Coordinator | aio.Coordinator) -> Iterator[Node]:
     Its decorators, hooks and handles use that group. It starts at its first use, and may be stopped and started again
     without losing the group's data. The block receives the group's only member, which can play another worker.
     Scheduled jobs run only when they are called, so that a test's result does not depend on the time of day.
+    Transactions are recovered only by `transactions.resolve`, so no background thread connects to a database.
 
     A running coordinator is stopped first. After the block it is stopped and has its own settings again, so a stray
     call raises `ClosedError` instead of reaching the real group. Raises TypeError if it is not a coordinator.
@@ -56,12 +57,14 @@ def _redirected(handle: Coordinator, address: str) -> Iterator[None]:
     client.make_restartable(lazy=True, attach=True)
     caller.renew(forked=False)
     set_backend(handle, client)
-    runs_schedules, caller.runs_schedules = caller.runs_schedules, False
+    background = caller.runs_schedules, caller.runs_recovery
+    caller.runs_schedules = caller.runs_recovery = False
     try:
         yield
     finally:
         client.stop()
         caller.renew(forked=False)
         caller.rename(name, owner)
-        caller.starter, caller.runs_schedules = starter, runs_schedules
+        caller.starter = starter
+        caller.runs_schedules, caller.runs_recovery = background
         set_backend(handle, backend)

@@ -9,9 +9,8 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from functools import partial
-from typing import Any, cast
+from typing import cast
 
 from coord.api.caller import Caller
 from coord.api.hold import Hold, give_up
@@ -21,13 +20,11 @@ from coord.errors import ConfigurationError, CoordError
 from coord.machine import commands
 from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, INTENT
 from coord.security.permissions import TRANSACTIONS
-from coord.system.callbacks import check_result
 from coord.system.logs import Log, clean_up
 from coord.system.texts import plain
-from coord.transactions.participants.adapt import Mode, adapt
 from coord.transactions.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
-from coord.transactions.participants.orm import is_in_use
 from coord.transactions.records import Records, TransactionStatus
+from coord.transactions.resource import Resource
 
 _log = Log("coord.transactions")
 
@@ -95,30 +92,11 @@ class Branch:
         return state
 
 
-@dataclass(slots=True)
-class Resource:
-    """What `Transactions.register` was told."""
-
-    name: str
-    connect: Callable[[], Any]
-    mode: Mode
-    work: Callable[[Any, Any], object] | None = None
-
-    @contextmanager
-    def connected(self) -> Iterator[Branch]:
-        with self.connection() as connection:
-            yield Branch(self.name, adapt(connection, self.mode))
-
-    @contextmanager
-    def connection(self) -> Iterator[Any]:
-        connection = check_result(self.connect(), "transactions.register(connect=...)")
-        if is_in_use(connection):  # an ORM has one for each thread, and closing it would undo that thread's work
-            raise ConfigurationError("connect= has returned the connection of this thread, which is in a transaction")
-        try:
-            yield connection
-        finally:
-            if hasattr(connection, "close"):
-                connection.close()
+@contextmanager
+def connected(resource: Resource) -> Iterator[Branch]:
+    """Yield a branch on a connection of `resource`, which is released afterwards."""
+    with resource.participant() as participant:
+        yield Branch(resource.name, participant)
 
 
 def is_due(status: TransactionStatus, grace: float) -> bool:
@@ -147,7 +125,7 @@ class Resolver:
     def _round(self) -> None:
         try:
             if self._loop.running and (self._has_lock() or not self._key or self._rounds % _UNLOCKED_EVERY == 0):
-                with self._resource.connected() as branch:
+                with connected(self._resource) as branch:
                     if branch.key != self._key:
                         self._let_go()
                         self._key = branch.key

@@ -19,7 +19,8 @@ from coord.system.logs import Log
 from coord.transactions.participants.adapt import Mode, check_mode
 from coord.transactions.participants.base import BEST_EFFORT
 from coord.transactions.records import Records, TransactionStatus
-from coord.transactions.recovery import Branch, Resolver, Resource, check_name
+from coord.transactions.recovery import Branch, Resolver, check_name, connected
+from coord.transactions.resource import Resource
 from coord.transactions.sites import BLOCKED, ID, SiteHost, status_at, unfinished_at
 
 _log = Log("coord.transactions")
@@ -47,8 +48,10 @@ class Transactions:
         """Offer to finish the transactions that any process has left at the resource `name`. Starts one thread, which
         ends with the coordinator. Does not block, and may be called before the start; a second call replaces `connect`.
 
-        connect: returns a new connection, of a kind that `enlist` takes. It is called every few seconds in one of the
-            workers that have registered the resource, and the connection is closed each time.
+        connect: returns a connection of a kind that `enlist` takes or of an SQLAlchemy `Engine`, or a context manager
+            that yields one, as `pool.connection` does. It is called every few seconds in one of the workers that have
+            registered the resource. Each connection is then closed, or returned to its pool. While `connect` fails or
+            reaches a standby, this worker logs a warning, leaves recovery to the others, and keeps trying.
         mode: as it is enlisted.
         work: for three-phase commit, on a `coord.Node`: `work(connection, argument)` does what another member has asked
             for by `call`, on one of four more threads. An exception is a vote against the transaction.
@@ -57,7 +60,10 @@ class Transactions:
         name = check_name(name)
         check_mode(mode)
         if not callable(connect) or hasattr(connect, "cursor"):
-            raise TypeError(f"connect={connect!r}: expected a function that returns a new connection")
+            raise TypeError(
+                f"connect={connect!r}: expected a function that returns a new connection, or a method of a pool such "
+                "as pool.connection, pool.getconn or engine.connect"
+            )
         check_sync(connect, "transactions.register(connect=...)")
         if work is not None:
             check_sync(work, "transactions.register(work=...)")
@@ -65,13 +71,15 @@ class Transactions:
             raise ConfigurationError('nothing can be recovered with mode="best effort"; leave this call out')
         new = Resource(name, connect, mode)
         resource = self._resources.setdefault((name, mode), new)
-        resource.connect, resource.work = connect, work
+        resource.connect, resource.work, resource.pools = connect, work, new.pools
 
         def begin(loop: Loop) -> None:
             host = None
             if isinstance(member := loop.engine, Replica):
                 host = member.registers.host = member.registers.host or SiteHost(loop, self._resources)
-            Resolver(self._caller, resource, loop, host.is_orphan if isinstance(host, SiteHost) else lambda id: False)
+            if self._caller.runs_recovery:
+                is_orphan = host.is_orphan if isinstance(host, SiteHost) else lambda id: False
+                Resolver(self._caller, resource, loop, is_orphan)
 
         if resource is new:
             self._caller.at_each_start(begin, f"the recovery of {name!r}")
@@ -165,7 +173,7 @@ class Transactions:
             try:
                 with ExitStack() as stack:
                     with records.not_counting():
-                        branch = stack.enter_context(resource.connected())
+                        branch = stack.enter_context(connected(resource))
                     state = branch.finish(records, status)
             except Exception as error:
                 _log.warning("%r cannot finish transaction %s now: %s", resource.name, status.id, repr(error))

@@ -22,7 +22,8 @@ from coord.system.logs import Log
 from coord.transactions.participants.adapt import Mode, adapt
 from coord.transactions.participants.base import RECOVERABLE, may_pass
 from coord.transactions.records import TransactionStatus
-from coord.transactions.recovery import Branch, Resource
+from coord.transactions.recovery import Branch, connected
+from coord.transactions.resource import Resource
 
 _log = Log("coord.transactions")
 
@@ -136,7 +137,7 @@ class SiteHost:
         clean = []
         for resource in list(self._resources.values()):
             try:
-                with resource.connected() as branch:
+                with connected(resource) as branch:
                     own = {branch_id(self._loop, id) for id in decided if branch.guarantee == RECOVERABLE}
                     for gtrid in sorted({*own, *branch.prepared()}):
                         if (committed := decided.get(gtrid.rpartition("-")[0])) is not None:

@@ -1,0 +1,57 @@
+"""Finds the pool that a connection was taken from. Closing such a connection would cost the pool a slot permanently."""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from coord.system.callbacks import implementation
+
+
+class PoolFinder:
+    """For the connections of one `connect` function, which may be `pool.getconn` or any wrapper around it."""
+
+    def __init__(self) -> None:
+        #: The pool of the last psycopg2 connection.
+        self._psycopg2_pool: Any = None
+        self._is_unpooled = False
+
+    def pool_of(self, connection: Any, connect: Callable[[], Any]) -> Any:
+        """Return the pool whose `putconn` must get `connection`, or None if `close()` is the way to release it."""
+        pool = getattr(connection, "_pool", None)
+        if isinstance(pool, loaded_class("psycopg_pool.base", "BasePool")):
+            return pool
+        if not isinstance(connection, loaded_class("psycopg2.extensions", "connection")):
+            return None
+        for pool in (getattr(implementation(connect), "__self__", None), self._psycopg2_pool):
+            if _has_lent(pool, connection):
+                return pool
+        if not self._is_unpooled:
+            self._psycopg2_pool = pool = next((one for one in _psycopg2_pools() if _has_lent(one, connection)), None)
+            self._is_unpooled = pool is None
+            return pool
+        return None
+
+
+def loaded_class(module: str, name: str) -> Any:
+    """Return a class for `isinstance`, without importing its module. Nothing matches if it is not imported."""
+    return getattr(sys.modules.get(module), name, ())
+
+
+def _has_lent(pool: Any, connection: Any) -> bool:
+    is_pool = issubclass(type(pool), loaded_class("psycopg2.pool", "AbstractConnectionPool"))
+    return is_pool and id(connection) in getattr(pool, "_rused", ())
+
+
+def _psycopg2_pools() -> list[Any]:
+    """Return a list that includes all pools of psycopg2, whose connections have no reference to their pool. This scans
+    the heap, so callers must cache the result."""
+    base = loaded_class("psycopg2.pool", "AbstractConnectionPool")
+    if not base:
+        return []
+    classes = [base]
+    for kind in classes:
+        classes += kind.__subclasses__()
+    return gc.get_referrers(*classes)

@@ -1,0 +1,61 @@
+"""A registered resource: gets a connection from the application's `connect`, checks it, and releases it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+from coord.errors import ConfigurationError
+from coord.system.callbacks import check_result
+from coord.transactions.participants.adapt import Mode, adapt
+from coord.transactions.participants.base import Participant
+from coord.transactions.participants.orm import is_in_use
+from coord.transactions.pools import PoolFinder, loaded_class
+
+
+@dataclass(slots=True)
+class Resource:
+    """The arguments of `Transactions.register`."""
+
+    name: str
+    connect: Callable[[], Any]
+    mode: Mode
+    work: Callable[[Any, Any], object] | None = None
+    pools: PoolFinder = field(default_factory=PoolFinder)
+
+    @contextmanager
+    def participant(self) -> Iterator[Participant]:
+        """Yield a participant for recovery. Raises ConfigurationError if recovery cannot work on the connection."""
+        with self.connection() as connection:
+            participant = adapt(connection, self.mode)
+            # For every connection, because a failover can turn the same address into a standby.
+            if (check_recovery := getattr(participant, "check_recovery", None)) is not None:
+                check_recovery()
+            yield participant
+
+    @contextmanager
+    def connection(self) -> Iterator[Any]:
+        """Yield a connection that `adapt` accepts. Afterwards, close it or return it to its pool."""
+        connect, pools = self.connect, self.pools
+        connection = check_result(connect(), "transactions.register(connect=...)")
+        if is_in_use(connection):  # an ORM has one for each thread, and closing it would undo that thread's work
+            raise ConfigurationError("connect= has returned the connection of this thread, which is in a transaction")
+        with ExitStack() as stack:
+            if (pool := pools.pool_of(connection, connect)) is not None:
+                stack.callback(pool.putconn, connection)
+            elif hasattr(connection, "close"):
+                stack.callback(connection.close)
+            elif isinstance(connection, AbstractContextManager) and not hasattr(connection, "guarantee"):
+                connection = stack.enter_context(connection)
+            yield _unwrap(connection)
+
+
+def _unwrap(connection: Any) -> Any:
+    """Return the driver's connection within the result of SQLAlchemy's `Engine.connect` or `Engine.raw_connection`."""
+    if isinstance(connection, loaded_class("sqlalchemy.engine", "Connection")):
+        connection = connection.connection
+    if isinstance(connection, loaded_class("sqlalchemy.pool", "PoolProxiedConnection")):
+        return connection.driver_connection
+    return connection

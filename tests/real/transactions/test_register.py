@@ -1,0 +1,115 @@
+"""The `connect` of `transactions.register`: pools, databases that are down, and standbys."""
+
+from __future__ import annotations
+
+import threading
+from contextlib import closing, contextmanager
+
+import psycopg2.pool
+import psycopg_pool
+import pytest
+import sqlalchemy
+
+import coord
+from coord.testing.participants import Watched
+from coord.transactions.participants.adapt import adapt
+from transactions.databases import PATIENCE, connect, dsn, read, until, write
+
+
+@pytest.fixture
+def here():
+    with coord.Node(options=coord.Options(default_timeout=PATIENCE, transaction_grace=1.0), registry=None) as node:
+        yield node
+
+
+def leave_prepared(here, port, key):
+    """Commit a transaction whose branch stays prepared, and return its id."""
+
+    def hook(step):
+        if step == "before tpc_commit":
+            raise ConnectionError
+
+    with closing(connect("psycopg", port)) as connection, here.transaction() as tx:
+        tx.enlist(Watched(adapt(connection), hook), name="one")
+        write(connection, key)
+        tx.put(key, 1)
+    return tx.id
+
+
+def is_committed(port, key):
+    with closing(connect("psycopg", port)) as connection:
+        return read(connection, key)
+
+
+def recover_with(here, port, key, connect):
+    """Have recovery commit a branch, with several calls of `connect`. Stops the coordinator."""
+    id = leave_prepared(here, port, key)
+    here.transactions.register("one", connect=connect)
+    until(lambda: is_committed(port, key), "recovery")
+    for _ in range(3):
+        here.transactions.resolve(id)
+    here.stop()
+
+
+@pytest.mark.parametrize(
+    "connect_of", [lambda pool: pool.connection, lambda pool: pool.getconn, lambda pool: lambda: pool.getconn()]
+)
+def test_a_psycopg_pool_gets_its_connections_back(here, postgres, key, connect_of):
+    with psycopg_pool.ConnectionPool(dsn(postgres.port), min_size=1, max_size=1, timeout=PATIENCE) as pool:
+        recover_with(here, postgres.port, key, connect_of(pool))
+        with pool.connection() as connection:
+            assert (read(connection, key), connection.autocommit) == (True, False)
+        assert pool.get_stats()["connections_num"] == 1
+
+
+@pytest.mark.parametrize("connect_of", [lambda pool: pool.getconn, lambda pool: lambda: pool.getconn()])
+def test_a_psycopg2_pool_gets_its_connections_back(here, postgres, key, connect_of):
+    pool = psycopg2.pool.ThreadedConnectionPool(2, 2, dsn(postgres.port))
+    try:
+        recover_with(here, postgres.port, key, connect_of(pool))
+        until(lambda: [connection.closed for connection in pool._pool] == [0, 0], "both connections in the pool")
+    finally:
+        pool.closeall()
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+@pytest.mark.parametrize("method", ["connect", "raw_connection"])
+def test_an_engine_gets_its_connections_back(here, postgres, key, driver, method):
+    url = f"postgresql+{driver}://app@127.0.0.1:{postgres.port}/one"
+    engine = sqlalchemy.create_engine(url, pool_size=1, max_overflow=0, pool_timeout=PATIENCE)
+    try:
+        recover_with(here, postgres.port, key, getattr(engine, method))
+        with engine.connect() as connection:
+            assert read(connection.connection, key)
+    finally:
+        engine.dispose()
+
+
+def test_a_context_manager_is_exited_after_an_error(here, caplog):
+    exited = threading.Event()
+
+    @contextmanager
+    def borrow():
+        try:
+            yield object()
+        finally:
+            exited.set()
+
+    here.transactions.register("one", connect=borrow)
+    assert exited.wait(PATIENCE)
+    until(lambda: "cannot take part" in caplog.text, "the warning")
+
+
+def test_a_database_that_is_down_at_first_is_recovered_later(here, postgres, key, caplog):
+    up = threading.Event()
+
+    def connect_once_up():
+        if not up.is_set():
+            raise ConnectionRefusedError
+        return connect("psycopg", postgres.port)
+
+    leave_prepared(here, postgres.port, key)
+    here.transactions.register("one", connect=connect_once_up)
+    until(lambda: "ConnectionRefusedError" in caplog.text, "the warning")
+    up.set()
+    until(lambda: is_committed(postgres.port, key), "recovery")

@@ -1,22 +1,24 @@
-"""A connection of psycopg 3 or psycopg2 as a participant: recoverable by PREPARE TRANSACTION, or markable.
+"""A PostgreSQL connection as a participant: recoverable by PREPARE TRANSACTION, or markable.
 
-The driver's `tpc_begin` starts the transaction, because it then refuses `commit()` in the block. Its `tpc_prepare` is
-not used: it reports a prepare that the server turned into a rollback, and leaves the connection unusable after one that
-failed or that somebody else is to finish.
+Behind a pooler, each transaction of a connection may reach another session, or another server. So settings are local to
+a transaction, and each transaction checks that it runs in the database that `identity` found.
 """
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable, Iterable, Iterator
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import cache
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from coord.errors import ConfigurationError, TransactionAborted
+from coord.errors import ConfigurationError, HeuristicMixed, TransactionAborted
+from coord.system.logs import Log
 from coord.transactions.participants.base import (
     FORMAT_ID,
     RECOVERABLE,
+    BestEffort,
     Xid,
     ended_early,
     in_transaction,
@@ -24,218 +26,444 @@ from coord.transactions.participants.base import (
     sqlstate,
 )
 from coord.transactions.participants.decision_table import CREATE, DecisionTable
+from coord.transactions.participants.driver import FAILED, IDLE, IN_TRANSACTION, Await, Driver, Rows
+from coord.transactions.participants.psycopg_drivers import psycopg_driver
 
-#: libpq's states of a connection.
-_IDLE, _IN_TRANSACTION, _FAILED = 0, 2, 3
-_NO_SUCH_TRANSACTION, _NOT_ITS_OWNER = "42704", "42501"
-#: Another connection made the table at the same moment.
-_MADE_TWICE = ("23505", "42P07", "42710")
-#: Classes of errors that say nothing about a commit: the connection or the server ended, or its disk failed.
+__all__ = ["Await", "Marked", "Prepared", "Unprepared"]
+
+_log = Log("coord.transactions")
+
+_NO_SUCH_TRANSACTION, _NO_PERMISSION, _NO_SUCH_SCHEMA, _READ_ONLY = "42704", "42501", "3F000", "25006"
+_TRANSACTION_FAILED = "25P02"
+#: Another connection created the table at the same moment.
+_CREATED_TWICE = ("23505", "42P07", "42710")
+#: Classes of errors that leave the outcome of a commit open: the connection or the server ended, or its disk failed.
 _UNCERTAIN = ("08", "53", "57", "58", "XX", "40003")
-_DURABLE = "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'"
+#: SQLSTATEs of our own checks. They run in the server, so that they need no round trip and stop the next statement.
+_ENDED, _MOVED = "CO001", "CO002"
 
-#: The identity of each connection's database, which can prepare.
+#: A local setting that disappears with the transaction. A savepoint would forbid SET TRANSACTION in the block.
+_BRANCH = "coalesce(current_setting('coord.branch', true), '')"
+#: Makes the commit wait for the disk and for a synchronous standby, and lets the warning of a cancelled wait through.
+_DURABLE = (
+    "IF current_setting('synchronous_commit') IN ('off', 'local') THEN SET LOCAL synchronous_commit = on; END IF; "
+    "SET LOCAL client_min_messages = warning;"
+)
+#: At SERIALIZABLE, reading the decision table would conflict with the transactions that insert into it.
+_READ_COMMITTED = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
+_DATABASE = (
+    "(SELECT system_identifier || '.' || oid FROM pg_control_system(), pg_database WHERE datname = current_database())"
+)
+_SERVER_PROCESS = "extract(epoch FROM pg_postmaster_start_time()) || '.' || current_database()"
+
+#: The last identity of each connection's database, which can prepare.
 _identities: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
 
-#: Waits for a coroutine of an asynchronous connection, which its event loop runs.
-Await = Callable[[Any], Any]
 
-
-class _Connection:
-    """A transaction of one phase, on either driver."""
+class _Transaction(ABC):
+    """A transaction with a one-phase commit."""
 
     _xid: Xid
 
-    def __init__(self, connection: Any, wait: Await | None = None) -> None:
-        self._connection = connection
-        self._is_async, self._wait = wait is not None, wait or (lambda result: result)
-        self._is_psycopg2 = not hasattr(connection, "pgconn")
-        self._autocommit = connection.autocommit
-        #: The driver has a transaction of `tpc_begin`.
-        self._begun = False
-        #: Nobody has looked yet whether the block has ended that transaction.
+    def __init__(self, driver: Any, wait: Await | None = None) -> None:
+        self._driver = driver if isinstance(driver, Driver) else psycopg_driver(driver, wait)
+        #: An SQL condition that holds only in the database that `identity` found.
+        self._same_database = "true"
+        #: The session's role when the transaction began.
+        self._role = "none"
+        #: The block may have ended the transaction, and that is not checked yet.
         self._unchecked = False
+
+    @abstractmethod
+    def identity(self) -> str:
+        """Return the identity, and set `_same_database`."""
+
+    def check_recovery(self) -> None:
+        """Raise ConfigurationError if recovery cannot work on this connection."""
+        self._check_idle()
+        if self._driver.transact("SELECT pg_is_in_recovery()::text") == [("true",)]:
+            raise ConfigurationError(
+                "Cannot recover transactions on a PostgreSQL standby. Make connect= return a connection to the "
+                "primary, for example with target_session_attrs=primary."
+            )
 
     def tpc_begin(self, xid: Xid) -> None:
         self._xid = xid
-        self._set_autocommit(False)
-        self._wait(self._connection.tpc_begin(_gid(xid)))
-        self._begun = self._unchecked = True
+        self._driver.begin(_gid(xid))
+        # Neither statement takes a snapshot, so the block can still choose its isolation level.
+        [(self._role,)] = self._driver.execute(f"SET LOCAL coord.branch = {_literal(_gid(xid))}", "SHOW role")
+        self._unchecked = True
 
     def tpc_prepare(self) -> None:
-        self._unchecked = False
-        if self._connection.closed:
+        if self._driver.closed:
             raise TransactionAborted(f"the connection to {self._xid.bqual!r} was closed or lost within the block", True)
-        if self._status == _IDLE:
+        if self._driver.obstacle:
+            raise TransactionAborted(self._driver.obstacle)
+        if self._driver.status == IDLE:
+            self._unchecked = False
             raise ended_early(self._xid)
-        if self._status == _FAILED:
-            raise TransactionAborted(f"a statement on {self._xid.bqual!r} failed, and the block went on")
+        if self._driver.status == FAILED:
+            raise _failed_statement(self._xid)
 
     def tpc_commit(self, xid: Xid | None = None) -> None:
-        _Connection.tpc_prepare(self)
-        with self._refusals():
-            self._end("COMMIT")
+        _Transaction.tpc_prepare(self)
+        self._end(self._checks(), "COMMIT")
 
     def tpc_rollback(self, xid: Xid | None = None) -> None:
-        has_ended = self._unchecked and not self._connection.closed and self._status == _IDLE
-        self._roll_back()
-        if has_ended:
-            raise ended_early(self._xid)
-
-    def _roll_back(self) -> None:
-        begun, self._begun, self._unchecked = self._begun, False, False
-        if begun and not self._connection.closed:
-            self._wait(self._connection.tpc_rollback())
+        unchecked, self._unchecked = self._unchecked, False
+        try:
+            if unchecked and self._has_ended():
+                raise ended_early(self._xid)
+        finally:
+            self._driver.release()
 
     def release(self, committed: bool) -> None:
-        self._roll_back()
-        self._set_autocommit(self._autocommit)
+        self._unchecked = False
+        self._driver.release()
 
-    def _end(self, statement: str) -> None:
-        """End the transaction in SQL, then tell the driver."""
-        if self._is_psycopg2:
-            # It sends a ROLLBACK whatever the server's state is, and the server would log a warning for each.
-            self._execute(f"{statement}; BEGIN")
-        else:
-            self._execute(statement)
-        self.release(True)  # now, because the callbacks of another participant may use this connection
+    def _has_ended(self) -> bool:
+        if self._driver.closed or self._driver.obstacle:
+            return False
+        if self._driver.status != IN_TRANSACTION:
+            return self._driver.status == IDLE
+        try:
+            return self._driver.execute(f"SELECT {_BRANCH}") != [(_gid(self._xid),)]
+        except Exception as error:
+            if sqlstate(error) == _TRANSACTION_FAILED:
+                return False
+            raise
+
+    def _checks(self, *then: str) -> str:
+        """Return a statement that fails unless the transaction of `tpc_begin` is open, in the expected database."""
+        ours = _require(f"{_BRANCH} = {_literal(_gid(self._xid))}", _ENDED, "the transaction ended within its block")
+        return _block(ours, self._require_same_database(), *then)
+
+    def _require_same_database(self) -> str:
+        return _require(self._same_database, _MOVED, "the connection leads to another database than before")
+
+    def _end(self, *statements: str) -> None:
+        self._unchecked = False
+        with self._refusals():
+            self._driver.end(*statements)
+        self._driver.release()  # now, because the callbacks of another participant may use this connection
 
     @contextmanager
     def _refusals(self) -> Iterator[None]:
-        """Raise TransactionAborted for an error by which the server says that it has rolled back."""
+        """Translate the errors by which the server reports that the transaction cannot commit."""
         try:
             yield
-        except self._connection.Error as error:
+        except Exception as error:
             code = sqlstate(error)
-            if not code or code.startswith(_UNCERTAIN) or self._connection.closed:
+            if code == _ENDED:
+                raise ended_early(self._xid) from None
+            if code == _MOVED:
+                raise TransactionAborted(self._moved(), True) from error
+            if not code or code.startswith(_UNCERTAIN) or self._driver.closed:
                 raise
             raise TransactionAborted(f"{self._xid.bqual!r} refused: {error}".strip(), may_pass(error)) from error
 
-    @property
-    def _status(self) -> int:
-        return int(self._connection.info.transaction_status)
+    @contextmanager
+    def _replicated(self) -> Iterator[None]:
+        """Raise if the wait for a synchronous standby is cancelled, which the server reports as a success."""
+        with self._driver.cancelled_waits() as cancelled:
+            yield
+        if cancelled:
+            raise ConnectionError(
+                "PostgreSQL's wait for its synchronous standby was cancelled, so a failover may lose this write. "
+                "Check the standby."
+            )
+
+    def _moved(self) -> str:
+        """Forget the cached identity, and return the message for the error."""
+        _identities.pop(self._driver.connection, None)
+        return (
+            "The connection now leads to another database or decision table, as after a pooler has switched servers. "
+            "The next attempt uses the new one."
+        )
 
     def _check_idle(self) -> None:
-        if self._status in (_IN_TRANSACTION, _FAILED):
+        if self._driver.obstacle:
+            raise ConfigurationError(self._driver.obstacle)
+        if self._driver.status in (IN_TRANSACTION, FAILED):
             raise in_transaction()
 
-    def _set_autocommit(self, value: bool) -> None:
-        if self._connection.autocommit == value or self._connection.closed:
-            return
-        if self._is_async:
-            self._wait(self._connection.set_autocommit(value))
-        else:
-            self._connection.autocommit = value
-
-    def _execute(self, sql: str, *parameters: str) -> Any:
-        """With a plain cursor, whatever factories the connection has."""
-        if self._is_psycopg2:
-            cursor = self._connection.cursor(cursor_factory=sys.modules["psycopg2.extensions"].cursor)
-        else:
-            psycopg = sys.modules["psycopg"]
-            kind = psycopg.AsyncClientCursor if self._is_async else psycopg.ClientCursor
-            cursor = kind(self._connection, row_factory=psycopg.rows.tuple_row)
-        self._wait(cursor.execute(sql.replace("?", "%s"), parameters or None))
-        return cursor
-
-    def _outside(self, sql: str, *parameters: str) -> Any:
-        before = self._connection.autocommit
-        self._set_autocommit(True)
+    def _transact(self, *statements: str) -> Rows:
+        """Run statements in a transaction of their own, in the database that `identity` found."""
+        self._check_idle()
         try:
-            return self._execute(sql, *parameters)
-        finally:
-            if self._status in (_IN_TRANSACTION, _FAILED):
-                # Within its `with` statement psycopg2 begins one even so. The commit of a failed one rolls back.
-                self._wait(self._connection.commit())
-            self._set_autocommit(before)
-
-    def _read(self, sql: str, *parameters: str) -> list[Any]:
-        rows = self._wait(self._outside(sql, *parameters).fetchall())
-        return [row[0].decode() if isinstance(row[0], bytes) else row[0] for row in rows]
+            return self._driver.transact(_READ_COMMITTED, _block(self._require_same_database()), *statements)
+        except Exception as error:
+            if sqlstate(error) == _MOVED:
+                raise ConnectionError(self._moved()) from error
+            raise
 
 
-class Prepared(_Connection):
+class Prepared(_Transaction):
     """With PREPARE TRANSACTION."""
 
     guarantee = RECOVERABLE
-    #: PREPARE TRANSACTION was sent.
-    _asked = False
+    #: PREPARE TRANSACTION was sent, and not refused.
+    _may_be_prepared = False
 
     def identity(self) -> str:
         self._check_idle()
-        if self._connection not in _identities:
-            if self._read("SHOW max_prepared_transactions") == ["0"]:
+        if not (identity := _identities.get(self._driver.connection)):
+            query = f"SELECT {_DATABASE}, current_setting('max_prepared_transactions')"
+            [(identity, slots)] = self._driver.transact(query)
+            if slots == "0":
                 raise ConfigurationError(
-                    'this PostgreSQL prepares no transactions; put the line "max_prepared_transactions = 100" into '
-                    'postgresql.conf and restart it, or use mode="marker"'
+                    'This PostgreSQL cannot prepare transactions. Put the line "max_prepared_transactions = 100" into '
+                    "postgresql.conf and restart it. Alternatively, in a two-phase commit without SQLite or another "
+                    'marker, use mode="marker".'
                 )
-            [_identities[self._connection]] = self._read(
-                "SELECT system_identifier || '.' || oid FROM pg_control_system(), pg_database "
-                "WHERE datname = current_database()"
-            )
-        return _identities[self._connection]
+            _identities[self._driver.connection] = identity
+        self._same_database = f"{_DATABASE} = {_literal(identity)}"
+        return identity
 
     def tpc_prepare(self) -> None:
         super().tpc_prepare()
-        self._asked = True
-        with self._refusals():
-            self._end(f"PREPARE TRANSACTION '{_gid(self._xid)}'")
+        # Only the role that prepares a branch can finish it, and COMMIT PREPARED cannot follow a SET LOCAL ROLE. So
+        # return to the session's role, after the deferred triggers have run under the role of the block.
+        role = _literal(self._role)
+        own_role = (
+            f"IF current_setting('role') <> {role} THEN "
+            f"SET CONSTRAINTS ALL IMMEDIATE; PERFORM set_config('role', {role}, true); END IF;"
+        )
+        self._may_be_prepared = True
+        try:
+            with self._replicated():
+                self._end(self._checks(own_role, _DURABLE), f"PREPARE TRANSACTION {_literal(_gid(self._xid))}")
+        except (TransactionAborted, HeuristicMixed):
+            self._may_be_prepared = False
+            raise
 
     def tpc_commit(self, xid: Xid | None = None) -> None:
-        if xid is None and not self._asked:
+        if xid is None and not self._may_be_prepared:
             super().tpc_commit()
         else:
-            self._finish(self._connection.tpc_commit, xid or self._xid)
+            self._finish(_gid(xid or self._xid), commit=True)
 
     def tpc_rollback(self, xid: Xid | None = None) -> None:
         super().tpc_rollback()
-        if xid is not None or self._asked:
-            self._finish(self._connection.tpc_rollback, xid or self._xid)
+        if xid is not None or self._may_be_prepared:
+            self._finish(_gid(xid or self._xid), commit=False)
 
     def tpc_recover(self) -> Iterable[Xid]:
-        gids = self._read("SELECT gid FROM pg_prepared_xacts WHERE database = current_database()")
-        parts = (gid.split(":", 2) for gid in gids)
-        return [Xid(FORMAT_ID, *part[1:]) for part in parts if len(part) == 3 and part[0] == "coord"]
+        return list(self.prepared_ages())
 
-    def _finish(self, finish: Callable[[str], Any], xid: Xid) -> None:
+    def prepared_ages(self) -> Mapping[Xid, float]:
+        """Return the seconds since each branch was prepared, by the database's clock."""
+        rows = self._transact(
+            "SELECT gid, extract(epoch FROM clock_timestamp() - prepared)::text FROM pg_prepared_xacts "
+            "WHERE database = current_database() AND gid LIKE 'coord:%:%'"
+        )
+        return {Xid(FORMAT_ID, *gid.split(":", 2)[1:]): float(age) for gid, age in rows}
+
+    def _finish(self, gid: str, commit: bool) -> None:
+        self._check_idle()
         try:
-            self._wait(finish(_gid(xid)))
-        except self._connection.Error as error:
-            if sqlstate(error) == _NOT_ITS_OWNER:
-                self._finish_as_owner(finish, xid)
-            elif sqlstate(error) != _NO_SUCH_TRANSACTION:
+            self._driver.finish(gid, commit)
+        except Exception as error:
+            if sqlstate(error) not in (_NO_SUCH_TRANSACTION, _NO_PERMISSION):
                 raise
+            # A missing branch counts as finished only if it is missing from the right database.
+            found = self._transact(
+                "SELECT owner::text, current_setting('role'), pg_backend_pid()::text FROM pg_prepared_xacts "
+                f"WHERE gid = {_literal(gid)}"
+            )
+            if found and sqlstate(error) == _NO_SUCH_TRANSACTION:
+                raise
+            if found:
+                self._finish_as_owner(gid, commit, *found[0])
 
-    def _finish_as_owner(self, finish: Callable[[str], Any], xid: Xid) -> None:
-        """After SET LOCAL ROLE in the block, the branch belongs to that role."""
-        [role] = self._read("SHOW role")
-        self._outside("SELECT set_config('role', owner, false) FROM pg_prepared_xacts WHERE gid = ?", _gid(xid))
+    def _finish_as_owner(self, gid: str, commit: bool, owner: str, role: str, pid: str) -> None:
+        """Finish a branch of another role. That takes a session-level role, which is safe only without a pooler."""
+        if int(pid) != self._driver.backend_pid:  # a pooler announces a process id of its own
+            raise ConfigurationError(
+                f"Cannot finish {gid!r}, which belongs to the role {owner!r}. The connection leads through a pooler, "
+                "where SET ROLE would affect other clients. Make connect= log in as that role, or bypass the pooler."
+            )
+        self._driver.transact(f"SELECT set_config('role', {_literal(owner)}, false)")
         try:
-            self._wait(finish(_gid(xid)))
+            self._driver.finish(gid, commit)
         finally:
-            self._outside("SELECT set_config('role', ?, false)", role)
+            self._driver.transact(f"SELECT set_config('role', {_literal(role)}, false)")
 
 
-class Marked(_Connection, DecisionTable):
-    """With a decision table."""
+class Marked(_Transaction, DecisionTable):
+    """With a decision table. A database has one, whatever the `search_path` of a connection is."""
+
+    #: The schema of the table, quoted.
+    _schema = "public"
+    _is_marked = False
 
     def identity(self) -> str:
         self._check_idle()
-        if self._read("SELECT to_regclass('coord_decisions') IS NULL")[0]:
-            try:
-                self._write(CREATE)
-            except self._connection.Error as error:
-                if sqlstate(error) not in _MADE_TWICE:
-                    raise
-        return self._identify()
+        try:
+            if not self._find_table():
+                self._create_table()
+            return self._identify()
+        except Exception as error:
+            if sqlstate(error) in (_NO_PERMISSION, _NO_SUCH_SCHEMA, _READ_ONLY):
+                raise self._unusable(str(error).partition("\n")[0]) from error
+            raise
+
+    def check_recovery(self) -> None:
+        super().check_recovery()
+        self.identity()
+        allowed = " AND ".join(f"has_table_privilege('coord_decisions', '{verb}')" for verb in ("INSERT", "DELETE"))
+        if not self._read(f"SELECT '' WHERE {allowed} AND current_setting('transaction_read_only') = 'off'"):
+            raise self._unusable("recovery cannot insert and delete rows")
+
+    def prepared_ages(self) -> Mapping[Xid, float]:
+        return {}
+
+    def mark(self, id: str) -> None:
+        # Without reading the table: at SERIALIZABLE, that would conflict with every other transaction's row.
+        insert = f"INSERT INTO {self._table} VALUES ({_literal(id)}, 'commit') ON CONFLICT DO NOTHING"
+        if not self._change(insert):
+            raise TransactionAborted("recovery has aborted it first", True)
+        self._is_marked = True
+
+    def tpc_commit(self, xid: Xid | None = None) -> None:
+        if not self._is_marked:
+            super().tpc_commit()
+            return
+        self.tpc_prepare()
+        with self._replicated():
+            self._end("COMMIT")
+
+    def release(self, committed: bool) -> None:
+        self._is_marked = False
+        super().release(committed)
+
+    def decide(self, id: str) -> bool:
+        committed = super().decide(id)
+        if committed:
+            # After a cancelled wait or a restart, the row is visible before the standby has it. The standby receives
+            # the WAL in order, so a later write that it confirms proves that it has the row.
+            probe = f"{id}/probe"
+            self._write(
+                "INSERT INTO coord_decisions VALUES (?, 'probe'); DELETE FROM coord_decisions WHERE id = ?",
+                probe,
+                probe,
+            )
+        return committed
+
+    @property
+    def _table(self) -> str:
+        return f"{self._schema}.coord_decisions"
+
+    def _find_table(self) -> bool:
+        """Find the table in any schema. Of several, prefer the one on the `search_path`, then the one in `public`."""
+        rows = self._driver.transact(
+            f"SELECT relnamespace::regnamespace::text, pg_table_is_visible(oid)::text, {_SERVER_PROCESS} || '.' || oid "
+            "FROM pg_class WHERE relname = 'coord_decisions' AND relkind IN ('r', 'p') AND relpersistence = 'p'"
+        )
+        if not rows:
+            return False
+        self._schema, visible, place = max(rows, key=lambda row: (row[1] == "true", row[0] == "public"))
+        if len(rows) > 1:
+            schemas = ", ".join(sorted(row[0] for row in rows))
+            if visible != "true" and self._schema != "public":
+                raise ConfigurationError(
+                    f"Cannot choose a decision table. The schemas {schemas} each have a coord_decisions, and none is "
+                    "on the search_path. When no transaction is in doubt, drop all but one."
+                )
+            _warn_of_several_tables(schemas)
+        table = f"to_regclass({_literal(self._table)})::oid"
+        self._same_database = f"{_SERVER_PROCESS} || '.' || {table} = {_literal(place)}"
+        return True
+
+    def _create_table(self) -> None:
+        try:
+            self._driver.transact(CREATE.replace("coord_decisions", self._table))
+        except Exception as error:
+            if sqlstate(error) not in _CREATED_TWICE:
+                raise
+        if not self._find_table():
+            raise self._unusable("it is not an ordinary, logged table")
+
+    def _unusable(self, why: str) -> ConfigurationError:
+        return ConfigurationError(
+            f"Cannot use the decision table {self._table}: {why}. Marker mode needs a writable connection, USAGE on "
+            f"the schema, and: {CREATE.replace('coord_decisions', self._table)}; "
+            f"GRANT SELECT, INSERT, DELETE ON {self._table} TO your_role"
+        )
+
+    def _read(self, sql: str, *parameters: str) -> list[Any]:
+        rows = self._transact(f"SET LOCAL search_path = {self._schema}, pg_temp", _bind(sql, parameters))
+        return [row[0] for row in rows]
 
     def _write(self, sql: str, *parameters: str) -> None:
-        # A paused coordinator may keep its row locked for any time, and recovery has other work.
-        self._outside(f"SET LOCAL lock_timeout = '2s'; {_DURABLE}; {sql}", *parameters)
+        with self._replicated():
+            self._transact(
+                f"SET LOCAL search_path = {self._schema}, pg_temp",
+                # A paused coordinator may keep its row locked for any time, and recovery has other work.
+                "SET LOCAL lock_timeout = '2s'",
+                _block(_DURABLE),
+                _bind(sql, parameters),
+            )
 
     def _change(self, sql: str, *parameters: str) -> int:
-        return int(self._execute(f"{sql} RETURNING ({_DURABLE})", *parameters).rowcount)
+        self._unchecked = False
+        with self._refusals():
+            return len(self._driver.execute(self._checks(_DURABLE), f"{_bind(sql, parameters)} RETURNING ''::text"))
+
+
+class Unprepared(BestEffort):
+    """With best effort. After a failed statement, `commit()` would roll back without an error."""
+
+    _xid: Xid
+
+    def __init__(self, driver: Driver) -> None:
+        super().__init__(driver.connection)
+        self._driver = driver
+
+    def tpc_begin(self, xid: Xid) -> None:
+        self._xid = xid
+        super().tpc_begin(xid)
+
+    def tpc_prepare(self) -> None:
+        if self._driver.status == FAILED:
+            raise _failed_statement(self._xid)
+
+    def tpc_commit(self, xid: Xid | None = None) -> None:
+        self.tpc_prepare()
+        super().tpc_commit()
+
+
+@cache
+def _warn_of_several_tables(schemas: str) -> None:
+    _log.warning(
+        "The schemas %s each have a table coord_decisions. A transaction is recovered only if a registered connect= "
+        "has its table on the search_path. When no transaction is in doubt, drop all but one.",
+        schemas,
+    )
+
+
+def _failed_statement(xid: Xid) -> TransactionAborted:
+    return TransactionAborted(f"a statement on {xid.bqual!r} failed, and the block went on")
 
 
 def _gid(xid: Xid) -> str:
     return f"coord:{xid.gtrid}:{xid.bqual}"
+
+
+def _literal(text: str) -> str:
+    """Quote a string, independently of `standard_conforming_strings`."""
+    return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
+
+
+def _bind(sql: str, parameters: tuple[str, ...]) -> str:
+    first, *rest = sql.split("?", len(parameters))
+    return first + "".join(_literal(value) + part for value, part in zip(parameters, rest, strict=True))
+
+
+def _require(condition: str, code: str, message: str) -> str:
+    return f"IF ({condition}) IS NOT TRUE THEN RAISE 'coord: {message}' USING ERRCODE = '{code}'; END IF;"
+
+
+def _block(*steps: str) -> str:
+    """Return one statement that runs these PL/pgSQL statements."""
+    return "DO " + _literal(f"BEGIN {' '.join(steps)} END")

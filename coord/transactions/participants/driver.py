@@ -1,0 +1,80 @@
+"""What the PostgreSQL participants need from a client library. The SQL itself is in `postgresql`."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any
+
+#: libpq's transaction states.
+IDLE, IN_TRANSACTION, FAILED = 0, 2, 3
+#: The server function that warns when a wait for a synchronous standby is cancelled. Unlike the text of the warning,
+#: its name does not depend on `lc_messages`.
+STANDBY_WAIT = "SyncRepWaitForLSN"
+
+#: Runs a coroutine of an asynchronous connection on its event loop, and returns the result.
+Await = Callable[[Any], Any]
+Rows = list[tuple[str, ...]]
+
+
+class Driver(ABC):
+    """One connection, for one transaction or one round of recovery. All methods block.
+
+    Statements are complete SQL without parameters, and return only text columns. Errors are those of the library, with
+    the SQLSTATE in `sqlstate` or `pgcode`. A driver must not set session state, because a pooler may give the server
+    connection to another client after each transaction.
+    """
+
+    def __init__(self, connection: Any) -> None:
+        #: Must support weak references: it is the key of the cached identity.
+        self.connection = connection
+
+    @property
+    @abstractmethod
+    def closed(self) -> bool:
+        """Whether the connection is closed or lost."""
+
+    @property
+    @abstractmethod
+    def status(self) -> int:
+        """IDLE, IN_TRANSACTION or FAILED, as the server last reported it. FAILED may be given as IN_TRANSACTION."""
+
+    @property
+    @abstractmethod
+    def backend_pid(self) -> int:
+        """The process id that was announced when the connection was opened."""
+
+    @property
+    def obstacle(self) -> str:
+        """Why statements cannot be run and confirmed now, with the remedy. Empty if they can."""
+        return ""
+
+    @abstractmethod
+    def begin(self, gid: str) -> None:
+        """Begin a transaction with the connection's isolation level, even in autocommit mode."""
+
+    @abstractmethod
+    def execute(self, *statements: str) -> Rows:
+        """Run statements in the open transaction, in one round trip if possible. Return the rows of the last one."""
+
+    @abstractmethod
+    def end(self, *statements: str) -> None:
+        """Like `execute`, but the last statement ends the transaction. `release` follows."""
+
+    @abstractmethod
+    def release(self) -> None:
+        """Roll back the transaction of `begin` if it is still open, and restore the connection's settings. Idempotent,
+        and does nothing on a closed connection."""
+
+    @abstractmethod
+    def transact(self, *statements: str) -> Rows:
+        """Like `execute`, but on an idle connection and in a transaction of their own, which is committed."""
+
+    @abstractmethod
+    def finish(self, gid: str, commit: bool) -> None:
+        """Run COMMIT PREPARED or ROLLBACK PREPARED on an idle connection."""
+
+    @abstractmethod
+    def cancelled_waits(self) -> AbstractContextManager[list[str]]:
+        """Collect the warnings of `STANDBY_WAIT`. The list is complete when the context has exited."""

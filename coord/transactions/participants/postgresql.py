@@ -342,11 +342,10 @@ class Marked(_Transaction, DecisionTable):
         if committed:
             # After a cancelled wait or a restart, the row is visible before the standby has it. The standby receives
             # the WAL in order, so a later write that it confirms proves that it has the row.
-            probe = f"{id}/probe"
-            self._write(
-                "INSERT INTO coord_decisions VALUES (?, 'probe'); DELETE FROM coord_decisions WHERE id = ?",
-                probe,
-                probe,
+            probe = _literal(f"{id}/probe")
+            self._write_all(
+                f"INSERT INTO coord_decisions VALUES ({probe}, 'probe')",
+                f"DELETE FROM coord_decisions WHERE id = {probe}",
             )
         return committed
 
@@ -396,13 +395,16 @@ class Marked(_Transaction, DecisionTable):
         return [row[0] for row in rows]
 
     def _write(self, sql: str, *parameters: str) -> None:
+        self._write_all(_bind(sql, parameters))
+
+    def _write_all(self, *statements: str) -> None:
         with self._replicated():
             self._transact(
                 f"SET LOCAL search_path = {self._schema}, pg_temp",
                 # A paused coordinator may keep its row locked for any time, and recovery has other work.
                 "SET LOCAL lock_timeout = '2s'",
                 _block(_DURABLE),
-                _bind(sql, parameters),
+                *statements,
             )
 
     def _change(self, sql: str, *parameters: str) -> int:

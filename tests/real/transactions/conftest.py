@@ -10,6 +10,8 @@ import pytest
 
 import coord
 from transactions import databases
+from transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
+from transactions.standby import Standby
 
 
 @pytest.fixture(scope="module")
@@ -17,6 +19,23 @@ def postgres():
     if databases.INITDB is None:
         pytest.skip(databases.MISSING)
     with databases.Postgres() as server:
+        yield server
+
+
+@pytest.fixture
+def pgbouncer(postgres):
+    if PGBOUNCER is None:
+        pytest.skip(PGBOUNCER_MISSING)
+    with PgBouncer(postgres.port) as pooler:
+        yield pooler
+
+
+@pytest.fixture
+def standby():
+    """A synchronous standby. It has its own `primary`, because a failover stops that server."""
+    if databases.INITDB is None:
+        pytest.skip(databases.MISSING)
+    with databases.Postgres() as primary, Standby(primary) as server:
         yield server
 
 

@@ -22,6 +22,7 @@ INITDB = shutil.which("initdb") or max(map(str, Path("/usr/lib/postgresql").glob
 MISSING = "needs PostgreSQL's server, of Debian's package postgresql"
 #: The mode of each.
 DRIVERS = {"psycopg": None, "psycopg2": None, "psycopg-marker": "marker", "psycopg2-marker": "marker", "sqlite": None}
+NAMES = ("one", "two")
 TABLE = "CREATE TABLE rows (key TEXT PRIMARY KEY)"
 
 
@@ -65,58 +66,81 @@ def make_sqlite(folder, journal="wal"):
     return str(folder)
 
 
-class Postgres:
-    """With the databases "one" and "two" of a user without special rights."""
+def make_server_directory():
+    """Return a new directory and the arguments of `Popen` to run a server in it. The servers refuse to run as root."""
+    directory = Path(tempfile.mkdtemp(prefix="coord-postgres-"))
+    arguments = {"cwd": directory, "stdout": subprocess.DEVNULL}
+    if os.geteuid() == 0:
+        shutil.chown(directory, "nobody")
+        arguments["user"] = "nobody"
+    return directory, arguments
 
-    def __init__(self, prepared=20):
-        self.port, self._prepared, self._process = free_port(), prepared, None
+
+def program(name):
+    return Path(INITDB).resolve().with_name(name)
+
+
+class Postgres:
+    """A server with the databases "one" and "two", owned by the unprivileged user "app". Each has the table `rows`."""
+
+    def __init__(self, prepared=20, **settings):
+        self.port, self._process = free_port(), None
+        # No test crashes the operating system, so only measurements need fsync.
+        self.settings = {"max_prepared_transactions": prepared, "fsync": "off", "wal_keep_size": "64MB", **settings}
 
     def __enter__(self):
-        self._folder = tempfile.mkdtemp(prefix="coord-postgres-")
-        self._as = {"cwd": self._folder, "stdout": subprocess.DEVNULL}
-        if os.geteuid() == 0:  # it refuses to run as root
-            shutil.chown(self._folder, "nobody")
-            self._as["user"] = "nobody"
+        self._directory, self._as = make_server_directory()
         try:
-            subprocess.run(
-                [INITDB, "-NA", "trust", "-U", "root", "-E", "UTF8", "--locale=C", "data"], check=True, **self._as
-            )
-            self.start()
-            for sql in ("CREATE USER app", "CREATE DATABASE one OWNER app", "CREATE DATABASE two OWNER app"):
-                self.ask(sql)
-            for name in ("one", "two"):
-                with connect("psycopg", self.port, name) as connection:
-                    connection.execute(TABLE)
+            self._create()
         except BaseException:
             self.__exit__()
             raise
         return self
 
     def __exit__(self, *error):
-        if self._process is not None:
-            self._process.send_signal(signal.SIGQUIT)
-            self._process.wait(PATIENCE)
-        shutil.rmtree(self._folder)
+        self.stop()
+        shutil.rmtree(self._directory)
 
-    def ask(self, sql):
-        with psycopg.connect(dsn(self.port, "postgres"), user="root", autocommit=True) as connection:
+    def _create(self):
+        arguments = ["-NA", "trust", "-U", "root", "-E", "UTF8", "--locale=C", "--wal-segsize=1", "data"]
+        subprocess.run([INITDB, *arguments], check=True, **self._as)
+        self.start()
+        self.ask("CREATE USER app")
+        for name in NAMES:
+            self.ask(f"CREATE DATABASE {name} OWNER app")
+            with connect("psycopg", self.port, name) as connection:
+                connection.execute(TABLE)
+
+    def ask(self, sql, database="postgres"):
+        """Run a statement as the superuser, and return the first column."""
+        with psycopg.connect(dsn(self.port, database), user="root", autocommit=True) as connection:
             return run(connection, sql)
 
     def prepared(self):
         return self.ask("SELECT gid FROM pg_prepared_xacts")
 
+    @property
+    def running(self):
+        return self._process is not None and self._process.poll() is None
+
     def start(self):
         def answers():
             # It gives up while the children of a killed one are still there.
-            if self._process is None or self._process.poll() is not None:
-                program = Path(INITDB).resolve().with_name("postgres")
+            if not self.running:
                 where = ["-D", "data", "-h", "127.0.0.1", "-p", str(self.port), "-k", ""]
-                settings = [f"--max_prepared_transactions={self._prepared}", "--dynamic_shared_memory_type=mmap"]
-                self._process = subprocess.Popen([program, *where, *settings], stderr=subprocess.DEVNULL, **self._as)
+                settings = [f"--{name}={value}" for name, value in self.settings.items()]
+                command = [program("postgres"), *where, "--dynamic_shared_memory_type=mmap", *settings]
+                self._process = subprocess.Popen(command, stderr=subprocess.DEVNULL, **self._as)
             with suppress(psycopg.OperationalError):
                 return self.ask("SELECT 1")
 
         until(answers, "PostgreSQL")
+
+    def stop(self):
+        """Shut down immediately, as in a crash. Unlike `kill`, this frees the server's shared memory."""
+        if self.running:
+            self._process.send_signal(signal.SIGQUIT)
+            self._process.wait(PATIENCE)
 
     def kill(self):
         children = self.ask("SELECT pid FROM pg_stat_activity WHERE pid != pg_backend_pid()")

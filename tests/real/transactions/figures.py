@@ -18,7 +18,7 @@ ROUNDS = 1000
 
 def measure(folder):
     with ExitStack() as stack:
-        postgres, group = stack.enter_context(Postgres()), stack.push(Group(folder))
+        postgres, group = stack.enter_context(Postgres(fsync="on")), stack.push(Group(folder))
         group.start("b", "c")
         here = stack.enter_context(coord.Node("a", bind=group.peers["a"], peers=group.peers, data_dir=folder / "a"))
         here.config["ready"] = True

@@ -9,7 +9,8 @@ from contextlib import suppress
 
 class Wire:
     def __init__(self, port):
-        self._target = "127.0.0.1", port
+        #: The port to which new connections are forwarded. None: they are closed.
+        self.target = port
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port = self._listener.getsockname()[1]
         self._open = {"request": threading.Event(), "answer": threading.Event()}
@@ -45,8 +46,13 @@ class Wire:
                 threading.Thread(target=self._serve, args=self._listener.accept()[:1], daemon=True).start()
 
     def _serve(self, near):
-        with near, suppress(OSError), socket.create_connection(self._target) as far:
-            self._ends.append(near)
+        self._ends.append(near)
+        if (target := self.target) is None:
+            near.close()
+            return
+        with near, suppress(OSError), socket.create_connection(("127.0.0.1", target)) as far:
+            for end in (near, far):
+                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             back = threading.Thread(target=self._pass, args=(far, near, "answer"), daemon=True)
             back.start()
             self._pass(near, far, "request")

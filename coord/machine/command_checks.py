@@ -51,9 +51,11 @@ from coord.machine.commands import (
     RELEASE,
     RENEW_HOLD,
     RENEW_KEY,
+    REPORT_BRANCH,
     REPORT_HASH,
     RESOLVE,
     SET_EPOCH,
+    SET_ID_PREFIX,
     SET_LIMITS,
     SET_ROSTER,
     SET_VALUE,
@@ -289,6 +291,16 @@ def _check_acknowledge(command: Command) -> None:
         check_branches(pair[0], pair[1:], "")
 
 
+def _check_id_prefix(command: Command) -> None:
+    _need(len(command) == 2 and _is_number(command[1], 1, UNSIGNED_MAX), "id prefix")
+
+
+def _check_report_branch(command: Command) -> None:
+    _check_sender(command, 7)
+    check_branches(command[4], command[5:6], "")
+    _need(command[6] is None or _is_number(command[6], 0), "age")
+
+
 def check_changes(compares: Any, operations: Any) -> None:
     """BadCommand unless these are fields of `transaction`."""
     _need(type(compares) is tuple and len(compares) <= COMPARES_MAX, "compares")
@@ -382,6 +394,7 @@ _CHECKS: dict[int, Callable[[Command], None]] = {
     REPORT_HASH: _check_report,
     SET_EPOCH: _check_epoch,
     SET_ROSTER: _check_roster,
+    SET_ID_PREFIX: _check_id_prefix,
     CLOSE_SESSION: _check_close,
     PUT: _check_put,
     DELETE: _check_delete,
@@ -389,6 +402,7 @@ _CHECKS: dict[int, Callable[[Command], None]] = {
     COMMIT: _check_commit,
     RESOLVE: _check_resolve,
     ACKNOWLEDGE: _check_acknowledge,
+    REPORT_BRANCH: _check_report_branch,
     RENEW_KEY: _check_renew_key,
     DELETE_PREFIX: _check_delete_prefix,
     MOVE: _check_move,

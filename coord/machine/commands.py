@@ -18,10 +18,12 @@ from coord.machine.values import pack
 
 # Operation numbers never change, because logs contain them. 48 to 79 belong to the lock table.
 OPEN_SESSION, EXPIRE_SESSION, TICK, SET_LIMITS, REPORT_HASH, SET_EPOCH, SET_ROSTER = 1, 2, 3, 4, 5, 6, 7
+SET_ID_PREFIX = 8
 CLOSE_SESSION = 16
 PUT, DELETE, TRANSACTION = 32, 33, 34
 COMMIT, RESOLVE, ACKNOWLEDGE = 35, 36, 37
 RENEW_KEY, DELETE_PREFIX, MOVE = 38, 39, 40
+REPORT_BRANCH = 41
 ACQUIRE, RELEASE, CANCEL, SET_VALUE, DOWNGRADE = 48, 49, 50, 51, 52
 ACQUIRE_FOR, RENEW_HOLD = 53, 54
 
@@ -31,7 +33,7 @@ ANY_VERSION = 255
 #: Commands that the first version of the protocol did not have, and the version that added each.
 SINCE: dict[int, int] = dict.fromkeys(
     (COMMIT, RESOLVE, ACKNOWLEDGE, SET_ROSTER, RENEW_KEY, DELETE_PREFIX, ACQUIRE_FOR, RENEW_HOLD, MOVE), 2
-)
+) | dict.fromkeys((REPORT_BRANCH, SET_ID_PREFIX), 3)
 
 #: Kinds of compare in a transaction; those above the second are new in version 2.
 COMPARE_REVISION, COMPARE_HOLD, COMPARE_EXISTS, COMPARE_EMPTY, COMPARE_VALUE = 1, 2, 3, 4, 5
@@ -129,6 +131,11 @@ def set_roster(roster: Roster) -> bytes:
     return pack((SET_ROSTER, *roster))
 
 
+def set_id_prefix(prefix: int) -> bytes:
+    """Begin new transaction ids with `prefix`, 1 to 2**64 - 1, instead of the group's number. Since version 3."""
+    return pack((SET_ID_PREFIX, prefix))
+
+
 def close_session(session: int, sequence: int, low_water: int) -> bytes:
     """End `session` and all it holds."""
     return pack((CLOSE_SESSION, session, sequence, low_water))
@@ -202,7 +209,8 @@ def commit(
 
 
 def resolve(session: int, sequence: int, low_water: int, id: str, witness: str = "", committed: bool = False) -> bytes:
-    """Abort the transaction `id` if it is undecided. An intent ends only if `witness` is its marker, as that says."""
+    """Abort the transaction `id` if it is undecided. `committed` decides an intent if `witness` is its marker, and a
+    transaction in doubt if `witness` is one of its reported branches."""
     return pack((RESOLVE, session, sequence, low_water, id, witness, committed))
 
 
@@ -218,6 +226,13 @@ def acknowledge(
     """These (transaction, branch) have committed. And if this is the session that was `opened` at that log index, it
     closes its transactions up to the number `ceiling`, with `exceptions`."""
     return pack((ACKNOWLEDGE, session, sequence, low_water, finished, opened, ceiling, exceptions))
+
+
+def report_branch(session: int, sequence: int, low_water: int, id: str, branch: str, age: int | None) -> bytes:
+    """Report a prepared `branch` of a transaction that is in doubt, or that another group began. It is listed as
+    unfinished until the branch is acknowledged, unless the group knows the outcome, or `age` proves an abort. `age`:
+    the time since the prepare; None: never presume an abort. Since version 3."""
+    return pack((REPORT_BRANCH, session, sequence, low_water, id, branch, age))
 
 
 def compare_revision(key: str, revision: int) -> Command:

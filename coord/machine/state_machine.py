@@ -232,6 +232,8 @@ class Machine:
             self._set_epoch(index, command)
         elif operation == commands.REPORT_HASH:
             self._report_hash(command)
+        elif operation == commands.SET_ID_PREFIX:
+            self.transactions.id_prefix = command[1]
         elif operation == commands.SET_ROSTER:
             if command[1] == self.roster.epoch + 1:
                 self.roster = read_roster(command[1:])

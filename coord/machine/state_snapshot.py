@@ -25,6 +25,13 @@ of protocol version 1 never meet format 3::
     ttl          session, request, the fields of `Ttl`                by session and request
     move         the fields of `Move`
 
+Format 4 is written only for a state that needs protocol version 3. It adds decisions without an owner, and::
+
+    id prefix    number
+    evicted      untracked, horizon
+    commits      the fields of `Block`                                oldest first
+    floor        opened, number                                       live sessions by opened, then as they ended
+
 The order is fixed and the history of changes is left out, so members that cut a snapshot at one log index make equal
 bytes, whatever each went through. Reading trusts nothing: it checks every field and then the state hash.
 """
@@ -39,7 +46,7 @@ from typing import Any
 
 import msgpack
 
-from coord.machine import command_checks, commands, limits
+from coord.machine import command_checks, commands, limits, outcomes
 from coord.machine.cluster_clock import TIME_MAX
 from coord.machine.config_store import STRIDE, ConfigStore, unpack
 from coord.machine.digests import record_digest, state_digest
@@ -50,12 +57,12 @@ from coord.machine.records import Row
 from coord.machine.replies import is_reply
 from coord.machine.roster import Roster, read_roster
 from coord.machine.sessions import ENDED_MAX, Session, SessionTable
-from coord.machine.transaction_table import ABORTED, COMMITTED, INTENT, Decision, TransactionTable
+from coord.machine.transaction_table import ABORTED, COMMITTED, IN_DOUBT, INTENT, Decision, TransactionTable
 
 MAGIC = b"coord state"
-FORMAT_VERSION = 3
-#: The format of a state that needs no more.
-PLAIN_FORMAT = 2
+FORMAT_VERSION = 4
+#: The formats of states that need no more.
+PLAIN_FORMAT, PROTOCOL_2_FORMAT = 2, 3
 #: Bytes in a chunk, about: small enough that encoding one does not hold up the host's other threads.
 CHUNK_BYTES = 256 << 10
 #: The longest frame that is accepted: a chunk, and one more row with the largest value in it.
@@ -93,6 +100,13 @@ class State:
         """Whether format 2 holds all of it."""
         return not (self.transactions or self.roster.epoch or self.locks.ttls.records) and self.move == NO_MOVE
 
+    @property
+    def format(self) -> int:
+        """The oldest format that holds all of it."""
+        if self.transactions.needs_version_3:
+            return FORMAT_VERSION
+        return PLAIN_FORMAT if self.is_plain else PROTOCOL_2_FORMAT
+
     def digest(self) -> int:
         """The 64-bit hash of all of it."""
         row = (
@@ -113,12 +127,11 @@ class State:
 class Cut:
     """The state as it was at one index. Later commands do not change it; any one thread may encode it."""
 
-    __slots__ = ("_ended", "_header", "_locks", "_more", "_records", "_sessions", "index", "state_hash", "time")
-
     def __init__(self, state: State) -> None:
         self.index = state.index
         self.time = state.time
         self.state_hash = state.digest()
+        self._format = state.format
         self._records = state.store.freeze()
         live = state.sessions.live
         self._sessions = [(session.row(), session.replies.copy()) for _, session in sorted(live.items())]
@@ -155,7 +168,7 @@ class Cut:
         """Yield the snapshot's bytes, in pieces of about CHUNK_BYTES. May be called more than once.
 
         `breathe` is called every STRIDE rows: it may let other threads go on."""
-        yield MAGIC + bytes([FORMAT_VERSION if self._more else PLAIN_FORMAT])
+        yield MAGIC + bytes([self._format])
         packer = msgpack.Packer()
         packed: list[bytes] = []
         size = 0
@@ -192,6 +205,12 @@ def _transaction_rows(table: TransactionTable) -> Iterator[_Row]:
     for _, record in sorted(table.records.items()):
         yield "decision", *record[:-1], len(record.operations)
         yield from record.operations
+    if table.id_prefix:
+        yield "id prefix", table.id_prefix
+    if kept := table.outcomes:
+        yield "evicted", kept.untracked, kept.horizon
+        yield from (("commits", *block) for block in kept.blocks.values())
+        yield from (("floor", *floor) for floor in (*sorted(kept.live_floors.items()), *kept.ended_floors.items()))
 
 
 def read_state(chunks: Iterable[bytes], breathe: Callable[[], None] = nothing) -> State:
@@ -207,7 +226,7 @@ def read_state(chunks: Iterable[bytes], breathe: Callable[[], None] = nothing) -
     return _READERS[head[-1]](source, breathe)
 
 
-def _read(source: _Source, breathe: Callable[[], None], *, goes_on: bool) -> State:
+def _read(source: _Source, breathe: Callable[[], None], *, format: int) -> State:
     rows = _rows_of(source, breathe)
     header = next(rows, None)
     _check(type(header) is tuple and len(header) == 15, "header")
@@ -226,21 +245,20 @@ def _read(source: _Source, breathe: Callable[[], None], *, goes_on: bool) -> Sta
     locks = _read_locks(rows, index, time, epoch, sessions.live, counts[4:])
     state = State(index, time, in_force, limits_index, sessions, store, locks)
     for row in rows:
-        if not goes_on:
+        if format == PLAIN_FORMAT:
             raise DamagedState("it goes on after its end")
         _check(type(row) is tuple and len(row) > 0 and type(row[0]) is str and row[0] in _KINDS, "kind of row")
         _KINDS[row[0]](state, row[1:], rows)
     _check(all(one.delays or one.holders or one.queue or one.pins for one in locks.records()), "lock that nobody needs")
     if state.digest() != state_hash:
         raise DamagedState(f"its contents hash to {state.digest():#x}, its header says {state_hash:#x}")
-    _check(goes_on != state.is_plain, "format version for these rows")
+    _check(format == state.format, "format version for these rows")
     return state
 
 
 #: For each format version that this software reads, the function that reads what follows the version.
 _READERS: dict[int, Callable[[_Source, Callable[[], None]], State]] = {
-    PLAIN_FORMAT: partial(_read, goes_on=False),
-    FORMAT_VERSION: partial(_read, goes_on=True),
+    format: partial(_read, format=format) for format in (PLAIN_FORMAT, PROTOCOL_2_FORMAT, FORMAT_VERSION)
 }
 
 
@@ -486,14 +504,39 @@ def _read_decision(state: State, row: _Row, rows: Iterator[Any]) -> None:
         command_checks.check_changes(record.compares, record.operations)
     except commands.BadCommand as error:
         raise DamagedState(f"{error} in a decision") from error
-    _check(record.id not in state.transactions.records and record.state in (INTENT, COMMITTED, ABORTED), "decision")
-    _check(commands.is_text(record.owner, commands.OWNER_BYTES_MAX) and type(record.pins) is tuple, "decision")
+    _check(record.id not in state.transactions.records and type(record.pins) is tuple, "decision")
+    _check(record.state in (INTENT, COMMITTED, ABORTED, IN_DOUBT), "decision")
+    _check(record.owner == "" or commands.is_text(record.owner, commands.OWNER_BYTES_MAX), "decision")
     _check(_is_number(record.since, 0, state.time) and _is_number(record.revision, 0, state.index), "age of a decision")
     for pin in record.pins:
         _check(type(pin) is tuple and tuple(map(type, pin)) == (str, int, bool), "pin")
         _check(0 <= pin[1] < state.locks.permits(pin[0]), "slot of a pin")
     state.locks.pin(record.id, record.pins)
     state.transactions.put(record)
+
+
+def _read_id_prefix(state: State, row: _Row, rows: Iterator[Any]) -> None:
+    _check(len(row) == 1 and _is_number(row[0], 1, commands.UNSIGNED_MAX), "id prefix")
+    state.transactions.id_prefix = row[0]
+
+
+def _read_evicted(state: State, row: _Row, rows: Iterator[Any]) -> None:
+    _check(len(row) == 2 and _is_number(row[0], 0) and _is_number(row[1], 0, state.time), "evicted commits")
+    state.transactions.outcomes.untracked, state.transactions.outcomes.horizon = row
+
+
+def _read_commits(state: State, row: _Row, rows: Iterator[Any]) -> None:
+    _check(tuple(map(type, row)) == (str, int, int, bytes), "block of commits")
+    block, kept = outcomes.Block(*row), state.transactions.outcomes
+    _check(commands.fits(f"{block.stem}-1", commands.TRANSACTION_ID) and row[:2] not in kept.blocks, "block of commits")
+    _check(_is_number(block.first, 0) and _is_number(block.time, 0, state.time), "block of commits")
+    kept.put(block)
+
+
+def _read_floor(state: State, row: _Row, rows: Iterator[Any]) -> None:
+    _check(len(row) == 2 and _is_number(row[0], 1) and _is_number(row[1], 0), "floor of a session")
+    kept = state.transactions.outcomes
+    (kept.live_floors if row[0] in state.sessions.by_opened else kept.ended_floors)[row[0]] = row[1]
 
 
 def _read_roster(state: State, row: _Row, rows: Iterator[Any]) -> None:
@@ -524,6 +567,10 @@ def _read_move(state: State, row: _Row, rows: Iterator[Any]) -> None:
 _KINDS: dict[str, Callable[[State, _Row, Iterator[Any]], None]] = {
     "closed": _read_closed,
     "decision": _read_decision,
+    "id prefix": _read_id_prefix,
+    "evicted": _read_evicted,
+    "commits": _read_commits,
+    "floor": _read_floor,
     "roster": _read_roster,
     "ttl": _read_ttl,
     "move": _read_move,

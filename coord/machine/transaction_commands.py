@@ -20,6 +20,7 @@ from coord.machine.transaction_table import (
     ABORTED,
     COMMITTED,
     FORGOTTEN,
+    IN_DOUBT,
     INTENT,
     RECORDS_MAX,
     UNDECIDED,
@@ -30,6 +31,8 @@ from coord.machine.transaction_table import (
 )
 
 _FULL: Reply = (replies.QUOTA, "transactions", RECORDS_MAX)
+#: From this protocol version on, commits are remembered after their records are removed.
+_OUTCOMES_SINCE = commands.SINCE[commands.REPORT_BRANCH]
 
 
 class State(Protocol):
@@ -39,6 +42,7 @@ class State(Protocol):
     locks: LockTable
     store: ConfigStore
     limits: Limits
+    protocol: int
 
     @property
     def time(self) -> int: ...
@@ -58,6 +62,8 @@ def apply(state: State, session: Session, index: int, command: Command) -> Reply
     """Apply a command of `session` that is neither a duplicate nor stale."""
     if command[0] == commands.ACKNOWLEDGE:
         return _acknowledge(state, session, index, command)
+    if command[0] == commands.REPORT_BRANCH:
+        return _report_branch(state, index, command)
     return _commit(state, session, index, command) if command[0] == commands.COMMIT else _resolve(state, index, command)
 
 
@@ -69,12 +75,22 @@ def is_open(state: State, id: str) -> bool:
 
 def decision_of(state: State, id: str) -> Decision:
     """Its record, or one that says why there is none."""
-    return state.transactions.records.get(id) or Decision(id, UNDECIDED if is_open(state, id) else FORGOTTEN)
+    table = state.transactions
+    if id in table.records:
+        return table.records[id]
+    if table.outcomes.has_committed(id):
+        return Decision(id, COMMITTED)
+    if is_open(state, id):
+        return Decision(id, UNDECIDED)
+    opened, number = numbers_in(id)
+    evicted = table.outcomes.may_have_forgotten(opened, number, state.session_opened_at(opened) is not None)
+    return Decision(id, IN_DOUBT if evicted else FORGOTTEN)
 
 
 def session_ended(state: State, session: Session) -> None:
     """Its undecided transactions can no longer commit. Its intents stay: a database may have committed them."""
     state.transactions.closed.pop(session.opened, None)
+    state.transactions.outcomes.session_ended(session.opened)
     _forget(state, state.transactions.of_session(session.opened))
 
 
@@ -121,6 +137,8 @@ def _resolve(state: State, index: int, command: Command) -> Reply:
         if len(state.transactions.records) >= RECORDS_MAX:
             return _FULL
         return _keep(state, index, Decision(id, ABORTED, session.owner, state.time))
+    if record.state == IN_DOUBT and witness in record.pending:
+        return _keep(state, index, record._replace(state=COMMITTED if committed else ABORTED))
     if record.state != INTENT or witness != record.marker:
         return _reply(record)
     decided = record._replace(compares=(), operations=())
@@ -143,6 +161,21 @@ def _acknowledge(state: State, session: Session, index: int, command: Command) -
     return replies.OK, index, 0
 
 
+def _report_branch(state: State, index: int, command: Command) -> Reply:
+    _, _, _, _, id, branch, age = command
+    table, record = state.transactions, decision_of(state, id)
+    if id not in table.records and record.state != COMMITTED:
+        # The numbers in another group's id can match a session of this group.
+        record = Decision(id, IN_DOUBT, since=state.time)
+    if record.state != IN_DOUBT or branch in record.pending:
+        return _reply(record)
+    if age is not None and table.outcomes.covers(age, state.time):
+        return _reply(Decision(id, FORGOTTEN))
+    if len(table.records) >= RECORDS_MAX or len(record.pending) >= commands.BRANCHES_MAX:
+        return _FULL
+    return _keep(state, index, record._replace(pending=(*record.pending, branch)))
+
+
 def _keep(state: State, index: int, record: Decision) -> Reply:
     """Store a record. Its locks pass on once the next holder finds everything that the transaction wrote."""
     if record.pins and not record.unfinished:
@@ -158,6 +191,8 @@ def _forget(state: State, ids: Sequence[str]) -> None:
     table = state.transactions
     for id in ids:
         if not table.records[id].unfinished and not is_open(state, id):
+            if table.records[id].state == COMMITTED and state.protocol >= _OUTCOMES_SINCE:
+                table.outcomes.add(id, state.time, state.session_opened_at)
             table.remove(id)
 
 

@@ -19,7 +19,7 @@ def row_of(machine: Machine, id: str, now: int) -> Row:
     record = decision_of(machine, id)
     keys = sorted({one[1] for one in record.operations + record.compares})
     locks = sorted({pin[0] for pin in record.pins})
-    age = max(0, now - record.since) if record.owner else 0
+    age = max(0, now - record.since) if id in machine.transactions.records else 0
     named = tuple(keys[:_NAMES_MAX]), tuple(locks[:_NAMES_MAX])
     return id, record.state, record.owner, age, is_open(machine, id), record.marker, record.pending, *named
 
@@ -33,4 +33,5 @@ def unfinished(machine: Machine, after: str, now: int) -> tuple[Row, ...]:
 def stem_of(machine: Machine, session: int, group_number: int) -> str | None:
     """What the ids of the transactions of `session` begin with. None: it is not open."""
     found = machine.sessions.get(session)
-    return f"{group_number:016x}-{found.opened}" if found is not None and group_number else None
+    prefix = machine.transactions.id_prefix or group_number
+    return f"{prefix:016x}-{found.opened}" if found is not None and prefix else None

@@ -2,8 +2,8 @@
 
 A transaction's id is `GROUP-OPENED-NUMBER`: the group's number, the log index that opened its coordinator's session,
 and a number within that session. It needs no entry to begin. It is *open*, and may still commit, until its coordinator
-closes the number or the session ends. A record is forgotten only when its transaction is closed and no branch waits for
-it. So a prepared branch of a closed transaction without a record was never committed, and never will be.
+closes the number or the session ends. A record is removed only when its transaction is closed and no branch waits for
+it. A commit is then remembered in `Outcomes`, because a database failover can make its branch prepared again.
 
 What must not live here: what the commands do (`coord.machine.transaction_commands`).
 """
@@ -17,11 +17,14 @@ from coord.machine import commands
 from coord.machine.commands import Command
 from coord.machine.digests import MASK, transaction_digest
 from coord.machine.limits import RECORD_OVERHEAD_BYTES
+from coord.machine.outcomes import Outcomes
 
 #: States of a record. INTENT: a row in a database decides, and the group does not know it yet.
 INTENT, COMMITTED, ABORTED = "intent", "committed", "aborted"
-#: States of a transaction without a record: it is open; it is closed.
+#: States of a transaction without a record: it is open; it is closed, and presumed to have aborted.
 UNDECIDED, FORGOTTEN = "undecided", "no longer known"
+#: Its commit may have been evicted, or another group began it. It has a record while a reported branch is left.
+IN_DOUBT = "in doubt"
 RECORDS_MAX = 10_000
 
 #: (lock, slot, shared): of a hold that a transaction requires.
@@ -35,7 +38,7 @@ class Decision(NamedTuple):
 
     id: str
     state: str
-    #: Of its coordinator's session.
+    #: Of its coordinator's session; "": the record was made for a reported branch.
     owner: str = ""
     #: Cluster time at which the record was made, nanoseconds.
     since: int = 0
@@ -73,6 +76,9 @@ class TransactionTable:
         self.records: dict[str, Decision] = {}
         #: By the log index that opened a live session.
         self.closed: dict[int, Closed] = {}
+        self.outcomes = Outcomes()
+        #: Replaces the group's number in new ids; 0: none.
+        self.id_prefix = 0
         #: What the intents keep; 0: no key is held.
         self.intent_bytes = 0
         self._of_session: dict[int, set[str]] = {}
@@ -83,7 +89,11 @@ class TransactionTable:
         self._digests: dict[str, int] = {}
 
     def __bool__(self) -> bool:
-        return bool(self.records or self.closed)
+        return bool(self.records or self.closed or self.needs_version_3)
+
+    @property
+    def needs_version_3(self) -> bool:
+        return bool(self.outcomes or self.id_prefix) or not all(record.owner for record in self.records.values())
 
     def put(self, record: Decision) -> None:
         """Add a record, or replace the one with its id."""
@@ -146,4 +156,5 @@ class TransactionTable:
     def digest(self) -> int:
         for id in self.records.keys() - self._digests.keys():
             self._digests[id] = transaction_digest(self.records[id])
-        return (sum(self._digests.values()) + transaction_digest(tuple(sorted(self.closed.items())))) & MASK
+        closed = transaction_digest(tuple(sorted(self.closed.items())))
+        return (sum(self._digests.values()) + closed + self.outcomes.digest() + self.id_prefix) & MASK

@@ -60,7 +60,7 @@ class Rights(NamedTuple):
                 required = [one[1] for one in command[4] if one[0] == commands.COMPARE_HOLD]
                 compared += map(self._lock, [TRANSACTIONS, *required])
             return _first([*compared, *(self._write(one[1]) for one in command[5])])
-        if kind in (commands.RESOLVE, commands.ACKNOWLEDGE):
+        if kind in (commands.RESOLVE, commands.ACKNOWLEDGE, commands.REPORT_BRANCH):
             return self._lock(TRANSACTIONS)
         return self._lock(command[4]) if kind >= commands.ACQUIRE else ""
 

@@ -6,25 +6,27 @@ nothing else depends on them.
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import cast
 
 from coord.api.caller import Caller
+from coord.api.config_writes import outcome
 from coord.api.hold import Hold, give_up
 from coord.api.lock import Lock
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError
 from coord.machine import commands
-from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, INTENT
+from coord.machine.cluster_clock import NANOSECONDS
+from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, IN_DOUBT, INTENT
 from coord.security.permissions import TRANSACTIONS
 from coord.system.logs import Log, clean_up
 from coord.system.texts import plain
 from coord.transactions.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
 from coord.transactions.records import Records, TransactionStatus
 from coord.transactions.resource import Resource
+from coord.wire.version import active
 
 _log = Log("coord.transactions")
 
@@ -74,22 +76,54 @@ class Branch:
 
     def finish(self, records: Records, status: TransactionStatus) -> str:
         """Do this resource's part of a transaction. Returns the transaction's state."""
-        id = status.id
         if self.guarantee == MARKABLE:
-            if status.state != INTENT or status.marker != self.key:
-                return status.state
-            with records.not_counting():
-                committed = self.table.decide(id)
-            return records.resolve(id, self.key, committed)[0]
-        state = records.resolve(id)[0]
+            return self._finish_marker(records, status)
+        id, state, ours = status.id, status.state, records.is_ours(status.id)
+        if ours and state != IN_DOUBT:
+            state = records.resolve(id)[0]
+        if state == IN_DOUBT:
+            state = self._report(records, status)
         if state == COMMITTED:
             with records.not_counting():
                 self.participant.tpc_commit(self.xid(id))
             records.acknowledge(id, self.key)
-        elif state in (ABORTED, FORGOTTEN):
+        elif state == ABORTED or (state == FORGOTTEN and ours):
             with records.not_counting():
                 self.participant.tpc_rollback(self.xid(id))
+            if self.key in status.pending:
+                records.acknowledge(id, self.key)
         return state
+
+    def age(self, id: str) -> float | None:
+        """Return the seconds since the branch was prepared, or None if the participant does not know."""
+        ages: Mapping[Xid, float] = getattr(self.participant, "prepared_ages", dict)()
+        return max(0.0, ages[self.xid(id)]) if self.xid(id) in ages else None
+
+    def _finish_marker(self, records: Records, status: TransactionStatus) -> str:
+        if status.state != INTENT or status.marker != self.key:
+            return status.state
+        id, ours = status.id, records.is_ours(status.id)
+        with records.not_counting():
+            committed = self.table.decide(id) if ours else id in self.table.marked()
+        if not (ours or committed):
+            return INTENT  # the group that began it may have mirrored the commit and deleted the row
+        return records.resolve(id, self.key, committed)[0]
+
+    def _report(self, records: Records, status: TransactionStatus) -> str:
+        """Keep the group's record of a transaction in doubt in step with the database. Returns the state."""
+        id, ours = status.id, records.is_ours(status.id)
+        with records.not_counting():
+            prepared = id in self.prepared()
+            age = self.age(id) if prepared and ours else None
+        if self.key in status.pending:
+            if not prepared:  # it was finished by hand
+                records.acknowledge(id, self.key)
+        elif prepared and active("reported branches", records.ledger.protocol(records.caller, records.left)):
+            arguments = id, self.key, None if age is None else int(age * NANOSECONDS)
+            reply = records.caller.propose(commands.report_branch, arguments, records.left)
+            outcome(reply, records.caller.view.config)
+            return str(reply[3])
+        return IN_DOUBT
 
 
 @contextmanager
@@ -118,8 +152,8 @@ class Resolver:
         self._rounds = 0
         #: When each prepared transaction was first seen.
         self._seen: dict[str, float] = {}
-        #: When each one of another group was first seen; infinite once that is logged.
-        self._foreign: dict[str, float] = {}
+        #: The transactions with an unknown outcome that were logged.
+        self._warned: set[str] = set()
         self._executor.run(self._round)
 
     def _round(self) -> None:
@@ -158,43 +192,59 @@ class Resolver:
         prepared = branch.prepared()
         for id in filter(self._is_orphan, prepared):
             branch.participant.tpc_rollback(branch.xid(id))
-        records, now = Records(self._caller, None), self._loop.clock()
-        found = {one.id: one for one in records.unfinished() if branch.key in (one.marker, *one.pending)}
-        mirrored = [id for id in marked if id not in found and records.is_ours(id)]
-        self._seen = {id: self._seen.get(id, now) for id in prepared if records.is_ours(id)}
-        found.update({id: records.status(id) for id in self._seen if id not in found})
-        self._tell_of_foreign([id for id in prepared if id not in found], now)
+        records = Records(self._caller, None)
+        unfinished = {status.id: status for status in records.unfinished()}
+        # Whatever its marker is: another service may use this database under another name.
+        mirrored = [id for id in marked if id not in unfinished and records.is_ours(id)]
+        due = self._find_due(branch, records, prepared, unfinished)
+        self._warned &= {status.id for status in due}
         errors: list[Exception] = []
-        for id, status in found.items():
-            if status.state == INTENT and status.marker != branch.key:
-                continue
-            if status.state != INTENT and status.marker == branch.key:
-                continue
-            if is_due(status, self._grace) or now - self._seen.get(id, now) >= self._grace:
-                try:
-                    state = branch.finish(Records(self._caller, None), status)
-                except CoordError:
-                    raise
-                except Exception as error:  # one that hangs must not keep the others waiting
-                    errors.append(error)
-                else:
-                    records.ledger.count("recovered")
-                    _log.info("%s: recovered %r of transaction %s: %s", self._loop.name, branch.name, id, state)
+        for status in due:
+            try:
+                self._finish(branch, status)
+            except CoordError:
+                raise
+            except Exception as error:  # one that hangs must not keep the others waiting
+                errors.append(error)
         if mirrored:
             branch.table.unmark(mirrored)
         if errors:
             raise errors[0]
 
-    def _tell_of_foreign(self, ids: list[str], now: float) -> None:
-        """Nothing else shows these, and their rows stay locked if their group is gone."""
-        self._foreign = {id: self._foreign.get(id, now) for id in ids if commands.fits(id, commands.TRANSACTION_ID)}
-        for id, since in self._foreign.items():
-            if now - since >= 2 * self._grace:
-                self._foreign[id] = math.inf
-                _log.warning(
-                    "%s: transaction %s stays prepared at %r, and only the group that began it knows its outcome; if "
-                    "that group was restored, or kept nothing on disk, compare the data and finish it by hand",
-                    self._loop.name,
-                    id,
-                    self._resource.name,
-                )
+    def _find_due(
+        self, branch: Branch, records: Records, prepared: list[str], unfinished: dict[str, TransactionStatus]
+    ) -> list[TransactionStatus]:
+        """Return the transactions in which recovery should do this resource's part now."""
+        now = self._loop.clock()
+        self._seen = {id: self._seen.get(id, now) for id in prepared if commands.fits(id, commands.TRANSACTION_ID)}
+        found = {id: status for id, status in unfinished.items() if branch.key in (status.marker, *status.pending)}
+        for id in sorted(self._seen.keys() - found.keys()):
+            if records.is_ours(id):
+                found[id] = records.status(id)
+            elif now - self._seen[id] >= 2 * self._grace:  # its own group has had time to finish it
+                found[id] = TransactionStatus(id, IN_DOUBT)
+        return [
+            status
+            for id, status in found.items()
+            if (status.state == INTENT) == (status.marker == branch.key)
+            and (is_due(status, self._grace) or now - self._seen.get(id, now) >= self._grace)
+        ]
+
+    def _finish(self, branch: Branch, status: TransactionStatus) -> None:
+        records, id = Records(self._caller, None), status.id
+        state = branch.finish(records, status)
+        if state not in (INTENT, IN_DOUBT):
+            records.ledger.count("recovered")
+            _log.info("%s: recovered %r of transaction %s: %s", self._loop.name, branch.name, id, state)
+        elif id not in self._warned and (id in self._seen if state == IN_DOUBT else not records.is_ours(id)):
+            self._warned.add(id)
+            _log.warning(
+                "%s: The outcome of transaction %s is unknown, because %s. Its part at %r stays unfinished. Compare "
+                "the data, then run `coord txn resolve ID --outcome committed` or `--outcome aborted`.",
+                self._loop.name,
+                id,
+                "it is older than the commits that the group remembers"
+                if records.is_ours(id)
+                else "another group began it, or this group did before it was restored",
+                branch.name,
+            )

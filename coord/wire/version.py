@@ -29,6 +29,8 @@ features: dict[str, int] = {
     "side calls": 2,
     "decision ttl": 3,
     "renewals with index": 3,
+    "reported branches": 3,
+    "transaction id prefix": 3,
 }
 
 

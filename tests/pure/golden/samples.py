@@ -177,6 +177,21 @@ COMMANDS_OF[2] = [
         (40, ONE, 13, 0, 0, "open", "closed", "etcd://e", "c1"),
     ),
 ]
+FOREIGN = "00000000000000cd-1-1"
+COMMANDS_OF[3] = [
+    ("set id prefix", make.set_id_prefix(TWO), (8, TWO)),
+    ("open session", make.open_session(ONE, "a", 7, 10 * SECOND), (1, ONE, "a", 7, 10 * SECOND, 0, False)),
+    (
+        "commit",
+        make.commit(*own(ONE, 1), [], [], f"{TWO:x}-2-1", [], ""),
+        (35, ONE, 1, 0, (), (), f"{TWO:x}-2-1", (), ""),
+    ),
+    ("acknowledge", make.acknowledge(*own(ONE, 2), [], 2, 1), (37, ONE, 2, 0, (), 2, 1, ())),
+    ("resolve, remembered", make.resolve(*own(ONE, 3), f"{TWO:x}-2-1"), (36, ONE, 3, 0, f"{TWO:x}-2-1", "", False)),
+    ("report branch", make.report_branch(*own(ONE, 4), FOREIGN, "p@1", None), (41, ONE, 4, 0, FOREIGN, "p@1", None)),
+    ("resolve, by hand", make.resolve(*own(ONE, 5), FOREIGN, "p@1"), (36, ONE, 5, 0, FOREIGN, "p@1", False)),
+    ("close session", make.close_session(*own(ONE, 6)), (16, ONE, 6, 0)),
+]
 
 
 def time_of(index: int) -> int:

@@ -119,9 +119,10 @@ def test_commands_and_what_they_do(version: int, rewrite: bool) -> None:
         assert command_checks.decode(bytes.fromhex(written), version) == decoded
 
 
-def test_a_state_of_format_3(rewrite: bool) -> None:
-    *_, (machine, _) = samples.replay(2)
-    _, data = from_text(agrees("state_v3.txt", to_text("state", b"".join(machine.cut().chunks())), rewrite))
+@pytest.mark.parametrize(("version", "name"), [(2, "state_v3.txt"), (3, "state_v4.txt")])
+def test_the_state_of_a_protocol_version(version: int, name: str, rewrite: bool) -> None:
+    *_, (machine, _) = samples.replay(version)
+    _, data = from_text(agrees(name, to_text("state", b"".join(machine.cut().chunks())), rewrite))
     restored = Machine()
     restored.restore([data])
     assert restored.state_hash == machine.state_hash
@@ -222,4 +223,4 @@ def test_all_golden_files_are_looked_at() -> None:
     names = {f"{name}_v{version}.txt" for name in ("wire", "client") for version in VERSIONS}
     names |= {f"commands_v{version}.txt" for version in COMMANDS_OF}
     names |= {f"{name}_v1.txt" for name in ("batches", "identity", "segment", "snapshot", "backup", "control")}
-    assert {path.name for path in HERE.glob("*.txt")} == names | {"state_v3.txt"} | OF_PAXOS
+    assert {path.name for path in HERE.glob("*.txt")} == names | {"state_v3.txt", "state_v4.txt"} | OF_PAXOS

@@ -432,7 +432,7 @@ def test_rows_too_many_too_few_or_of_the_wrong_shape(small: list[Any]) -> None:
     [
         (b"", "too early"),
         (b"x" * 100, "does not begin as one"),
-        (framed([1], version=FORMAT_VERSION + 1), "format version 4; this release reads 2, 3"),
+        (framed([1], version=FORMAT_VERSION + 1), "format version 5; this release reads 2, 3, 4"),
         (MAGIC + bytes([FORMAT_VERSION]) + b"\xff\xff\xff\xff", "claims 4294967295 bytes"),
         (MAGIC + bytes([FORMAT_VERSION]) + b"\x01\x00\x00\x00\xc1", "not msgpack"),
         (MAGIC + bytes([FORMAT_VERSION]) + b"\x01\x00\x00\x00\x05", "bad frame"),

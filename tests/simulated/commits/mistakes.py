@@ -47,7 +47,9 @@ MISTAKES = {
     "a resolver rolls back without a decision": Edit(
         Branch, "finish", "records.resolve(id)[0]", "records.status(id).state.replace('undecided', ABORTED)"
     ),
-    "a resolver rolls back the branch of an intent": Edit(Branch, "finish", "FORGOTTEN)", "FORGOTTEN, INTENT)"),
+    "a resolver rolls back the branch of an intent": Edit(
+        Branch, "finish", "state == ABORTED", "state in (ABORTED, INTENT)"
+    ),
     "a resolver acknowledges before it commits": Edit(
         Branch,
         "finish",
@@ -57,7 +59,7 @@ MISTAKES = {
     "databases of one name are taken for the same": Edit(
         Branch, "__init__", "{participant.identity()}", "{participant.identity() and 1}"
     ),
-    "a row is deleted before it is mirrored": Edit(Resolver, "_sweep", "id not in found and records", "records"),
+    "a row is deleted before it is mirrored": Edit(Resolver, "_sweep", "id not in unfinished and records", "records"),
     '"abort" is forgotten': Edit(DecisionTable, "marked", "outcome = 'commit'", "id != 'identity'"),
     '"abort" is not written': Edit(DecisionTable, "decide", 'self._write(_INSERT, id, "abort")', "return False"),
     "a prepare that did not happen is trusted": Edit(

@@ -266,7 +266,7 @@ def test_neither_long_nor_dropped_transactions_keep_records(group):
     long.commit()
     group["a"].stop()
     assert group["b"].transactions.in_doubt() == []
-    assert not table(group["b"])
+    assert (table(group["b"]).records, table(group["b"]).closed) == ({}, {})
 
 
 def test_enlist_warns_when_nobody_recovers(group, caplog):

@@ -25,6 +25,7 @@ from coord.paxos.sites import RECORDS_MAX
 from coord.paxos.three_phase import ABORT, COMMIT, YES
 from coord.system.logs import Log, clean_up
 from coord.system.texts import plain
+from coord.transactions.commit_hooks import run_commit_hooks
 from coord.transactions.ledger import ledger_of
 from coord.transactions.participants.adapt import adapt
 from coord.transactions.recovery import Branch, check_name
@@ -197,6 +198,8 @@ class ThreePhaseTransaction:
         if self._state != YES:
             clean_up(_log, *(partial(self._finish, branch) for branch in self._branches))
         clean_up(_log, *(partial(branch.participant.release, committed) for branch in self._branches))
+        if committed:
+            run_commit_hooks([branch.participant for branch in self._branches])
 
     def _finish(self, branch: Branch) -> None:
         (branch.participant.tpc_commit if self._state == COMMIT else branch.participant.tpc_rollback)()

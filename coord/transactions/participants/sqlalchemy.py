@@ -6,10 +6,11 @@ SQLAlchemy's own two-phase commit is not used, because it rolls a prepared trans
 from __future__ import annotations
 
 import sys
-from typing import Any
+from contextlib import suppress
+from typing import Any, cast
 
-from coord.errors import ConfigurationError, TransactionAborted
-from coord.transactions.participants.base import Xid, may_pass
+from coord.errors import ConfigurationError, HeuristicMixed, TransactionAborted
+from coord.transactions.participants.base import RECOVERABLE, MarkableParticipant, Xid, may_pass
 from coord.transactions.participants.wrapper import Adapt, Wrapper
 
 _FLUSHES_MAX = 100
@@ -17,6 +18,8 @@ _ONE_DATABASE = "enlist one Session for each database"
 
 
 class SQLAlchemySession(Wrapper):
+    """The driver's participant ends the transaction. The Session then commits or rolls back to update its objects."""
+
     def __init__(self, session: Any, adapt: Adapt) -> None:
         if session.twophase or getattr(session, "binds", None):
             raise ConfigurationError(f"{_ONE_DATABASE}, without binds= and twophase=True")
@@ -32,16 +35,48 @@ class SQLAlchemySession(Wrapper):
             (self._connection, "commit", self._refuse_commit),
             (self._connection, "rollback", self._give_back),
             (session, "before_commit", self._check),
-            (session, "after_begin", self._note_connection),
         ]
-        self._given_back = self._has_strayed = False
+        self._given_back = self._commit_failed = False
+        #: Found by a rollback within the block, and raised at the end, where the application cannot swallow it.
+        self._mixed: HeuristicMixed | None = None
+
+    def identity(self) -> str:
+        try:
+            return self._inner.identity()
+        except ConfigurationError:
+            raise
+        except Exception:
+            # SQLAlchemy has not seen the error. If the connection is lost, this makes the pool replace its connections.
+            with suppress(Exception):
+                self._session.rollback()
+            raise
 
     def tpc_begin(self, xid: Xid) -> None:
         for listener in self._listeners:
             sys.modules["sqlalchemy.event"].listen(*listener)
         self._inner.tpc_begin(xid)
 
+    def mark(self, id: str) -> None:
+        self._check(self._session)
+        cast(MarkableParticipant, self._inner).mark(id)
+
+    def tpc_commit(self, xid: Xid | None = None) -> None:
+        if not self._is_durable:
+            self._check(self._session)
+        elif self._given_back:
+            raise ConnectionError("The Session was closed during the commit. Recovery commits its prepared branch.")
+        try:
+            super().tpc_commit(xid)
+        except BaseException:
+            self._commit_failed = True
+            raise
+
     def tpc_rollback(self, xid: Xid | None = None) -> None:
+        with suppress(Exception):  # the whole transaction is rolled back next
+            while not self._given_back and (savepoint := self._session.get_nested_transaction()):
+                savepoint.rollback()
+        if self._mixed is not None:
+            raise self._mixed
         if not self._given_back:
             self._inner.tpc_rollback(xid)
 
@@ -50,26 +85,62 @@ class SQLAlchemySession(Wrapper):
             sys.modules["sqlalchemy.event"].remove(*listener)
         try:
             if not self._given_back:
-                self._inner.release(committed)
+                self._release_driver(committed)
         finally:
-            (self._session.commit if committed else self._session.rollback)()
+            (self._commit_session if committed and not self._given_back else self._session.rollback)()
+
+    def _release_driver(self, committed: bool) -> None:
+        try:
+            self._inner.release(committed)
+        except BaseException:
+            self._connection.invalidate()  # its settings may not be restored, so it must not return to the pool
+            raise
+
+    def _commit_session(self) -> None:
+        if self._commit_failed or self._connection.invalidated:
+            # Recovery commits the branch. The Session must keep its objects and fire its events without a connection.
+            self._connection.invalidate()
+            self._connection.rollback()
+            for bind, (connection, transaction, _, close) in self._connections.items():
+                self._connections[bind] = connection, transaction, False, close
+        try:
+            self._session.commit()
+        except BaseException:
+            # After an error in a listener, the Session would keep its connection and refuse all further statements.
+            if transaction := self._session.get_transaction():
+                transaction.close()
+            raise
+
+    @property
+    def _is_durable(self) -> bool:
+        """Whether the branch is prepared in the database. The group may have decided to commit it."""
+        return self._prepared and self._inner.guarantee == RECOVERABLE
+
+    @property
+    def _connections(self) -> dict[Any, tuple[Any, Any, bool, bool]]:
+        """By bind: a connection, its transaction, and whether the Session commits and closes it. SQLAlchemy 2.0 has no
+        public way to list them."""
+        transaction = self._session.get_transaction()
+        return transaction._connections if transaction else {}
 
     def _check(self, session: Any) -> None:
         if self._given_back:
             raise TransactionAborted("the Session was rolled back within the block")
-        if self._has_strayed:
-            raise TransactionAborted(f"the Session has used a second engine, which takes no part: {_ONE_DATABASE}")
-
-    def _note_connection(self, session: Any, transaction: Any, connection: Any) -> None:
-        """`get_bind` may choose any engine, and the session would commit that one after the decision."""
-        self._has_strayed |= connection is not self._connection
+        # `get_bind` may choose any engine, and the Session would commit that one after the decision.
+        if any(connection is not self._connection for connection, *_ in self._connections.values()):
+            raise TransactionAborted(
+                f"the Session has used a second engine, before or after enlist, which takes no part: {_ONE_DATABASE}, "
+                "and end earlier reads with commit() or rollback()"
+            )
 
     def _flush(self) -> None:
-        """Until it is clean, as `Session.commit` does: the hooks of a flush may change more."""
+        """Repeat until the Session is clean, as `Session.commit` does: the hooks of a flush may change more."""
         self._check(session := self._session)
         for _ in range(_FLUSHES_MAX):
             try:
                 session.flush()
+                while savepoint := session.get_nested_transaction():
+                    savepoint.commit()
             except Exception as error:
                 raise TransactionAborted(f"the Session could not be flushed: {error}", may_pass(error)) from error
             self._check(session)
@@ -82,10 +153,17 @@ class SQLAlchemySession(Wrapper):
         raise TransactionAborted("Session.commit() was called within the block, whose end commits")
 
     def _give_back(self, connection: Any) -> None:
-        """The session rolls back, as after a failed flush. Then the pool may give its connection to another thread."""
-        if not self._given_back:
-            self._given_back = True
-            try:
+        """The Session rolls back, as after a failed flush. Then the pool may give its connection to another thread."""
+        if self._given_back:
+            return
+        self._given_back = True
+        try:
+            if not self._is_durable:
                 self._inner.tpc_rollback()
-            finally:
-                self._inner.release(False)
+        except HeuristicMixed as mixed:
+            self._mixed = mixed
+        except Exception:
+            connection.invalidate()  # closing it rolls back too, and the error that caused the rollback stays visible
+        finally:
+            with suppress(Exception):
+                self._release_driver(False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
 
@@ -10,15 +11,18 @@ from coord.transactions.participants.base import Participant, Xid
 Adapt = Callable[[Any], Participant]
 
 
-class Wrapper:
+class Wrapper(ABC):
+    """Forwards every method that a subclass does not define, including the optional ones."""
+
     _inner: Participant
     _prepared = False
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._inner, name)
 
+    @abstractmethod
     def _flush(self) -> None:
-        raise AssertionError("a wrapper says how")
+        """Send the ORM's pending changes. Raise TransactionAborted if its state rules out a commit."""
 
     def tpc_prepare(self) -> None:
         self._flush()

@@ -6,10 +6,10 @@ from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from coord.errors import ConfigurationError, HeuristicMixed
+from coord.transactions.participants.driver_errors import may_pass as may_pass
+from coord.transactions.participants.driver_errors import sqlstate as sqlstate
 
 RECOVERABLE, MARKABLE, BEST_EFFORT = "recoverable", "markable", "best effort"
-#: SQLSTATEs of a lost connection, a lost race, a lack of resources, a lock's timeout, and a cancellation or shutdown.
-_PASSING = ("08", "25P03", "25P04", "40", "53", "55P03", "57")
 #: "COOR"
 FORMAT_ID = 0x434F4F52
 
@@ -120,21 +120,6 @@ class BestEffort:
     def release(self, committed: bool) -> None:
         if self._open:  # after an interrupt; or its next commit would be of these changes too
             self.tpc_rollback()
-
-
-def sqlstate(error: BaseException) -> str:
-    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or ""
-
-
-def may_pass(error: BaseException) -> bool:
-    """Whether this error of a resource is one of the moment, so that the same statements may succeed the next time."""
-    error = getattr(error, "orig", None) or error  # SQLAlchemy wraps the driver's
-    if code := sqlstate(error):
-        return code.startswith(_PASSING)
-    if type(error).__module__ == "sqlite3":  # its OperationalError is also for a missing table
-        return "locked" in str(error)
-    kinds = {kind.__name__ for kind in type(error).__mro__}
-    return bool(kinds & {"OSError", "OperationalError", "InterfaceError", "StaleDataError"})
 
 
 def in_transaction() -> ConfigurationError:

@@ -18,6 +18,7 @@ from coord.aio.jobs import AsyncJob, on_behalf_of_task, once
 from coord.aio.lock import Lock
 from coord.aio.recipes import Barrier, Counter, DoubleBarrier, Party
 from coord.aio.register import Register
+from coord.aio.retry import run_transaction
 from coord.aio.schedule import schedule
 from coord.aio.session import Session
 from coord.aio.transactions import DistributedTransaction, ThreePhaseTransaction, Transactions
@@ -180,6 +181,14 @@ class Coordinator:
         if isinstance(sync, three_phase.ThreePhaseTransaction):
             return ThreePhaseTransaction(self._bridge, sync)
         return DistributedTransaction(self._bridge, sync)
+
+    async def run_transaction(
+        self, fn: Callable[[DistributedTransaction], Awaitable[T]], attempts: int = 5, *, timeout: float | None = None
+    ) -> T:
+        """Await `fn(tx)` in a `transaction()`, in the caller's task, commit, and return the function's result. Retries
+        after a transient failure, like `coord.Coordinator.run_transaction`."""
+        result: T = await run_transaction(partial(self.transaction, timeout=timeout), fn, attempts)
+        return result
 
     def register(self, name: str) -> Register:
         """Return a handle on one value that can be read and written while the group has no leader."""

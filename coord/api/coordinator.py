@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import Any, Literal, TypeVar, overload
 
@@ -32,6 +33,7 @@ from coord.health import Health
 from coord.options import Options
 from coord.system import forks
 from coord.transactions.registry import Transactions
+from coord.transactions.retry import run_transaction
 from coord.transactions.three_phase import ThreePhaseTransaction
 from coord.transactions.transaction import DistributedTransaction
 
@@ -181,6 +183,26 @@ class Coordinator:
         if protocol != "2pc" or participants:
             raise ConfigurationError(f'protocol={protocol!r}: expected "3pc" with participants, or "2pc" without')
         return DistributedTransaction(self._caller, self.config, self.transactions, timeout)
+
+    def run_transaction(
+        self, fn: Callable[[DistributedTransaction], T], attempts: int = 5, *, timeout: float | None = None
+    ) -> T:
+        """Call `fn(tx)` in a `transaction()`, commit, and return the function's result. If the transaction fails for a
+        transient reason, roll it back and call `fn` again with a new one. So `fn` must enlist its resources and do its
+        reads itself, and must have no effect outside the transaction.
+
+        It retries after a `TransactionAborted` that is `retryable`; after a database's deadlock, serialization failure,
+        timeout or lost connection in `fn`; and if the commit of the map alone raises Conflict, Unavailable or
+        QueueFull. It never retries if any part may have committed. Other errors, and the error of the last attempt,
+        are raised unchanged.
+
+        attempts: the maximum number of calls of `fn`. The delay between them is random: up to 0.1 s at first, then up
+            to twice as long each time, and at most 2 s.
+        timeout: as for `transaction`, for each attempt.
+
+        Raises ConfigurationError for invalid `attempts`, and TypeError for a coroutine or generator function.
+        """
+        return run_transaction(self._caller, partial(self.transaction, timeout=timeout), fn, attempts)
 
     # -- registers
 

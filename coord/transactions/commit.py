@@ -25,8 +25,10 @@ from coord.machine import commands, replies
 from coord.machine.commands import Command
 from coord.machine.transaction_table import ABORTED, COMMITTED, INTENT
 from coord.system.logs import Log
+from coord.transactions.commit_hooks import run_commit_hooks
 from coord.transactions.ledger import ledger_of
-from coord.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE, may_pass
+from coord.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE
+from coord.transactions.participants.driver_errors import may_pass
 from coord.transactions.records import Records
 from coord.transactions.recovery import Branch, is_due
 
@@ -57,6 +59,11 @@ class Commit:
         self._in_the_way = ""
         self._pins = False
         self._mixed: HeuristicMixed | None = None
+
+    @property
+    def is_aborted(self) -> bool:
+        """Whether it is certain that no part of the transaction has committed."""
+        return self._state == ABORTED and self._mixed is None
 
     def of(self, guarantee: str) -> list[Branch]:
         return [branch for branch in self.branches if branch.guarantee == guarantee]
@@ -164,8 +171,12 @@ class Commit:
             for branch in self.branches:
                 if self._finish(branch) and committed and branch.guarantee == RECOVERABLE:
                     finished.append(branch.key)
-        if self._mixed is not None:
-            raise self._mixed
+        try:
+            if committed:
+                run_commit_hooks([branch.participant for branch in self.branches])
+        finally:
+            if self._mixed is not None:
+                raise self._mixed
 
     def _finish(self, branch: Branch) -> bool:
         participant, guarantee = branch.participant, branch.guarantee

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
+import sys
 import weakref
 from types import TracebackType
 from typing import Any, TypeVar
 
 from coord.api.caller import Caller
 from coord.api.config_map import ConfigMap, Transaction, changes_of
-from coord.errors import ConfigurationError, ForkedError, HeuristicMixed
+from coord.errors import ConfigurationError, Conflict, CoordError, ForkedError, HeuristicMixed, QueueFull, Unavailable
 from coord.machine.commands import BRANCHES_MAX
 from coord.system.logs import Log
 from coord.transactions.commit import Commit
@@ -37,6 +38,9 @@ class DistributedTransaction(Transaction):
         self._commit: Commit | None = None
         #: The process in which it has its participants.
         self._pid = 0
+        #: Without participants: whether the commit was attempted, and the transient error that refused it.
+        self._map_attempted = False
+        self._map_refusal: CoordError | None = None
 
     @property
     def id(self) -> str:
@@ -69,8 +73,8 @@ class DistributedTransaction(Transaction):
         participant = adapt(resource, mode)
         if participant.guarantee == MARKABLE and (others := commit.of(MARKABLE)):
             raise ConfigurationError(
-                f"{others[0].name!r} decides this transaction by its marker, so {name!r} must prepare, or be enlisted "
-                'with mode="best effort"'
+                f"Cannot enlist {name!r} as a second resource in marker mode. {others[0].name!r} already decides this "
+                "transaction by its marker. Keep the data in one database, or use two transactions."
             )
         branch = Branch(name, participant)
         warn_if_unattended(self._transactions, branch, mode, left)
@@ -87,13 +91,21 @@ class DistributedTransaction(Transaction):
         have happened. OutcomeUnknown: the commit of the only participant got no answer.
         """
         if self._commit is None or not self._commit.branches:
-            return super().commit()
+            return self._commit_map()
         self._check_process()
         changes = changes_of(self)
         self._if_dropped.detach()
         self._commit.run(*changes)
         self.revision = self._commit.revision or None
         return self._commit.revision
+
+    def _commit_map(self) -> int:
+        self._map_attempted = True
+        try:
+            return super().commit()
+        except (Conflict, Unavailable, QueueFull) as error:
+            self._map_refusal = error
+            raise
 
     def rollback(self) -> None:
         """Undo everything, unless the transaction has ended. HeuristicMixed if a participant has committed by
@@ -127,13 +139,38 @@ class DistributedTransaction(Transaction):
         if self._is_inherited:
             return  # as by sys.exit(), which must stay what it is
         try:
-            self.rollback()
+            self._roll_back_after(error)
         except HeuristicMixed as mixed:
             if isinstance(error, Exception):
                 raise
             _log.error("%s", mixed)  # an interrupt must stay one
 
+    def _roll_back_after(self, error: BaseException | None) -> None:
+        """Roll back while `error` is the exception being handled, even on the thread of `coord.aio`. The SQLite
+        participant needs the error to recognize a rollback by SQLite itself."""
+        if error is None or error is sys.exc_info()[1]:
+            self.rollback()
+            return
+        trace = error.__traceback__
+        try:
+            raise error
+        except BaseException:
+            error.with_traceback(trace)
+            self.rollback()
+
     def __repr__(self) -> str:
         branches: list[Any] = [] if self._commit is None else self._commit.branches
         named = ", ".join(f"{branch.name} ({branch.guarantee})" for branch in branches)
         return f"<coord.DistributedTransaction of {named or 'the config map'}>"
+
+
+def may_have_committed(tx: DistributedTransaction) -> bool:
+    """Return False if it is certain that no part of `tx`, which has ended, has committed or will commit."""
+    if tx._map_attempted:
+        return tx._map_refusal is None
+    return tx._is_inherited or (tx._commit is not None and not tx._commit.is_aborted)
+
+
+def refusal_of(tx: DistributedTransaction) -> CoordError | None:
+    """Return the error with which the commit of the map alone failed, if another attempt may succeed."""
+    return tx._map_refusal

@@ -2,17 +2,27 @@
 
 The module begins and commits transactions by rules that depend on its mode and its version. So this adapter does both
 in SQL, and a savepoint shows at the end whether the transaction is still the one that it began.
+
+If the savepoint is gone, the block has committed, or the transaction was rolled back. SQLite rolls back by itself after
+some errors. A row in a temporary table, written within the transaction, distinguishes the two: only a commit keeps it.
 """
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 
-from coord.errors import ConfigurationError, TransactionAborted
-from coord.transactions.participants.base import Xid, ended_early, in_transaction, may_pass
+from coord.errors import ConfigurationError, HeuristicMixed, TransactionAborted
+from coord.transactions.participants.base import Xid, ended_early, in_transaction
 from coord.transactions.participants.decision_table import CREATE, DecisionTable
+from coord.transactions.participants.driver_errors import may_pass
 
 _FULL = 2
+#: Without a rowid, so that writing it leaves `last_insert_rowid()` unchanged.
+_CREATE_TEMPORARY = "CREATE TEMP TABLE IF NOT EXISTS coord_transaction (slot PRIMARY KEY, id) WITHOUT ROWID"
+_DISK_FULL = "database or disk is full"
+#: The messages of the operational errors after which SQLite may roll back the whole transaction.
+_ROLLS_BACK = (_DISK_FULL, "disk I/O error", "interrupted")
 
 
 class SQLite(DecisionTable):
@@ -24,19 +34,21 @@ class SQLite(DecisionTable):
         self._begun = False
         #: Of the open transaction, until its savepoint was looked for.
         self._unchecked: Xid | None = None
+        #: The result of `_count_writes` at the start of the block.
+        self._writes = 0, 0
 
     def identity(self) -> str:
         self._check_idle()
         [synchronous], [journal] = self._read("PRAGMA synchronous"), self._read("PRAGMA journal_mode")
+        if journal in ("off", "memory"):
+            raise ConfigurationError(
+                f"Cannot use a SQLite database with journal_mode={journal}, because it does not survive a crash. Use a "
+                "database file with journal_mode=WAL or DELETE."
+            )
         if synchronous < _FULL:
             raise ConfigurationError(
                 f"with PRAGMA synchronous={synchronous} a loss of power can undo a commit that the group relies on; "
                 "execute PRAGMA synchronous=FULL first"
-            )
-        if journal in ("off", "memory"):
-            raise ConfigurationError(
-                f"with journal_mode={journal} the database does not survive a crash; use a file with a journal, or "
-                'enlist it with mode="best effort"'
             )
         # Here the removal of the journal is the commit, and FULL does not sync that.
         self._needs_extra = journal == "delete" and synchronous == _FULL
@@ -45,42 +57,80 @@ class SQLite(DecisionTable):
         return self._identify()
 
     def tpc_begin(self, xid: Xid) -> None:
-        self._begin()
+        self._begin(_CREATE_TEMPORARY)
+        self._change("REPLACE INTO temp.coord_transaction VALUES (0, ?)", xid.gtrid)
         self._change("SAVEPOINT coord")
-        self._unchecked = xid
+        self._unchecked, self._writes = xid, self._count_writes()
 
     def tpc_prepare(self) -> None:
         xid = self._unchecked
         try:
-            self._check_savepoint()
+            if self._was_rolled_back(None):
+                raise TransactionAborted("the SQLite transaction was rolled back within the block, which continued")
         except self._connection.Error as error:
             if xid is not None and "closed database" in str(error):  # with or without a commit() before
                 raise ended_early(xid) from error
             raise TransactionAborted(f"SQLite cannot commit: {error}", may_pass(error)) from error
 
-    def _check_savepoint(self) -> None:
+    def _was_rolled_back(self, failure: BaseException | None) -> bool:
+        """Return whether the transaction was rolled back within the block. Raise HeuristicMixed if a part of the block
+        may be committed. failure: the exception with which the block has ended."""
         xid, self._unchecked = self._unchecked, None
-        if xid is not None:
-            try:
-                self._change("RELEASE coord")
-            except self._connection.OperationalError as error:
-                if "no such savepoint" in str(error):
-                    raise ended_early(xid) from None
+        if xid is None or self._release_savepoint():
+            return False
+        if self._query("SELECT id FROM temp.coord_transaction") == [xid.gtrid]:
+            raise ended_early(xid)
+        # SQLite keeps no record of a connection's commits, so a block that continued may have made one.
+        if self._count_writes() != self._writes and not self._stopped_at_rollback(failure):
+            raise HeuristicMixed(
+                xid.gtrid,
+                (xid.bqual,),
+                "the SQLite transaction was rolled back within the block, and the block continued, so its later "
+                "statements may be committed; the rest was rolled back, and the config map was not written",
+            )
+        return True
+
+    def _release_savepoint(self) -> bool:
+        try:
+            self._change("RELEASE coord")
+        except self._connection.OperationalError as error:
+            if "no such savepoint" not in str(error):
                 raise
+            return False
+        return True
+
+    def _count_writes(self) -> tuple[int, int]:
+        """Return counters of changed rows and of schema changes."""
+        return self._connection.total_changes, self._query("PRAGMA schema_version")[0]
+
+    def _stopped_at_rollback(self, failure: BaseException | None) -> bool:
+        """Return whether `failure` is, or resulted from, an error after which SQLite rolls back."""
+        seen = set()
+        while failure is not None and id(failure) not in seen:
+            seen.add(id(failure))
+            if isinstance(failure, self._connection.IntegrityError):
+                return self._query("SELECT changes()") == [0]  # or an exception handler has written since
+            if isinstance(failure, MemoryError) or (
+                isinstance(failure, self._connection.OperationalError) and str(failure) in _ROLLS_BACK
+            ):
+                return True
+            failure = failure.__cause__ or failure.__context__
+        return False
 
     def tpc_commit(self, xid: Xid | None = None) -> None:
         self.tpc_prepare()
         try:
             self._change("COMMIT")
         except self._connection.Error as error:
-            if self._connection.in_transaction:
+            # Any other error that ends the transaction, such as a failed fsync, may have followed the commit point.
+            if self._connection.in_transaction or str(error) == _DISK_FULL:
                 raise TransactionAborted(f"SQLite refused the commit: {error}", may_pass(error)) from error
             raise
         self._end()  # now, because the callbacks of another participant may use this connection
 
     def tpc_rollback(self, xid: Xid | None = None) -> None:
         try:
-            self._check_savepoint()
+            self._was_rolled_back(sys.exc_info()[1])
         finally:
             self._end()
 
@@ -97,13 +147,15 @@ class SQLite(DecisionTable):
         elif self._connection.in_transaction:
             raise in_transaction()
 
-    def _begin(self) -> None:
-        """With the write lock from the start, so that the transaction can write its row."""
+    def _begin(self, setup: str = "") -> None:
+        """Run `setup` outside any transaction. Then begin one with the write lock, so that it can write its row."""
         self._begun = True
         if self._always_open and self._connection.in_transaction:
             self._change("COMMIT")
         if self._needs_extra:
             self._change("PRAGMA synchronous=EXTRA")
+        if setup:
+            self._change(setup)
         self._change("BEGIN IMMEDIATE")
 
     def _end(self) -> None:
@@ -118,11 +170,16 @@ class SQLite(DecisionTable):
                 self._change("BEGIN")
 
     def _read(self, sql: str, *parameters: str) -> list[Any]:
+        values = self._query(sql, *parameters)
+        if self._always_open:
+            self._connection.rollback()  # or the next read would be of the same snapshot
+        return values
+
+    def _query(self, sql: str, *parameters: str) -> list[Any]:
+        """Return the first column of each row, whatever factories the connection has."""
         cursor = self._connection.cursor()
         cursor.row_factory = None
         rows = cursor.execute(sql, parameters).fetchall()
-        if self._always_open:
-            self._connection.rollback()  # or the next read would be of the same snapshot
         return [row[0].decode() if isinstance(row[0], bytes) else row[0] for row in rows]
 
     def _write(self, sql: str, *parameters: str) -> None:

@@ -51,6 +51,7 @@ def writes(here: coord.Coordinator) -> Calls:
         "ConfigMap.update": partial(config.update, "k", lambda value: 2),
         "ConfigMap.transaction": partial(commit, config.transaction),
         "Coordinator.transaction": partial(commit, here.transaction),
+        "Coordinator.run_transaction": partial(here.run_transaction, lambda tx: tx.put("new", 1), 1),
         "Counter.add": here.counter("counter").add,
         "Barrier.create": here.barrier("barrier").create,
         "Barrier.remove": here.barrier("barrier").remove,

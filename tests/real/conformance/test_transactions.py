@@ -58,6 +58,51 @@ def test_a_database_and_the_map_change_together(here, cfg, tmp_path, outcome):
     assert (rows, cfg.get("k", linearizable=True)) == (([(1,)], 1) if outcome == "commit" else ([], None))
 
 
+def test_run_transaction_retries_a_conflict_of_the_map(here, cfg):
+    cfg.put("k", 0)
+    seen = []
+
+    def add(tx):
+        entry = cfg.entry("k", linearizable=True)
+        seen.append(entry.value)
+        if len(seen) == 1:
+            cfg.put("k", 10)
+        tx.require_revision("k", entry.revision)
+        tx.put("k", entry.value + 1)
+        return "result"
+
+    assert (here.run_transaction(add), seen, cfg["k"]) == ("result", [0, 10], 11)
+    with pytest.raises(coord.Conflict):
+        here.run_transaction(lambda tx: (seen.append("failed"), tx.require_exists("absent")), attempts=2)
+    assert seen[2:] == ["failed", "failed"]
+
+
+@pytest.mark.needs("two-phase commit")
+def test_run_transaction_retries_only_an_error_of_the_database(here, cfg, tmp_path):
+    connect = partial(sqlite3.connect, tmp_path / "db", timeout=0, check_same_thread=False)
+    with closing(connect()) as database, closing(connect()) as rival:
+        database.executescript("PRAGMA synchronous=FULL; CREATE TABLE orders (id)")
+        calls = []
+
+        def order(tx):
+            calls.append(tx)
+            if len(calls) == 1:
+                rival.execute("BEGIN IMMEDIATE")
+            try:
+                tx.enlist(database, name="orders")
+            finally:
+                rival.rollback()
+            database.execute("INSERT INTO orders VALUES (?)", (len(calls),))
+            tx.put("k", len(calls))
+            if len(calls) == 3:
+                raise ConnectionResetError("an HTTP call")
+
+        here.run_transaction(order)
+        with pytest.raises(ConnectionResetError):
+            here.run_transaction(order)
+        assert (len(calls), database.execute("SELECT id FROM orders").fetchall(), cfg["k"]) == (3, [(2,)], 2)
+
+
 @pytest.mark.needs("two-phase commit")
 def test_a_branch_that_fails_after_the_decision_is_recovered(create, fork):
     here, store = create(), Store()

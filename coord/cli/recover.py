@@ -291,6 +291,7 @@ def begin_anew(machine: Machine, term: int, leap: int, epoch: int) -> Cut:
     Ordinary commands of the log make it, so the result is the same on every machine: sessions expire, their ephemeral
     keys are deleted, and a lock that was held stays closed for its lock-delay, as its holder may still be at work.
     """
+    machine.transactions.id_prefix = 0  # the old group's transactions must not pass for the new group's
     index, time = machine.applied_index + leap, machine.time
     machine.skip(index, time)
     for payload in _commands_to_begin(machine, term, epoch):
@@ -330,14 +331,23 @@ def describe(cut: Cut, term: int, membership: Membership) -> SnapshotMeta:
 
 @dataclass(slots=True)
 class Founding:
-    """A group of several members that begins with a saved state. Everything but `epoch` is the same wherever it is
-    computed, so the members agree without any communication."""
+    """A group that begins with a saved state. With several members, everything but `epoch` is the same wherever
+    it is computed, so the members agree without any communication."""
 
     group: str
     meta: SnapshotMeta
     chunks: list[bytes]
     #: A member that is made now raises the epoch to this, if it is the first leader.
     epoch: int
+
+    @property
+    def _has_id_prefix(self) -> bool:
+        return protocol.active("transaction id prefix", self.meta.membership.protocol)
+
+    @property
+    def has_unique_ids(self) -> bool:
+        """Whether its transaction ids differ from those of another group with the same file, peers and attempt."""
+        return self._has_id_prefix or len(self.meta.membership.members) == 1
 
     def row(self) -> dict[str, object]:
         return {
@@ -356,12 +366,17 @@ class Founding:
         replaces those of the others. So tokens are above those of any group that was made from the same file in an
         earlier minute, even on a machine that knows nothing of this group. Each of these entries has its own term,
         below that of any election.
+
+        Groups that are made from copies of one file can have the same group number. So a second entry has a random
+        prefix for transaction ids, and again the first leader's entry counts.
         """
         meta, names = self.meta, sorted(self.meta.membership.members)
-        entry = encode_entry(commands.set_epoch(self.epoch))
+        entries = [encode_entry(commands.set_epoch(self.epoch))]
+        if self._has_id_prefix:
+            entries.append(encode_entry(commands.set_id_prefix(mint())))
         term = meta.term + 1 + names.index(name)
         identity = StoredIdentity(self.group, name, mint(), fingerprint, group_number=meta.membership.group_number)
-        batch = make_batch(COMMANDS, term, meta.index + 1, meta.time, [entry], 1)
+        batch = make_batch(COMMANDS, term, meta.index + 1, meta.time, entries, len(entries))
         make_directory(path, identity, meta, self.chunks, HardState(meta.term + 1 + len(names)), [batch], mint=mint)
 
 
@@ -373,6 +388,7 @@ def found(
     protocol.check(version)
     machine = Machine()
     machine.install(state)
+    machine.protocol = version
     machine.roster = Roster()  # a saved file has no registers
     epoch = machine.epoch + attempt
     if epoch > commands.EPOCH_MAX:
@@ -381,5 +397,7 @@ def found(
     parts = [digest, group, str(attempt), *(f"{name}={peers[name]}" for name in sorted(peers))]
     framed = b"".join(len(part.encode()).to_bytes(4, "little") + part.encode() for part in parts)
     number = int.from_bytes(blake2b(framed, digest_size=8, person=b"coord restored").digest(), "little") or 1
+    if len(peers) == 1:
+        number = mint()  # no other member must arrive at the same number
     membership = replace(membership_of(peers), group_number=number, protocol=version)
     return Founding(group, describe(cut, term + 1, membership), list(cut.chunks()), next_epoch(epoch - 1))

@@ -52,6 +52,11 @@ class DamagedFile(CommandError):
     """This is not a whole, undamaged file of this kind; the text says why."""
 
 
+_SHARED_IDS = (
+    "This backup was saved before protocol version 3, so only the attempt number keeps the transaction ids of its "
+    "restored groups apart. If you use transactions and have restored another copy of this file with the same peers, "
+    "restore all members again with a higher --attempt."
+)
 _HAS_REGISTERS = (
     "this group uses registers, decisions or three-phase commit, and a saved snapshot has none of them; nothing was "
     "saved; give --without-registers to save the rest"
@@ -422,6 +427,8 @@ def restore(args: argparse.Namespace) -> int:
     )
     print(f"attempt {attempt}: restore all its members with this number, from this file and with these --peers")
     print(f"revisions go on above {founding.meta.index}, tokens begin with epoch {founding.epoch} or a later one")
+    if not founding.has_unique_ids:
+        print(_SHARED_IDS)
     return OK
 
 

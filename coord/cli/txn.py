@@ -10,8 +10,11 @@ from coord.cli.output import print_json, printable, table
 from coord.control.errors import FAILED, OK, CommandError
 
 BY_HAND = """\
-Without options this is always safe. The options are for a database that no worker can reach any more, and break
-atomicity if what they say is not true."""
+Without options this is always safe. The options are for a database that no worker can reach any more, and for an
+outcome that the group cannot know, as after a restore. If they are wrong, they break atomicity."""
+_FOREIGN = (
+    "It began in another group, or before a restore. It may have committed: compare the data before you roll it back."
+)
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -29,9 +32,11 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         add_timeout(parser)
         parser.set_defaults(func=func)
     parser.epilog = BY_HAND
-    parser.add_argument("--outcome", choices=("committed", "aborted"), help="what the database of an intent did")
     parser.add_argument(
-        "--finished", metavar="NAME", action="append", default=[], help="you have committed this resource's branch"
+        "--outcome", choices=("committed", "aborted"), help="the outcome of an intent, or of a transaction in doubt"
+    )
+    parser.add_argument(
+        "--finished", metavar="NAME", action="append", default=[], help="you have finished this resource's branch"
     )
 
 
@@ -57,8 +62,13 @@ def resolve(args: argparse.Namespace) -> int:
     with client_of(args) as client:
         status = client.call("resolve", args.timeout, id=args.id, outcome=args.outcome, finished=args.finished)
     _print(args, status)
+    if status["state"] == "in doubt":
+        raise CommandError("The group cannot know the outcome. Compare the data, then pass --outcome.", FAILED)
     if awaited := _awaited(status):
-        raise CommandError(f"it waits for {awaited}: run a worker that registers that, or see --help", FAILED)
+        remedy = "A running worker that registers the resource finishes it within seconds."
+        if status["state"] == "intent":
+            remedy += " If the intent came from a backup and stays, compare the data, then pass --outcome."
+        raise CommandError(f"The transaction waits for {awaited}. {remedy}", FAILED)
     return OK
 
 
@@ -76,3 +86,5 @@ def _print(args: argparse.Namespace, status: dict[str, Any]) -> None:
     for name, text in {"owner": owner, "waits for": _awaited(status), **held}.items():
         if text:
             print(f"{name}: {printable(text)}")
+    if status.get("foreign") and status["state"] == "no longer known":  # older members omit the key
+        print(_FOREIGN)

@@ -30,6 +30,7 @@ from coord.machine import commands
 from coord.machine.sessions import ENDING
 from coord.member.replica import member_of
 from coord.system.interpreter import breathe
+from coord.transactions.records import Records, TransactionStatus
 from coord.transports.poller import wait_readable
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -275,13 +276,19 @@ def _transactions(request: Request, timeout: float) -> None:
 
 @_operation("transaction")
 def _transaction(request: Request, id: str, timeout: float) -> dict[str, Any]:
-    return asdict(request.node.transactions.status(id, timeout=timeout))
+    return _described(request, request.node.transactions.status(id, timeout=timeout), timeout)
 
 
 @_operation("resolve")
 def _resolve(request: Request, id: str, outcome: str | None, finished: list[str], timeout: float) -> dict[str, Any]:
     # `resolve` rejects unknown outcomes.
-    return asdict(request.node.transactions.resolve(id, outcome=cast(Any, outcome), finished=finished, timeout=timeout))
+    status = request.node.transactions.resolve(id, outcome=cast(Any, outcome), finished=finished, timeout=timeout)
+    return _described(request, status, timeout)
+
+
+def _described(request: Request, status: TransactionStatus, timeout: float) -> dict[str, Any]:
+    """Add `foreign`: for a transaction of another group, "no longer known" does not mean that it was aborted."""
+    return {**asdict(status), "foreign": Records(request.caller, timeout).is_known_foreign(status.id)}
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
 from coord.api.caller import Caller
 from coord.api.config_writes import outcome
 from coord.engine.proposals import Maker
+from coord.errors import CoordError
 from coord.machine import commands
 from coord.machine.transaction_rows import PAGE_ROWS, Row
-from coord.machine.transaction_table import FORGOTTEN, UNDECIDED
+from coord.machine.transaction_table import FORGOTTEN, IN_DOUBT, UNDECIDED
 from coord.transactions.ledger import ledger_of
 from coord.wire.owner_names import shown
 
@@ -23,7 +24,8 @@ class TransactionStatus:
 
     id: str
     #: "undecided"; "intent": the row of `marker` decides, and the group does not know it yet; "committed"; "aborted";
-    #: "no longer known": it is over, and may have committed; "blocked": see `Transactions.blocked`.
+    #: "in doubt": the group cannot know the outcome, and an operator must decide it; "no longer known": it is over,
+    #: and may have committed; "blocked": see `Transactions.blocked`.
     state: str
     #: The name of its coordinator; "" without a record.
     owner: str = ""
@@ -32,7 +34,7 @@ class TransactionStatus:
     #: Whether its coordinator may still be at work on it.
     attended: bool = False
     marker: str = ""
-    #: The prepared branches that are not known to have committed.
+    #: The prepared branches that are not known to be finished.
     pending: tuple[str, ...] = ()
     #: The first ten keys that it holds, and locks that wait for it.
     keys: tuple[str, ...] = ()
@@ -64,11 +66,21 @@ class Records:
         from."""
         return commands.fits(id, commands.TRANSACTION_ID) and id[:16] == self.ledger.stem(self.caller, self.left)[:16]
 
+    def is_known_foreign(self, id: str) -> bool:
+        """Return whether another group began the transaction. Unlike `is_ours`, this neither waits for a session nor
+        raises: it returns False if it cannot find out."""
+        with suppress(CoordError):
+            stem = self.caller.view.stem(self.ledger.loop.engine.numbering.session, self.left)[0]
+            return stem is not None and commands.fits(id, commands.TRANSACTION_ID) and id[:16] != stem[:16]
+        return False
+
     def status(self, id: str) -> TransactionStatus:
         if not commands.fits(id, commands.TRANSACTION_ID):
             raise ValueError(f"{id!r:.100} is not the id of a transaction, which looks like 5f3a9c0e12b7d481-17-3")
         found = _status(self.caller.view.transaction(id, self.left))
-        return TransactionStatus(id, FORGOTTEN) if found.state == UNDECIDED and not self.is_ours(id) else found
+        # Without a record, these states follow from the numbers in the id, which mean nothing in another group's id.
+        is_inferred = found.state in (UNDECIDED, IN_DOUBT) and not found.pending
+        return TransactionStatus(id, FORGOTTEN) if is_inferred and not self.is_ours(id) else found
 
     def unfinished(self) -> list[TransactionStatus]:
         found: list[TransactionStatus] = []

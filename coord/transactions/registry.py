@@ -11,7 +11,7 @@ from coord.api.caller import Caller
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, Conflict, QueueFull, Unavailable
 from coord.machine.commands import fits
-from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, INTENT
+from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, IN_DOUBT, INTENT
 from coord.member.replica import Replica
 from coord.security.permissions import TRANSACTIONS
 from coord.system.callbacks import check_sync
@@ -85,8 +85,9 @@ class Transactions:
             self._caller.at_each_start(begin, f"the recovery of {name!r}")
 
     def in_doubt(self, *, timeout: float | None = None) -> list[TransactionStatus]:
-        """The intents, and the commits with a branch that is not acknowledged, oldest first. Those under way are among
-        them, for a fraction of a second. Branches that are prepared and undecided are known to their database alone."""
+        """Return the unfinished transactions, oldest first: intents, decisions with an unacknowledged branch, and those
+        that recovery has reported as "in doubt". Commits in flight are among them, for a fraction of a second. Only
+        its database knows of a branch that is prepared and undecided."""
         self._caller.require("transactions")
         records = self._records(timeout)
         return sorted([*records.unfinished(), *self._at_site()], key=lambda status: -status.age)
@@ -114,15 +115,16 @@ class Transactions:
         timeout: float | None = None,
     ) -> TransactionStatus:
         """Abort the transaction unless it is decided, finish its branches at the resources that are registered here,
-        and return its status. An intent stays one if its database is out of reach. `timeout` does not bound the
-        databases.
+        and return its status. An intent stays one if its database is out of reach, or if it came from a backup and
+        the database has no row for it. `timeout` does not bound the databases.
 
         For a three-phase commit it waits until the participants have decided, or until `timeout`.
 
         These two are for repairs by hand, and break atomicity if they are not true. Conflict if they do not fit.
 
-        outcome: what the row of an intent's database says, which no worker can reach.
-        finished: names of the resources whose prepared branches you have committed, or given up.
+        outcome: for an intent that stays one, or a transaction that is "in doubt": the outcome that you found in the
+            data. Recovery then finishes the branches.
+        finished: names of the resources whose prepared branches you have finished, or given up.
         """
         self._caller.require("transactions")
         if outcome not in (None, COMMITTED, ABORTED):
@@ -136,17 +138,7 @@ class Transactions:
             loop.when(lambda: self.status(id).state in _OVER or None, self._caller.deadline(loop, timeout))
             return self.status(id)
         records = self._records(timeout)
-        status = records.status(id)
-        if outcome is not None and status.state == INTENT:
-            status = replace(status, state=records.resolve(id, status.marker, outcome == COMMITTED)[0])
-        if outcome not in (None, status.state):
-            raise Conflict(f"transaction {id} is {status.state}; only an intent can be given an outcome")
-        pending = {branch.partition("@")[0]: branch for branch in status.pending if status.state == COMMITTED}
-        for name in finished:
-            if name not in pending:
-                raise Conflict(f"transaction {id} is {status.state}, and does not wait for a commit of {name!r}")
-        for name in finished:
-            records.acknowledge(id, pending[name])
+        status = _repair(records, records.status(id), outcome, finished)
         if status.state == FORGOTTEN and not records.is_ours(id):
             return status
         state = self._finish(records, status)
@@ -166,7 +158,7 @@ class Transactions:
 
     def _finish(self, records: Records, status: TransactionStatus) -> str:
         """Returns the state. The record may be forgotten on the way, so the first outcome that is seen counts."""
-        if status.state not in (COMMITTED, ABORTED):
+        if status.state not in (COMMITTED, ABORTED, IN_DOUBT):
             status = replace(status, state=records.resolve(status.id)[0])
         marker = status.marker.partition("@")[0]
         for resource in sorted(self._resources.values(), key=lambda resource: resource.name != marker):
@@ -178,8 +170,34 @@ class Transactions:
             except Exception as error:
                 _log.warning("%r cannot finish transaction %s now: %s", resource.name, status.id, repr(error))
             else:
-                status = replace(status, state=state) if status.state == INTENT else status
+                status = replace(status, state=state) if status.state in (INTENT, IN_DOUBT) else status
         return status.state
+
+
+def _repair(
+    records: Records, status: TransactionStatus, outcome: str | None, finished: Sequence[str]
+) -> TransactionStatus:
+    """Record what an operator has decided or finished, and return the status. Raises Conflict if it does not fit."""
+    id = status.id
+    witness = status.pending[0] if status.state == IN_DOUBT and status.pending else status.marker
+    decides = outcome is not None and status.state in (INTENT, IN_DOUBT) and witness
+    state = outcome if decides else status.state
+    # An intent's branches are prepared, and the group waits for them only after a commit.
+    waits = state == COMMITTED or status.state in (IN_DOUBT, ABORTED)
+    pending = {branch.partition("@")[0]: branch for branch in status.pending if waits}
+    for name in finished:
+        if name not in pending:
+            raise Conflict(f"transaction {id} is {state}, and does not wait for a commit of {name!r}")
+    if decides:
+        status = replace(status, state=records.resolve(id, witness, outcome == COMMITTED)[0])
+    if outcome not in (None, status.state):
+        raise Conflict(
+            f"transaction {id} is {status.state}; only an intent can be given an outcome, or a transaction that "
+            "recovery has reported as in doubt"
+        )
+    for name in finished:
+        records.acknowledge(id, pending[name])
+    return status
 
 
 def is_registered(transactions: Transactions, name: str) -> bool:

@@ -14,6 +14,7 @@ import coord
 from coord.testing.participants import Watched
 from coord.transactions.participants.adapt import adapt
 from transactions.databases import PATIENCE, connect, dsn, read, until, write
+from transactions.standby import Standby
 
 
 @pytest.fixture
@@ -113,3 +114,20 @@ def test_a_database_that_is_down_at_first_is_recovered_later(here, postgres, key
     until(lambda: "ConnectionRefusedError" in caplog.text, "the warning")
     up.set()
     until(lambda: is_committed(postgres.port, key), "recovery")
+
+
+@pytest.mark.parametrize("mode", ["prepare", "marker"])
+def test_a_standby_is_reported_and_does_not_keep_the_recovery_lock(here, postgres, caplog, mode):
+    """The address leads to the primary, then to a standby, then to the primary again."""
+    with closing(connect("psycopg", postgres.port)) as connection:
+        lock = here.lock(f"coord/transactions/one@{adapt(connection, mode).identity()}")
+    with Standby(postgres, synchronous=False) as standby:
+        port = postgres.port
+        here.transactions.register("one", connect=lambda: connect("psycopg", port), mode=mode)
+        until(lock.locked, "the recovery lock")
+        port = standby.port
+        until(lambda: "on a PostgreSQL standby" in caplog.text, "the warning")
+        until(lambda: not lock.locked(), "the release of the lock")
+        port = postgres.port
+        until(lock.locked, "the recovery lock")
+        here.stop()

@@ -90,7 +90,7 @@ def test_what_an_operator_sees_and_does(database, tmp_path):
         assert "waits for one@" in complaint(1, "txn", "resolve", id, *at)
         assert output("txn", "resolve", id, "--outcome", "committed", *at) == f"{id}: committed\n"
         assert here.config["a\x1bkey"] == "decided"
-        assert output("txn", "show", id, *at) == f"{id}: no longer known\n"
+        assert output("txn", "show", id, *at) == f"{id}: committed\n"
 
 
 @pytest.mark.parametrize("database", ["psycopg", "psycopg-marker", "sqlite"], indirect=True)

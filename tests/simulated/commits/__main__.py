@@ -6,6 +6,7 @@ import argparse
 import logging
 from collections import Counter
 
+from commits.failover import FailoverWorld
 from commits.mistakes import MISTAKES, hunt
 from commits.world import World
 
@@ -23,7 +24,7 @@ else:
     seen = Counter()
     for seed in seeds:
         try:
-            seen += World(seed).run()
+            seen += World(seed).run() + FailoverWorld(seed).run()
         except Exception as error:
             raise RuntimeError(f"seed {seed}") from error
     print(f"{len(seeds)} seeds, no violation: {dict(seen)}")

@@ -17,9 +17,22 @@ class Database:
         self.decisions = {"identity": identity}
         #: Rows of the decision table that an open transaction has written, and its connection.
         self.locked = {}
+        #: (xid, rows) of the prepared branches that were committed, oldest first.
+        self.commits = []
+        #: If set, its connections have `prepared_ages`.
+        self.clock = None
+        self.prepared_at = {}
 
     def connect(self, step=lambda connection: None):
-        return (Marking if self.markable else Preparing)(self, step)
+        return (Marking if self.markable else Timed if self.clock else Preparing)(self, step)
+
+    def fail_over(self, count=1):
+        """Lose the last commits, so that their branches are prepared again. Returns their rows."""
+        self.commits, lost = self.commits[:-count], dict(self.commits[-count:])
+        self.prepared |= lost
+        rows = set().union(*lost.values())
+        self.rows -= rows
+        return rows
 
 
 class Preparing:
@@ -53,11 +66,16 @@ class Preparing:
         if self.refuses:
             raise coord.TransactionAborted("a constraint fails")
         self.database.prepared[self.xid] = rows
+        if self.database.clock:
+            self.database.prepared_at[self.xid] = self.database.clock()
         self.step()
 
     def tpc_commit(self, xid=None):
         self.step()
-        self.database.rows |= self.database.prepared.pop(xid or self.xid, self.rows)
+        xid = xid or self.xid
+        if xid in self.database.prepared:
+            self.database.commits.append((xid, self.database.prepared[xid]))
+        self.database.rows |= self.database.prepared.pop(xid, self.rows)
         self.step()
 
     def tpc_rollback(self, xid=None):
@@ -74,6 +92,11 @@ class Preparing:
     def release(self, committed):
         self.rows = set()
         self.database.locked = {id: by for id, by in self.database.locked.items() if by is not self}
+
+
+class Timed(Preparing):
+    def prepared_ages(self):
+        return {xid: self.database.clock() - self.database.prepared_at[xid] for xid in self.database.prepared}
 
 
 class Marking(DecisionTable, Preparing):

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from commits.world import Violation, World
+from contextlib import nullcontext
+
+from commits.failover import FailoverWorld
+from commits.world import Violation, World, protocol_2
 from coord.machine import state_snapshot
 from coord.machine import transaction_commands as rules
+from coord.machine.outcomes import Outcomes
 from coord.machine.state_machine import Machine
 from coord.machine.transaction_table import TransactionTable
 from coord.transactions.commit import Commit
@@ -14,7 +18,8 @@ from coord.transactions.recovery import Branch, Resolver
 from simulation.rewrite import Edit, rewritten
 
 _NEEDED = "not table.records[id].unfinished and not is_open(state, id)"
-MISTAKES = {
+#: Hunted under protocol version 2, because remembered commits would hide several of them.
+_OF_PROTOCOL_2 = {
     "an abort is forgotten while its coordinator may go on": Edit(
         rules, "_forget", _NEEDED, f"{_NEEDED} or table.records[id].state == ABORTED"
     ),
@@ -73,14 +78,24 @@ MISTAKES = {
     "no answer of the database counts as an abort": Edit(Commit, "_commit_locally", "= _UNKNOWN", "= ABORTED"),
     "a transaction in doubt is closed": Edit(Ledger, "doubt", "self.doubts[id] = None", "self.close(id)"),
 }
+_OF_FAILOVER = {
+    "a commit is not remembered": Edit(rules, "_forget", "state.protocol >= _OUTCOMES_SINCE", "False"),
+    "an evicted commit is presumed to have aborted": Edit(rules, "decision_of", "if evicted", "if False"),
+    "a branch of any age is presumed to have aborted": Edit(Outcomes, "covers", "2 * age < now - self.horizon", "True"),
+    "a row is deleted under the other name of its database": Edit(
+        Resolver, "_sweep", "id not in unfinished", "(id not in unfinished or unfinished[id].marker != branch.key)"
+    ),
+}
+MISTAKES = _OF_PROTOCOL_2 | _OF_FAILOVER
 
 
 def hunt(name, seeds):
     """The first of these seeds in which an oracle sees the mistake, and what it says; None if there is none."""
-    with rewritten([MISTAKES[name]]):
+    world, protocol = (FailoverWorld, nullcontext) if name in _OF_FAILOVER else (World, protocol_2)
+    with protocol(), rewritten([MISTAKES[name]]):
         for seed in seeds:
             try:
-                World(seed).run()
+                world(seed).run()
             except (Violation, state_snapshot.DamagedState) as error:
                 return seed, str(error)
     return None

@@ -7,17 +7,20 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from unittest.mock import patch
 
 import coord
 from actors import Stage
 from commits.databases import Database
 from coord.api.caller import caller_of
 from coord.api.hold import give_up
+from coord.machine import transaction_commands
 from coord.machine.state_snapshot import read_state
 from coord.testing import Group
+from coord.wire import version
 
 GRACE, SECONDS = 1.0, 15.0
 FAULTS = ["paused", *["killed", "slow"] * 3, *["deaf", "disconnected"] * 2]
@@ -33,6 +36,17 @@ class Violation(AssertionError):
 def demand(condition, otherwise):
     if not condition:
         raise Violation(otherwise)
+
+
+@contextmanager
+def protocol_2():
+    """Make transactions behave as under protocol version 2, where no commit is remembered."""
+    never = version.NEWEST + 1
+    with (
+        patch.object(transaction_commands, "_OUTCOMES_SINCE", never),
+        patch.dict(version.features, {"reported branches": never}),
+    ):
+        yield
 
 
 @dataclass
@@ -62,6 +76,8 @@ class World:
         self.attempts, self.connections, self.seen = [], [], Counter()
         #: The numbers that writes of the map alone have given the counter.
         self.counted = []
+        #: (database, row) of commits that a failover lost. The next holder of the lock may miss these.
+        self.reappeared = set()
 
     def run(self):
         with closing(self.stage):
@@ -73,6 +89,7 @@ class World:
             while self.group.now < SECONDS:
                 self.group.run(0.5)
                 self.check_snapshots()
+                self.check_branches()
             self.danger = self.group.loss = 0
             self.group.run(15.0)
             self.judge()
@@ -89,6 +106,9 @@ class World:
         connection = database.connect(partial(self.step, node, share))
         self.connections = [(node, connection), *(pair for pair in self.connections if not pair[1].closed)]
         return connection
+
+    def name_of(self, database):
+        return database.name
 
     # -- faults
 
@@ -158,7 +178,7 @@ class World:
                     attempt.token, attempt.saw = hold.token, {one: set(one.rows) for one in self.databases}
                     tx.require(hold)
                 for database in chosen:
-                    connection = tx.enlist(self.connect(node, database), name=database.name)
+                    connection = tx.enlist(self.connect(node, database), name=self.name_of(database))
                     connection.rows.add(attempt.key)
                     connection.refuses = rng.random() < 0.03
                 tx.put(attempt.key, self.add_one(node, tx) if attempt.counts else 0)
@@ -207,6 +227,15 @@ class World:
             demand(state.transactions.records == machine.transactions.records, "a snapshot has other records")
             demand(state.locks.pins("job") == machine.locks.pins("job"), "a snapshot has other pins")
 
+    def check_branches(self):
+        """Stop at a violation that cannot heal, instead of running until `judge`."""
+        for attempt in self.attempts:
+            key = attempt.key
+            if any(key in one.rows for one in attempt.databases):
+                whole = all(key in one.rows or {key} in one.prepared.values() for one in attempt.databases)
+                demand(whole, f"{attempt.tx.id} is half done")
+                demand("aborted" not in attempt.told, f"{attempt.tx.id}: told {attempt.told}")
+
     def judge(self):
         self.group.wait_converged()
         node = self.group.leader()
@@ -226,5 +255,6 @@ class World:
         holders = [attempt for attempt in self.attempts if attempt.token]
         for later in holders:
             for earlier in (one for one in holders if one.token < later.token and one.key in written):
-                fresh = all(earlier.key in later.saw[one] for one in earlier.databases)
+                kept = [one for one in earlier.databases if (one, earlier.key) not in self.reappeared]
+                fresh = all(earlier.key in later.saw[one] for one in kept)
                 demand(fresh, f"a holder of the lock did not see the rows of {earlier.tx.id}")

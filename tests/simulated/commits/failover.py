@@ -1,0 +1,62 @@
+"""The simulation of `world`, plus databases that lose acknowledged commits in a failover, and one with two names.
+
+With odd seeds the group evicts commits after a second, so that some branches reappear too late and must be reported.
+"""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from functools import partial
+from unittest.mock import patch
+
+from commits.world import SECONDS, World, demand
+from coord.machine import outcomes
+from coord.machine.cluster_clock import NANOSECONDS
+
+SECOND_NAME = "post"
+
+
+class FailoverWorld(World):
+    def __init__(self, seed):
+        super().__init__(seed)
+        self.evicts = seed % 2
+        self.stock, self.bills, self.mail = self.shared
+        self.stock.clock = lambda: self.group.now  # `bills` has no prepared_ages()
+
+    def run(self):
+        self.stage.spawn(None, self.fail_over)
+        small = patch.multiple(outcomes, RETENTION=NANOSECONDS, BLOCK_NUMBERS=2, ENDED_MAX=2)
+        with small if self.evicts else nullcontext():
+            return super().run()
+
+    def begin(self, node):
+        super().begin(node)
+        node.transactions.register(SECOND_NAME, connect=partial(self.connect, node, self.mail, 0.1))
+
+    def name_of(self, database):
+        return self.rng.choice((database.name, SECOND_NAME)) if database is self.mail else database.name
+
+    def fail_over(self):
+        while self.group.now < SECONDS:
+            self.stage.sleep(self.rng.uniform(1, 4))
+            database = self.rng.choice((self.stock, self.bills))
+            for _, connection in self.connections:
+                if connection.database is database:
+                    connection.close()
+            lost = database.fail_over(self.rng.randint(1, 6))
+            self.seen["reappeared"] += len(lost)
+            self.reappeared |= {(database, key) for key in lost}
+
+    def judge(self):
+        """First finish the reported branches by hand, as an operator who compares the data would."""
+        node = self.group.leader()
+        written = dict(node.config.items("row/", linearizable=True))
+        reported = {status.id for status in node.transactions.in_doubt() if status.state == "in doubt"}
+        demand(self.evicts or not reported, f"reported although no commit was evicted: {reported}")
+        for database in self.databases:
+            for xid in [xid for xid in database.prepared if xid.gtrid in reported]:
+                database.rows |= database.prepared.pop(xid) & written.keys()
+                self.seen["reported"] += 1
+        if reported:
+            self.group.run(3.0)
+        super().judge()

@@ -8,6 +8,7 @@ it, or this site never votes for it. So to a site that is still undecided, GONE 
 from __future__ import annotations
 
 import math
+from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -24,7 +25,7 @@ ASK, VOTE, PREPARE, PROMISE, ACCEPT, ACCEPTED, OUTBID, REFUSE, OUTCOME, DONE, GO
 RECORDS_MAX = 10_000
 #: Seconds: between repeats; of silence, at least, after which a site takes over; between repeats to absent sites.
 _REPEAT, _SILENCE, _REPEAT_MAX = 0.25, 1.0, 30.0
-_OUTCOMES_KEPT = 1000
+_OUTCOMES_KEPT = 10_000
 
 
 class Resources(Protocol):
@@ -72,14 +73,16 @@ class Sites:
     def __init__(self, post: Post, host: Host) -> None:
         self._post, self._host = post, host
         self.records: dict[str, Record] = {}
-        #: The newest outcomes, for `outcome`.
-        self._outcomes: dict[str, bytes] = {}
+        #: The outcomes of the records that were removed last, and when. Not in a snapshot.
+        self._outcomes: OrderedDict[str, tuple[bytes, float]] = OrderedDict()
+        #: Every commit that was evicted from `_outcomes` was decided before this time.
+        self.horizon = -math.inf
         self._floors: dict[int, int] = {}
 
     def outcome(self, id: str) -> bytes | None:
         """The phase of a transaction here; None: not known. Any thread may ask."""
         record = self.records.get(id)
-        return self._outcomes.get(id) if record is None else record.site.phase
+        return self._outcomes.get(id, (None,))[0] if record is None else record.site.phase
 
     def unfinished(self) -> list[Record]:
         """Those that may keep rows locked here. Any thread may ask."""
@@ -95,8 +98,18 @@ class Sites:
             self.records[id] = Record(id, order, participants, site, pending, self._post.now)
         else:
             _, id, coordinator, order = row
-            self.records.pop(id, None)
+            if id in self.records:
+                self._remember(self.records[id])
+                del self.records[id]
             self._floors[coordinator] = max(order, self._floors.get(coordinator, 0))
+
+    def _remember(self, record: Record) -> None:
+        self._outcomes[record.id] = record.site.phase, self._post.now
+        if len(self._outcomes) > _OUTCOMES_KEPT:
+            oldest, (phase, time) = next(iter(self._outcomes.items()))
+            if phase == COMMIT:
+                self.horizon = time
+            del self._outcomes[oldest]
 
     def rows(self) -> Iterator[Row]:
         yield from ((SITE_GONE, "", *floor) for floor in self._floors.items())
@@ -107,9 +120,6 @@ class Sites:
         self._post.rows.append(record.row())
         if site.is_decided and not was_decided:
             record.round, record.blocked, record.repeats = None, False, 0
-            self._outcomes[record.id] = site.phase
-            if len(self._outcomes) > _OUTCOMES_KEPT:
-                del self._outcomes[next(iter(self._outcomes))]
             if record.told is not None:
                 self._post.answers.append((record.told, (site.phase, record.reason)))
             elif record.pending:

@@ -34,6 +34,7 @@ _log = Log("coord.transactions")
 _ROUND_SECONDS = 5.0
 #: A worker without the lock does one round in so many: the holder may hang in its database.
 _UNLOCKED_EVERY = 12
+_RESOLVE = "run `coord txn resolve ID --outcome committed` or `--outcome aborted`"
 
 
 def check_name(name: object) -> str:
@@ -140,9 +141,15 @@ def is_due(status: TransactionStatus, grace: float) -> bool:
 class Resolver:
     """Looks after one resource, round by round, on a thread of its own."""
 
-    def __init__(self, caller: Caller, resource: Resource, loop: Loop, is_orphan: Callable[[str], bool]) -> None:
-        """is_orphan: tells the branches of three-phase commits that are to be rolled back."""
-        self._is_orphan = is_orphan
+    def __init__(
+        self,
+        caller: Caller,
+        resource: Resource,
+        loop: Loop,
+        recover_3pc: Callable[[Branch, list[str]], list[str]] | None,
+    ) -> None:
+        """recover_3pc: `SiteHost.recover`, if this is a member."""
+        self._recover_3pc = recover_3pc
         self._caller, self._resource, self._loop = caller, resource, loop
         self._grace = caller.options.transaction_grace
         self._executor = loop.executor(f"recovery-{resource.name}")
@@ -190,14 +197,14 @@ class Resolver:
         # Before the records are read: a row whose intent is gone by then has been mirrored.
         marked = branch.table.marked() if branch.guarantee == MARKABLE else ()
         prepared = branch.prepared()
-        for id in filter(self._is_orphan, prepared):
-            branch.participant.tpc_rollback(branch.xid(id))
+        for gtrid in self._recover_3pc(branch, prepared) if self._recover_3pc else ():
+            self._warn(gtrid, "this member no longer remembers it", "commit or roll back the prepared branch by hand")
         records = Records(self._caller, None)
         unfinished = {status.id: status for status in records.unfinished()}
         # Whatever its marker is: another service may use this database under another name.
         mirrored = [id for id in marked if id not in unfinished and records.is_ours(id)]
         due = self._find_due(branch, records, prepared, unfinished)
-        self._warned &= {status.id for status in due}
+        self._warned &= {*prepared, *unfinished}
         errors: list[Exception] = []
         for status in due:
             try:
@@ -236,15 +243,16 @@ class Resolver:
         if state not in (INTENT, IN_DOUBT):
             records.ledger.count("recovered")
             _log.info("%s: recovered %r of transaction %s: %s", self._loop.name, branch.name, id, state)
-        elif id not in self._warned and (id in self._seen if state == IN_DOUBT else not records.is_ours(id)):
+        elif not records.is_ours(id) and (state == INTENT or id in self._seen):
+            self._warn(id, "another group began it, or this group did before it was restored", _RESOLVE)
+        elif state == IN_DOUBT and id in self._seen:
+            self._warn(id, "it is older than the commits that the group remembers", _RESOLVE)
+
+    def _warn(self, id: str, reason: str, remedy: str) -> None:
+        if id not in self._warned:
             self._warned.add(id)
             _log.warning(
                 "%s: The outcome of transaction %s is unknown, because %s. Its part at %r stays unfinished. Compare "
-                "the data, then run `coord txn resolve ID --outcome committed` or `--outcome aborted`.",
-                self._loop.name,
-                id,
-                "it is older than the commits that the group remembers"
-                if records.is_ours(id)
-                else "another group began it, or this group did before it was restored",
-                branch.name,
+                "the data, then %s.",
+                *(self._loop.name, id, reason, self._resource.name, remedy),
             )

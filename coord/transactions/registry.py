@@ -78,8 +78,7 @@ class Transactions:
             if isinstance(member := loop.engine, Replica):
                 host = member.registers.host = member.registers.host or SiteHost(loop, self._resources)
             if self._caller.runs_recovery:
-                is_orphan = host.is_orphan if isinstance(host, SiteHost) else lambda id: False
-                Resolver(self._caller, resource, loop, is_orphan)
+                Resolver(self._caller, resource, loop, host.recover if isinstance(host, SiteHost) else None)
 
         if resource is new:
             self._caller.at_each_start(begin, f"the recovery of {name!r}")

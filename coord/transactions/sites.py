@@ -74,6 +74,7 @@ class SiteHost:
         self._finisher = loop.executor("3pc-finish")
         self._decided: dict[str, bool] = {}
         self._finishing = False
+        self._started = loop.clock()
 
     # On the loop's thread.
 
@@ -150,7 +151,27 @@ class SiteHost:
                 )
         return tuple(clean)
 
-    def is_orphan(self, gtrid: str) -> bool:
-        """Whether this prepared branch is this member's, and it never voted for it: a commit stays known until then."""
-        id = gtrid.rpartition("-")[0]
-        return gtrid == branch_id(self._loop, id) and status_at(self._loop, id).state in (ABORT.decode(), FORGOTTEN)
+    def recover(self, branch: Branch, prepared: list[str]) -> list[str]:
+        """Finish this member's prepared branches that no record waits for. Returns those whose outcome is unknown.
+
+        Either the member never voted for such a branch, or a database failover has lost its commit.
+        """
+        unknown = []
+        for gtrid in prepared:
+            id = gtrid.rpartition("-")[0]
+            if gtrid != branch_id(self._loop, id):
+                continue
+            status = status_at(self._loop, id)
+            if status.state == COMMIT.decode() and branch.key not in status.pending:
+                branch.participant.tpc_commit(branch.xid(gtrid))
+            elif status.state == FORGOTTEN and self._may_have_forgotten(branch.age(gtrid)):
+                unknown.append(gtrid)
+            elif status.state in (ABORT.decode(), FORGOTTEN):
+                branch.participant.tpc_rollback(branch.xid(gtrid))
+        return unknown
+
+    def _may_have_forgotten(self, age: float | None) -> bool:
+        """Leaves the same margin for clocks as `Outcomes.covers`. A branch without an age is presumed to be recent."""
+        paxos = self._registers.paxos
+        horizon = max(self._started, paxos.sites.horizon) if paxos is not None else self._started
+        return age is not None and 2 * age >= self._loop.clock() - horizon

@@ -145,3 +145,33 @@ def test_recovery_under_another_name_keeps_the_row_of_an_intent(group):
     assert database.decisions[tx.id] == "commit"
     recover(group, database, "orders")
     assert ("row" in group["b"].config, tx.id in database.decisions) == (True, False)
+
+
+def three_phase_commit(group, database, row="row"):
+    group["a"].transactions.register("db", connect=database.connect)
+    with group["a"].transaction(protocol="3pc", participants=["b", "c"]) as tx:
+        tx.enlist(database.connect(), name="db").rows.add(row)
+    group.run(3)
+    assert not caller_of(group["a"]).loop.engine.registers.paxos.sites.records
+    return tx
+
+
+def test_a_branch_of_a_three_phase_commit_that_reappears_is_committed(group):
+    three_phase_commit(group, database := database_of(group))
+    database.fail_over()
+    group.run(2)
+    assert (database.rows, database.prepared) == ({"row"}, {})
+
+
+def test_a_branch_of_a_forgotten_three_phase_commit_is_logged_and_an_orphan_is_rolled_back(group, monkeypatch, caplog):
+    monkeypatch.setattr("coord.paxos.sites._OUTCOMES_KEPT", 1)
+    database = database_of(group)
+    first, _ = (three_phase_commit(group, database, row) for row in ("first", "second"))
+    database.fail_over(2)
+    never_begun = group["a"].transaction(protocol="3pc", participants=["b", "c"])
+    orphan = never_begun.enlist(database.connect(), name="db")
+    orphan.tpc_prepare()
+    group.run(6)
+    logs.flush(60)
+    assert (database.rows, list(database.prepared.values())) == ({"second"}, [{"first"}])
+    assert caplog.text.count(f"outcome of transaction {first.id}") == 1

@@ -7,13 +7,16 @@ import asyncio
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from typing import Any, Generic, Literal, TypeVar
 
 from coord.aio.bridge import Bridge
 from coord.aio.changes import Changes
+from coord.aio.resources import blocking_connect, check_out, wait_on
 from coord.errors import ConfigurationError, HeuristicMixed, OutcomeUnknown
 from coord.machine.values import Value
+from coord.system.callbacks import check_callable
 from coord.system.logs import Log
 from coord.transactions import registry, three_phase, transaction
 from coord.transactions.participants.adapt import Mode, adapt
@@ -55,11 +58,8 @@ class _OnThread(Changes, Generic[Sync]):
             self._thread.shutdown(wait=False)
 
     async def _enlist(self, resource: object, mode: Mode, enlist: Callable[[Participant], object]) -> None:
-        loop = asyncio.get_running_loop()
-
-        def wait(coroutine: Any) -> Any:
-            return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
-
+        wait = partial(wait_on, asyncio.get_running_loop(), "enlist")
+        resource = await check_out(resource)
         try:
             await self._step(lambda: enlist(adapt(resource, mode, wait)))
         except Exception as error:
@@ -71,7 +71,8 @@ class _OnThread(Changes, Generic[Sync]):
 
     async def _step(self, function: Callable[[], T]) -> T:
         self._bridge.callbacks.bind()
-        future = asyncio.get_running_loop().run_in_executor(self._thread, function)
+        # In the task's context, which the hooks of a flush may read.
+        future = asyncio.get_running_loop().run_in_executor(self._thread, copy_context().run, function)
         try:
             return await asyncio.shield(future)
         except asyncio.CancelledError:
@@ -95,7 +96,8 @@ class DistributedTransaction(_OnThread[transaction.DistributedTransaction]):
 
     async def enlist(self, resource: T, *, name: str, mode: Mode = None) -> T:
         """Begin a transaction on `resource` that ends with this one, and return `resource`. Also accepts psycopg's
-        `AsyncConnection`. A sqlite3 connection needs `check_same_thread=False`."""
+        `AsyncConnection`, an asyncpg connection, and SQLAlchemy's `AsyncSession` or `async_scoped_session` with either
+        driver. A sqlite3 connection needs `check_same_thread=False`."""
         await self._enlist(resource, mode, partial(self.sync.enlist, name=name, mode=mode))
         return resource
 
@@ -140,8 +142,21 @@ class Transactions:
         mode: Mode = None,
         work: Callable[[Any, Any], object] | None = None,
     ) -> None:
-        """Offer to finish the transactions that any process has left at the resource `name`. `connect` and `work` run
-        on threads, with synchronous connections. Raises TypeError for a coroutine function."""
+        """Offer to finish the transactions that any process has left at the resource `name`.
+
+        connect: called on a thread. It may also be an `async_sessionmaker`, or return an awaitable or an async context
+            manager, as `asyncpg.connect` and `pool.acquire` do. Such a connection is opened and used on the
+            coordinator's event loop, so this worker recovers only while that loop runs.
+        work: runs on a thread. With it, `connect` must be synchronous too. Raises TypeError for a coroutine function.
+        """
+
+        def wait(awaitable: Any) -> Any:
+            return wait_on(self._bridge.callbacks.event_loop, "transactions.register(connect=...)", awaitable)
+
+        self._bridge.callbacks.bind()
+        if work is None and not hasattr(connect, "cursor"):  # `sync` rejects a connection in place of a function
+            check_callable(connect, "transactions.register(connect=...)")
+            connect = blocking_connect(connect, mode, wait)
         self.sync.register(name, connect=connect, mode=mode, work=work)
 
     async def in_doubt(self, *, timeout: float | None = None) -> list[TransactionStatus]:

@@ -5,24 +5,32 @@ The resource is the real one; the group runs in virtual time.
 
 from __future__ import annotations
 
+import asyncio
 import secrets
-from collections.abc import Callable
-from contextlib import closing, suppress
-from dataclasses import dataclass
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import product
-from typing import Any
+from typing import Any, NamedTuple
 
+from coord.aio.resources import wait_on
 from coord.errors import TransactionAborted, TransactionInDoubt
 from coord.options import Options
-from coord.system.callbacks import check_result, check_sync
+from coord.system.callbacks import check_callable, check_result
 from coord.testing.group import Group
-from coord.transactions.participants.adapt import Mode, adapt
-from coord.transactions.participants.base import MARKABLE
+from coord.transactions.participants.adapt import Mode, adapt, is_asynchronous
+from coord.transactions.participants.base import MARKABLE, Participant
+from coord.transactions.participants.driver import Await
 from coord.transactions.recovery import Branch
 
 _NAME = "checked"
 _GRACE = 2.0
+#: Virtual seconds within which recovery must finish a transaction.
+_RECOVERY_SECONDS = 4 * _GRACE
+#: Each is shorter than a round of recovery.
+_PAUSE_STEPS = 16
 _FAULTS = ("the coordinator dies", "the coordinator is paused", "the connection is lost", "the group is out of reach")
 
 
@@ -56,35 +64,62 @@ def check_participant(
     connect: returns a new connection that `enlist` takes. Its `close()` must do no more than its process's death would.
     write: `write(connection, key)` stores a new key within the open transaction.
     read: `read(connection, key)` tells whether the key is there.
+
+    For the connections that `coord.aio` takes, all three may be coroutine functions. They run on an event loop that
+    belongs to this call.
     """
-    connect = _checked(connect, "connect")
-    kit = _Kit(connect, _checked(write, "write"), _checked(read, "read"), mode)
-    with closing(connect()) as one, closing(connect()) as other:
-        first, second = (Branch(_NAME, adapt(connection, mode)) for connection in (one, other))
-        _demand(first.key == second.key, "two connections to one resource differ in their identity")
-        never = first.xid(secrets.token_hex(8))
-        if first.guarantee == MARKABLE:
-            _demand(not first.table.decide(never.gtrid), "what nobody has marked counts as committed")
-            _demand(never.gtrid not in first.table.marked(), 'a row "abort" is offered for deletion')
-        else:
-            first.participant.tpc_commit(never)
-            first.participant.tpc_rollback(never)
-    calls = ["tpc_prepare", *["mark"] * (first.guarantee == MARKABLE), "tpc_commit"]
-    # The seed decides the group's number, and the resource may remember the ids of an earlier check.
-    options = Options(transaction_grace=_GRACE, default_timeout=_GRACE)
-    with Group(virtual=True, options=options, seed=secrets.randbits(32)) as group:
-        group.leader()
-        group["b"].transactions.register(_NAME, connect=connect, mode=mode)
-        group.run(_GRACE)
-        kit.check_plainly(group)
-        for call, when, fault in product(calls, ("before", "after"), _FAULTS):
-            kit.check(group, f"{when} {call}", fault)
+    with _event_loop() as wait:
+        kit = _Kit(
+            _blocking(connect, "connect", wait),
+            _blocking(write, "write", wait),
+            _blocking(read, "read", wait),
+            mode,
+            wait,
+        )
+        guarantee = kit.check_without_group()
+        calls = ["tpc_prepare", *["mark"] * (guarantee == MARKABLE), "tpc_commit"]
+        # The seed decides the group's number, and the resource may remember the ids of an earlier check.
+        options = Options(transaction_grace=_GRACE, default_timeout=_GRACE)
+        with Group(virtual=True, options=options, seed=secrets.randbits(32)) as group:
+            group.leader()
+            group["b"].transactions.register(_NAME, connect=kit.connect_for_recovery, mode=mode)
+            group.run(_GRACE)
+            kit.check_plainly(group)
+            outcomes = [
+                kit.check(group, f"{when} {call}", fault)
+                for call, when, fault in product(calls, ("before", "after"), _FAULTS)
+            ]
+            group.run(_RECOVERY_SECONDS)  # later rounds of recovery must change none of them
+            kit.verify(group, outcomes)
 
 
-def _checked(fn: Callable[..., Any], parameter: str) -> Callable[..., Any]:
+@contextmanager
+def _event_loop() -> Iterator[Await]:
+    """Yield a function that waits for an awaitable, which runs on another thread. It returns other values unchanged."""
+    with closing(asyncio.new_event_loop()) as loop:
+        thread = threading.Thread(target=loop.run_forever, name="coord-check-participant", daemon=True)
+        thread.start()
+        try:
+            yield partial(wait_on, loop, "check_participant")
+        finally:
+            loop.call_soon_threadsafe(loop.stop)
+            thread.join()
+
+
+def _blocking(fn: Callable[..., Any], parameter: str, wait: Await) -> Callable[..., Any]:
     what = f"check_participant({parameter}=...)"
-    check_sync(fn, what)
-    return lambda *arguments: check_result(fn(*arguments), what)
+    check_callable(fn, what)
+    return lambda *arguments: check_result(wait(fn(*arguments)), what)
+
+
+class _Outcome(NamedTuple):
+    """A transaction that met a fault."""
+
+    where: str
+    id: str
+    key: str
+    #: Whether its caller saw a commit; None if it was in doubt.
+    reported: bool | None
 
 
 @dataclass(slots=True)
@@ -93,18 +128,55 @@ class _Kit:
     write: Callable[[Any, str], object]
     read: Callable[[Any, str], object]
     mode: Mode
+    wait: Await
+    #: The calls that recovery has made since the last pause began.
+    recovery_steps: set[str] = field(default_factory=set)
+
+    def adapt(self, connection: Any) -> Participant:
+        return adapt(connection, self.mode, self.wait if is_asynchronous(connection) else None)
+
+    @contextmanager
+    def connected(self) -> Iterator[Any]:
+        connection = self.connect()
+        try:
+            yield connection
+        finally:
+            self.wait(connection.close())
+
+    @contextmanager
+    def connect_for_recovery(self) -> Iterator[Watched]:
+        with self.connected() as connection:
+            yield Watched(self.adapt(connection), self.recovery_steps.add)
 
     def has(self, key: str) -> bool:
-        with closing(self.connect()) as connection:
+        with self.connected() as connection:
             return bool(self.read(connection, key))
+
+    def prepared(self, connection: Any) -> list[str]:
+        return [xid[1] for xid in self.adapt(connection).tpc_recover()]
+
+    def check_without_group(self) -> str:
+        """Check the identity, and the calls for an unknown transaction. Return the guarantee."""
+        with self.connected() as one, self.connected() as other:
+            first, second = (Branch(_NAME, self.adapt(connection)) for connection in (one, other))
+            _demand(first.key == second.key, "two connections to one resource differ in their identity")
+            never = first.xid(secrets.token_hex(8))
+            if first.guarantee == MARKABLE:
+                _demand(not first.table.decide(never.gtrid), "what nobody has marked counts as committed")
+                _demand(never.gtrid not in first.table.marked(), 'a row "abort" is offered for deletion')
+            else:
+                first.participant.tpc_commit(never)
+                first.participant.tpc_rollback(never)
+        return first.guarantee
 
     def check_plainly(self, group: Group) -> None:
         """One connection, which has to be usable again after each end."""
-        with closing(self.connect()) as connection:
+        with self.connected() as connection:
             for end in ("rollback", "plain commit", "failed requirement", "commit"):
                 key = secrets.token_hex(8)
                 with suppress(TransactionAborted), group["a"].transaction() as tx:
-                    self.write(tx.enlist(connection, name=_NAME, mode=self.mode), key)
+                    tx.enlist(self.adapt(connection), name=_NAME, mode=self.mode)
+                    self.write(connection, key)
                     if end == "rollback":
                         tx.rollback()
                     elif end != "plain commit":
@@ -114,53 +186,74 @@ class _Kit:
                     there == end.endswith("commit"), f"after a {end} the write is {'there' if there else 'missing'}"
                 )
 
-    def check(self, group: Group, step: str, fault: str) -> None:
-        key, connection, lost = secrets.token_hex(8), self.connect(), False
+    def check(self, group: Group, step: str, fault: str) -> _Outcome:
+        """Run a transaction with `fault` at `step`, let recovery finish it, and verify the outcome."""
+        key, where, reached, lost = secrets.token_hex(8), f"{fault} {step}", False, False
+        reported: bool | None = True
+        with ExitStack() as stack:
+            connection = stack.enter_context(self.connected())
 
-        def hook(now: str) -> None:
-            nonlocal lost
-            if now == step:
-                lost = _cause(fault, group)
+            def hook(now: str) -> None:
+                nonlocal reached, lost
+                if now == step:
+                    reached, lost = True, self.cause(fault, group)
+                    if lost:
+                        stack.close()
                 if lost:
-                    connection.close()
-            if lost:
-                raise ConnectionError(fault)
+                    raise ConnectionError(fault)
 
-        told: bool | None = True
-        try:
-            with group["a"].transaction() as tx:
-                tx.enlist(Watched(adapt(connection, self.mode), hook), name=_NAME)
-                self.write(connection, key)
-                tx.put(key, True)
-        except (TransactionAborted, TransactionInDoubt) as error:
-            told = False if isinstance(error, TransactionAborted) else None
-        finally:
-            if not lost:
-                connection.close()
+            try:
+                with group["a"].transaction() as tx:
+                    tx.enlist(Watched(self.adapt(connection), hook), name=_NAME)
+                    self.write(connection, key)
+                    tx.put(key, True)
+            except (TransactionAborted, TransactionInDoubt) as error:
+                _demand(reached, f"{where}: the transaction failed before that step: {error}")
+                reported = False if isinstance(error, TransactionAborted) else None
         group.heal()
         if group["a"] not in group.running:
             group.restart("a")
-        group.run(4 * _GRACE)
-        where = f"{fault} {step}"
-        _demand(not group["b"].transactions.in_doubt(), f"{where}: the transaction stays in doubt")
-        with closing(self.connect()) as connection:
-            left = [xid for xid in adapt(connection, self.mode).tpc_recover() if xid[1] == tx.id]
-        _demand(not left, f"{where}: its branch stays prepared")
-        in_map, in_resource = group["b"].config.get(key, False, linearizable=True), self.has(key)
-        _demand(in_map == in_resource, f"{where}: only the {'config map' if in_map else 'resource'} has the write")
-        _demand(told in (None, in_map), f"{where}: the caller was told the wrong outcome")
+        group["a"].config.get(key, None, linearizable=True, timeout=_RECOVERY_SECONDS)  # waits until it has a leader
+        outcome = _Outcome(where, tx.id, key, reported)
+        with self.connected() as observer:
+            for _ in range(round(_RECOVERY_SECONDS / _GRACE)):
+                if not group["b"].transactions.in_doubt() and tx.id not in self.prepared(observer):
+                    break
+                group.run(_GRACE)
+        self.verify(group, [outcome])
+        return outcome
 
+    def verify(self, group: Group, outcomes: list[_Outcome]) -> None:
+        in_doubt = group["b"].transactions.in_doubt()
+        with self.connected() as connection:
+            prepared = self.prepared(connection)
+            for where, id, key, reported in outcomes:
+                _demand(not in_doubt, f"{where}: the transaction stays in doubt")
+                _demand(id not in prepared, f"{where}: its branch stays prepared")
+                in_map = group["b"].config.get(key, False, linearizable=True)
+                only = "config map" if in_map else "resource"
+                _demand(in_map == bool(self.read(connection, key)), f"{where}: only the {only} has the write")
+                _demand(reported in (None, in_map), f"{where}: the caller was told the wrong outcome")
 
-def _cause(fault: str, group: Group) -> bool:
-    """Returns whether the connection ends with it."""
-    dies, paused, lost, unreachable = (fault == each for each in _FAULTS)
-    if dies:
-        group.kill("a")
-    elif paused:
-        group.run(2 * _GRACE)
-    elif unreachable:
-        group.partition(["a"])
-    return dies or lost
+    def cause(self, fault: str, group: Group) -> bool:
+        """Cause the fault, and return whether the connection ends with it."""
+        dies, paused, lost, unreachable = (fault == each for each in _FAULTS)
+        if dies:
+            group.kill("a")
+        elif paused:
+            self.pause(group)
+        elif unreachable:
+            group.partition(["a"])
+        return dies or lost
+
+    def pause(self, group: Group) -> None:
+        """Let twice the grace pass, or less if recovery is blocked by the paused transaction's row. Each further round
+        would only wait for the resource's lock timeout again, in real time."""
+        self.recovery_steps.clear()
+        for _ in range(_PAUSE_STEPS):
+            group.run(2 * _GRACE / _PAUSE_STEPS)
+            if "before decide" in self.recovery_steps and "after decide" not in self.recovery_steps:
+                return
 
 
 def _demand(condition: bool, otherwise: str) -> None:

@@ -1,4 +1,4 @@
-"""Finds the participant for what a user enlists."""
+"""Finds the participant for a resource that the application enlists."""
 
 from __future__ import annotations
 
@@ -8,9 +8,14 @@ from functools import partial
 from typing import Any, Literal
 
 from coord.errors import ConfigurationError
+from coord.transactions.participants.async_session import AsyncSession
+from coord.transactions.participants.asyncpg_driver import Asyncpg, AsyncpgInSQLAlchemy
 from coord.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE, BestEffort, Participant
-from coord.transactions.participants.orm import DjangoConnection, SQLAlchemySession
-from coord.transactions.participants.postgresql import Await, Marked, Prepared
+from coord.transactions.participants.django import DjangoConnection
+from coord.transactions.participants.driver import Await, Driver
+from coord.transactions.participants.postgresql import Marked, Prepared, Unprepared
+from coord.transactions.participants.psycopg_drivers import psycopg_driver
+from coord.transactions.participants.sqlalchemy import SQLAlchemySession
 from coord.transactions.participants.sqlite import SQLite
 
 Mode = Literal["prepare", "marker", "best effort"] | None
@@ -21,6 +26,17 @@ _GUARANTEES = {
     "marker": (MARKABLE,),
     "best effort": (BEST_EFFORT,),
 }
+_USE_BEST_EFFORT = (
+    'If a crash may lose its part, enlist it in a two-phase commit with mode="best effort", and do not register it.'
+)
+#: The remedy if a participant's guarantee does not fit the mode.
+_REMEDIES = {RECOVERABLE: 'Use mode="prepare".', MARKABLE: 'Use mode="marker".', BEST_EFFORT: _USE_BEST_EFFORT}
+
+_PSYCOPG = "psycopg.Connection", "psycopg2.extensions.connection"
+_DJANGO = "django.db.backends.base.base.BaseDatabaseWrapper", "django.utils.connection.ConnectionProxy"
+_SCOPED_SESSION = "sqlalchemy.orm.scoped_session"
+_ASYNC_SESSION = "sqlalchemy.ext.asyncio.AsyncSession"
+ASYNC_SCOPED_SESSION = "sqlalchemy.ext.asyncio.async_scoped_session"
 
 
 def check_mode(mode: Mode) -> None:
@@ -29,52 +45,105 @@ def check_mode(mode: Mode) -> None:
 
 
 def adapt(resource: Any, mode: Mode = None, wait: Await | None = None) -> Participant:
-    """wait: for asynchronous connections. ConfigurationError if there is no participant for it in this mode."""
+    """Return the participant for `resource`. Raises ConfigurationError if there is none in this mode.
+
+    wait: set by `coord.aio`, which calls the participant on another thread than the application's.
+    """
     check_mode(mode)
     participant: Participant = resource if hasattr(resource, "guarantee") else _find(resource, mode, wait)
-    if participant.guarantee not in _GUARANTEES[mode]:
-        fitting = [name for name, accepted in _GUARANTEES.items() if name and participant.guarantee in accepted]
-        advice = f"give mode={fitting[0]!r}" if fitting else "see coord.Participant"
-        raise ConfigurationError(f"the guarantee of a {type(resource).__name__} is {participant.guarantee!r}; {advice}")
-    return participant
+    return _require_guarantee(participant, mode, resource)
+
+
+def is_asynchronous(resource: object) -> bool:
+    """Return whether `adapt` needs `wait` for this resource."""
+    return is_instance(resource, "psycopg.AsyncConnection", "asyncpg.Connection", _ASYNC_SESSION, ASYNC_SCOPED_SESSION)
+
+
+def is_instance(resource: object, *classes: str) -> bool:
+    """Like `isinstance`, for classes given by their dotted paths. Imports nothing."""
+    names = (path.rpartition(".") for path in classes)
+    return any(isinstance(resource, getattr(sys.modules.get(module), name, ())) for module, _, name in names)
 
 
 def _find(resource: Any, mode: Mode, wait: Await | None) -> Any:
-    postgresql, inner = Marked if mode == "marker" else Prepared, partial(adapt, mode=mode)
+    if wait is None and is_asynchronous(resource):
+        raise _refusal(resource, "It is asynchronous. Enlist and register it through coord.aio.")
+    if wait is not None and is_instance(resource, _SCOPED_SESSION, *_DJANGO):
+        raise _refusal(
+            resource,
+            "It belongs to one thread, and coord.aio commits on another. "
+            "Run the whole transaction on one thread, with the coordinator's `sync`.",
+        )
     if mode == "best effort":
-        verbs = [getattr(resource, verb, None) for verb in ("commit", "rollback")]
-        if all(callable(verb) and not inspect.iscoroutinefunction(verb) for verb in verbs):
-            if _commits_by_itself(resource):
-                raise ConfigurationError("in autocommit mode nothing can be rolled back; switch that off first")
-            return BestEffort(resource)
-    elif _is(resource, "sqlite3.Connection"):
-        return SQLite(resource)
-    elif _is(resource, "psycopg.Connection", "psycopg2.extensions.connection"):
-        return postgresql(resource)
-    elif _is(resource, "psycopg.AsyncConnection") and wait is not None:
-        return postgresql(resource, wait)
-    elif _is(resource, "sqlalchemy.orm.Session"):
-        return SQLAlchemySession(resource, inner)
-    elif wait is None:  # these belong to a thread, and `coord.aio` calls on another one
-        if _is(resource, "sqlalchemy.orm.scoped_session"):
-            return SQLAlchemySession(resource(), inner)
-        if _is(resource, "django.db.backends.base.base.BaseDatabaseWrapper", "django.utils.connection.ConnectionProxy"):
-            return DjangoConnection(resource.alias, inner)
-    raise ConfigurationError(
-        f"a {type(resource).__name__} cannot take part; give a connection of sqlite3, psycopg, psycopg2 or Django, "
-        'a Session of SQLAlchemy, a coord.Participant, or with mode="best effort" what has commit() and rollback()'
+        if obstacle := _obstacle_to_best_effort(resource):
+            raise _refusal(resource, obstacle)
+        return Unprepared(psycopg_driver(resource)) if is_instance(resource, *_PSYCOPG) else BestEffort(resource)
+    for_connection = partial(_for_connection, resource=resource, mode=mode)
+    if is_instance(resource, *_DJANGO):
+        return DjangoConnection(resource.alias, for_connection)
+    session = resource() if is_instance(resource, _SCOPED_SESSION, ASYNC_SCOPED_SESSION) else resource
+    if is_instance(session, "sqlalchemy.orm.Session"):
+        return SQLAlchemySession(session, for_connection)
+    if wait is not None and is_instance(session, _ASYNC_SESSION):
+        return AsyncSession(session, partial(_for_async_session, session, mode), wait)
+    return for_connection(resource, wait=wait)
+
+
+def _for_connection(connection: Any, resource: object, mode: Mode, wait: Await | None = None) -> Participant:
+    """Return the participant for a driver's connection, which is `resource` itself or belongs to it."""
+    if is_instance(connection, "sqlite3.Connection"):
+        return _require_guarantee(SQLite(connection), mode, resource)
+    if is_instance(connection, *_PSYCOPG):
+        return _postgresql(psycopg_driver(connection), mode)
+    if wait is not None and is_instance(connection, "psycopg.AsyncConnection"):
+        return _postgresql(psycopg_driver(connection, wait), mode)
+    if wait is not None and is_instance(connection, "asyncpg.Connection"):
+        return _postgresql(Asyncpg(connection, wait), mode)
+    supported = (
+        "Use a connection of sqlite3, psycopg or psycopg2, directly or through Django or a SQLAlchemy Session. "
+        "With coord.aio, you can also use psycopg's AsyncConnection or asyncpg, directly or through an AsyncSession. "
+        "For other drivers, implement coord.Participant."
     )
+    raise _refusal(resource, supported if _obstacle_to_best_effort(resource) else f"{supported} {_USE_BEST_EFFORT}")
+
+
+def _for_async_session(session: Any, mode: Mode, connection: Any) -> Participant:
+    """Like `_for_connection`, in SQLAlchemy's greenlet."""
+    wait = sys.modules["sqlalchemy.util"].await_only
+    if is_instance(connection, "asyncpg.Connection"):
+        return _postgresql(AsyncpgInSQLAlchemy(session.sync_session.connection(), wait), mode)
+    return _for_connection(connection, session, mode, wait)
+
+
+def _postgresql(driver: Driver, mode: Mode) -> Participant:
+    return Marked(driver) if mode == "marker" else Prepared(driver)
+
+
+def _require_guarantee(participant: Participant, mode: Mode, resource: object) -> Participant:
+    if participant.guarantee not in _GUARANTEES[mode]:
+        remedy = _REMEDIES.get(participant.guarantee, "See coord.Participant for the valid guarantees.")
+        raise _refusal(resource, f"Its guarantee is {participant.guarantee!r}, which does not fit the mode. {remedy}")
+    return participant
+
+
+def _obstacle_to_best_effort(resource: Any) -> str:
+    """Return why `resource` cannot be enlisted with best effort, or "" if it can."""
+    methods = [getattr(resource, name, None) for name in ("commit", "rollback")]
+    if is_asynchronous(resource) or not all(callable(one) and not inspect.iscoroutinefunction(one) for one in methods):
+        return "Best effort needs synchronous commit() and rollback() methods."
+    if _commits_by_itself(resource):
+        return "In autocommit mode, nothing can be rolled back. Turn autocommit off first."
+    return ""
 
 
 def _commits_by_itself(resource: Any) -> bool:
     autocommit = (
         resource.get_autocommit() if hasattr(resource, "get_autocommit") else getattr(resource, "autocommit", None)
     )
-    if _is(resource, "sqlite3.Connection") and not isinstance(autocommit, bool):
+    if is_instance(resource, "sqlite3.Connection") and not isinstance(autocommit, bool):
         return resource.isolation_level is None and not resource.in_transaction
     return autocommit is True
 
 
-def _is(resource: object, *classes: str) -> bool:
-    names = (path.rpartition(".") for path in classes)
-    return any(isinstance(resource, getattr(sys.modules.get(module), name, ())) for module, _, name in names)
+def _refusal(resource: object, why: str) -> ConfigurationError:
+    return ConfigurationError(f"This {type(resource).__name__} cannot take part in the transaction. {why}")

@@ -1,0 +1,27 @@
+"""SQLAlchemy's AsyncSession as a participant."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from coord.transactions.participants.driver import Await
+from coord.transactions.participants.sqlalchemy import SQLAlchemySession
+from coord.transactions.participants.wrapper import Adapt
+
+
+class AsyncSession:
+    """Runs each method of the synchronous Session's participant on the event loop, as AsyncSession does with the
+    Session itself. There, in SQLAlchemy's greenlet, a wait for the database suspends only the task."""
+
+    def __init__(self, session: Any, adapt: Adapt, wait: Await) -> None:
+        self._session, self._wait = session, wait
+        self._inner = self._call(SQLAlchemySession, session.sync_session, adapt)
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(self._inner, name)
+        return partial(self._call, found) if callable(found) else found
+
+    def _call(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        return self._wait(self._session.run_sync(lambda session: function(*arguments)))

@@ -116,14 +116,6 @@ def trace(node, fn, called):
         group.leader()
 
 
-def participant(name):
-    def case(node, fn, called):
-        functions = {"connect": partial(sqlite3.connect, "db"), "write": lambda *_: None, "read": lambda *_: None}
-        coord.testing.check_participant(**functions | {name: fn})
-
-    return case
-
-
 #: The function's result matters, so the call raises TypeError for an awaitable or a generator.
 RAISING = {
     "ConfigMap.update(fn)": lambda node, fn, called: node.config.update("k", fn),
@@ -138,7 +130,6 @@ RAISING = {
     "Election.run(fn)": lambda node, fn, called: node.election("e").run(fn),
     "Register.update(fn)": lambda node, fn, called: node.register("r").update(fn),
     "testing.Group.wait_until(condition)": in_group(lambda group, fn: group.wait_until(fn)),
-    **{f"testing.check_participant({name})": participant(name) for name in ("connect", "read", "write")},
 }
 #: The result is ignored, so the function may return a future that is already scheduled.
 CALLBACKS = {
@@ -214,6 +205,12 @@ async def async_leader_only(node, fn, called):
         await decorated()
 
 
+async def async_participant(name, node, fn, called):
+    functions = {"connect": partial(sqlite3.connect, "db"), "write": lambda *_: None, "read": lambda *_: None}
+    with suppress(AssertionError, AttributeError):  # `fn` neither connects nor writes
+        await asyncio.to_thread(coord.testing.check_participant, **functions | {name: fn})
+
+
 async def async_healthcheck(make, node, fn, called):
     async with make(healthcheck=fn, options=QUICK, registry=None):
         await called.wait()
@@ -242,13 +239,14 @@ AWAITED = {
     "aio.Party.watch(callback)": lambda node, fn, called: node.party("p").watch(fn),
     "aio.Register.update(fn)": lambda node, fn, called: node.register("r").update(fn),
     "aio.Session.on_change(fn)": async_on_change,
+    "aio.Transactions.register(connect)": lambda node, fn, called: node.transactions.register("db", connect=fn),
+    **{f"testing.check_participant({name})": partial(async_participant, name) for name in ("connect", "read", "write")},
 }
 #: `coord.aio` needs a regular function, too.
 NOT_AWAITED = {
     "aio.Coordinator.call(function)": lambda node, fn, called: node.call(fn),
     "aio.Coordinator.locked(name)": lambda node, fn, called: node.locked(fn)(coroutine),
     "aio.Coordinator.once(name)": lambda node, fn, called: node.once(fn, key="k")(coroutine),
-    "aio.Transactions.register(connect)": lambda node, fn, called: node.transactions.register("db", connect=fn),
     "aio.Transactions.register(work)": lambda node, fn, called: node.transactions.register("db", connect=list, work=fn),
 }
 #: Only coord calls these.

@@ -78,3 +78,8 @@ class Driver(ABC):
     @abstractmethod
     def cancelled_waits(self) -> AbstractContextManager[list[str]]:
         """Collect the warnings of `STANDBY_WAIT`. The list is complete when the context has exited."""
+
+
+def literal(text: str) -> str:
+    """Quote a string, independently of `standard_conforming_strings`."""
+    return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"

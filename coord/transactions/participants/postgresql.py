@@ -26,7 +26,7 @@ from coord.transactions.participants.base import (
     sqlstate,
 )
 from coord.transactions.participants.decision_table import CREATE, DecisionTable
-from coord.transactions.participants.driver import FAILED, IDLE, IN_TRANSACTION, Await, Driver, Rows
+from coord.transactions.participants.driver import FAILED, IDLE, IN_TRANSACTION, Await, Driver, Rows, literal
 from coord.transactions.participants.psycopg_drivers import psycopg_driver
 
 __all__ = ["Await", "Marked", "Prepared", "Unprepared"]
@@ -34,30 +34,33 @@ __all__ = ["Await", "Marked", "Prepared", "Unprepared"]
 _log = Log("coord.transactions")
 
 _NO_SUCH_TRANSACTION, _NO_PERMISSION, _NO_SUCH_SCHEMA, _READ_ONLY = "42704", "42501", "3F000", "25006"
-_TRANSACTION_FAILED = "25P02"
+_TRANSACTION_FAILED, _NO_SUCH_TABLE, _NOT_A_NUMBER = "25P02", "42P01", "22P02"
 #: Another connection created the table at the same moment.
 _CREATED_TWICE = ("23505", "42P07", "42710")
 #: Classes of errors that leave the outcome of a commit open: the connection or the server ended, or its disk failed.
 _UNCERTAIN = ("08", "53", "57", "58", "XX", "40003")
-#: SQLSTATEs of our own checks. They run in the server, so that they need no round trip and stop the next statement.
-_ENDED, _MOVED = "CO001", "CO002"
+#: The messages of failed checks. The server makes the checks, so they need no round trip and stop the next statement.
+_ENDED = "coord: the transaction ended within its block"
+_MOVED = "coord: the connection leads to another database"
+_OTHER_ROLE = "coord: harmless, the role is reset before PREPARE"
 
 #: A local setting that disappears with the transaction. A savepoint would forbid SET TRANSACTION in the block.
-_BRANCH = "coalesce(current_setting('coord.branch', true), '')"
+_BRANCH = "current_setting('coord.branch', true)"
 #: Makes the commit wait for the disk and for a synchronous standby, and lets the warning of a cancelled wait through.
 _DURABLE = (
-    "IF current_setting('synchronous_commit') IN ('off', 'local') THEN SET LOCAL synchronous_commit = on; END IF; "
-    "SET LOCAL client_min_messages = warning;"
+    "CASE WHEN current_setting('synchronous_commit') IN ('off', 'local') "
+    "THEN set_config('synchronous_commit', 'on', true) END, "
+    "CASE WHEN current_setting('client_min_messages') = 'error' "
+    "THEN set_config('client_min_messages', 'warning', true) END"
 )
 #: At SERIALIZABLE, reading the decision table would conflict with the transactions that insert into it.
 _READ_COMMITTED = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
-_DATABASE = (
-    "(SELECT system_identifier || '.' || oid FROM pg_control_system(), pg_database WHERE datname = current_database())"
-)
 _SERVER_PROCESS = "extract(epoch FROM pg_postmaster_start_time()) || '.' || current_database()"
 
 #: The last identity of each connection's database, which can prepare.
 _identities: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
+#: The schema in which each connection last found the only decision table.
+_schemas: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
 
 
 class _Transaction(ABC):
@@ -67,8 +70,8 @@ class _Transaction(ABC):
 
     def __init__(self, driver: Any, wait: Await | None = None) -> None:
         self._driver = driver if isinstance(driver, Driver) else psycopg_driver(driver, wait)
-        #: An SQL condition that holds only in the database that `identity` found.
-        self._same_database = "true"
+        #: An SQL condition that holds in any database but the one that `identity` found.
+        self._elsewhere = "false"
         #: The session's role when the transaction began.
         self._role = "none"
         #: The block may have ended the transaction, and that is not checked yet.
@@ -76,7 +79,7 @@ class _Transaction(ABC):
 
     @abstractmethod
     def identity(self) -> str:
-        """Return the identity, and set `_same_database`."""
+        """Return the identity, and set `_elsewhere`."""
 
     def check_recovery(self) -> None:
         """Raise ConfigurationError if recovery cannot work on this connection."""
@@ -91,7 +94,7 @@ class _Transaction(ABC):
         self._xid = xid
         self._driver.begin(_gid(xid))
         # Neither statement takes a snapshot, so the block can still choose its isolation level.
-        [(self._role,)] = self._driver.execute(f"SET LOCAL coord.branch = {_literal(_gid(xid))}", "SHOW role")
+        [(self._role,)] = self._driver.execute(f"SET LOCAL coord.branch = {literal(_gid(xid))}", "SHOW role")
         self._unchecked = True
 
     def tpc_prepare(self) -> None:
@@ -107,7 +110,7 @@ class _Transaction(ABC):
 
     def tpc_commit(self, xid: Xid | None = None) -> None:
         _Transaction.tpc_prepare(self)
-        self._end(self._checks(), "COMMIT")
+        self._end(f"SELECT {_fail_if(self._checks())}", "COMMIT")
 
     def tpc_rollback(self, xid: Xid | None = None) -> None:
         unchecked, self._unchecked = self._unchecked, False
@@ -133,13 +136,9 @@ class _Transaction(ABC):
                 return False
             raise
 
-    def _checks(self, *then: str) -> str:
-        """Return a statement that fails unless the transaction of `tpc_begin` is open, in the expected database."""
-        ours = _require(f"{_BRANCH} = {_literal(_gid(self._xid))}", _ENDED, "the transaction ended within its block")
-        return _block(ours, self._require_same_database(), *then)
-
-    def _require_same_database(self) -> str:
-        return _require(self._same_database, _MOVED, "the connection leads to another database than before")
+    def _checks(self) -> dict[str, str]:
+        """Return the conditions under which the open transaction must not commit, by their messages."""
+        return {_ENDED: f"{_BRANCH} IS DISTINCT FROM {literal(_gid(self._xid))}", _MOVED: self._elsewhere}
 
     def _end(self, *statements: str) -> None:
         self._unchecked = False
@@ -154,9 +153,9 @@ class _Transaction(ABC):
             yield
         except Exception as error:
             code = sqlstate(error)
-            if code == _ENDED:
+            if _has_failed(error, _ENDED):
                 raise ended_early(self._xid) from None
-            if code == _MOVED:
+            if _has_failed(error, _MOVED):
                 raise TransactionAborted(self._moved(), True) from error
             if not code or code.startswith(_UNCERTAIN) or self._driver.closed:
                 raise
@@ -191,9 +190,9 @@ class _Transaction(ABC):
         """Run statements in a transaction of their own, in the database that `identity` found."""
         self._check_idle()
         try:
-            return self._driver.transact(_READ_COMMITTED, _block(self._require_same_database()), *statements)
+            return self._driver.transact(_READ_COMMITTED, f"SELECT {_fail_if({_MOVED: self._elsewhere})}", *statements)
         except Exception as error:
-            if sqlstate(error) == _MOVED:
+            if _has_failed(error, _MOVED):
                 raise ConnectionError(self._moved()) from error
             raise
 
@@ -208,8 +207,10 @@ class Prepared(_Transaction):
     def identity(self) -> str:
         self._check_idle()
         if not (identity := _identities.get(self._driver.connection)):
-            query = f"SELECT {_DATABASE}, current_setting('max_prepared_transactions')"
-            [(identity, slots)] = self._driver.transact(query)
+            [(identity, slots)] = self._driver.transact(
+                "SELECT system_identifier || '.' || oid, current_setting('max_prepared_transactions') "
+                "FROM pg_control_system(), pg_database WHERE datname = current_database()"
+            )
             if slots == "0":
                 raise ConfigurationError(
                     'This PostgreSQL cannot prepare transactions. Put the line "max_prepared_transactions = 100" into '
@@ -217,25 +218,41 @@ class Prepared(_Transaction):
                     'marker, use mode="marker".'
                 )
             _identities[self._driver.connection] = identity
-        self._same_database = f"{_DATABASE} = {_literal(identity)}"
+        cluster, oid = identity.split(".")
+        # A catalog's path contains the database's OID. A query on pg_database would slow every commit down.
+        self._elsewhere = (
+            f"(pg_control_system()).system_identifier <> {cluster} "
+            f"OR strpos(pg_relation_filepath('pg_catalog.pg_class'), '/{oid}/') = 0"
+        )
         return identity
 
     def tpc_prepare(self) -> None:
         super().tpc_prepare()
-        # Only the role that prepares a branch can finish it, and COMMIT PREPARED cannot follow a SET LOCAL ROLE. So
-        # return to the session's role, after the deferred triggers have run under the role of the block.
-        role = _literal(self._role)
-        own_role = (
-            f"IF current_setting('role') <> {role} THEN "
-            f"SET CONSTRAINTS ALL IMMEDIATE; PERFORM set_config('role', {role}, true); END IF;"
-        )
-        self._may_be_prepared = True
+        self._unchecked, self._may_be_prepared = False, True
         try:
-            with self._replicated():
-                self._end(self._checks(own_role, _DURABLE), f"PREPARE TRANSACTION {_literal(_gid(self._xid))}")
+            with self._replicated(), self._refusals():
+                self._prepare()
         except (TransactionAborted, HeuristicMixed):
             self._may_be_prepared = False
             raise
+        self._driver.release()
+
+    def _prepare(self) -> None:
+        """Prepare under the session's role. Only the role that prepares a branch can finish it, and COMMIT PREPARED
+        cannot follow a SET LOCAL ROLE."""
+        role, prepare = literal(self._role), f"PREPARE TRANSACTION {literal(_gid(self._xid))}"
+        checks = _fail_if({**self._checks(), _OTHER_ROLE: f"current_setting('role') <> {role}"})
+        try:
+            self._driver.end("SAVEPOINT coord", f"SELECT {checks}, {_DURABLE}", prepare)
+        except Exception as error:
+            if not _has_failed(error, _OTHER_ROLE):
+                raise
+            self._driver.end(
+                "ROLLBACK TO coord",
+                "SET CONSTRAINTS ALL IMMEDIATE",  # deferred triggers must run under the role of the block
+                f"SELECT set_config('role', {role}, true), {_DURABLE}",
+                prepare,
+            )
 
     def tpc_commit(self, xid: Xid | None = None) -> None:
         if xid is None and not self._may_be_prepared:
@@ -269,7 +286,7 @@ class Prepared(_Transaction):
             # A missing branch counts as finished only if it is missing from the right database.
             found = self._transact(
                 "SELECT owner::text, current_setting('role'), pg_backend_pid()::text FROM pg_prepared_xacts "
-                f"WHERE gid = {_literal(gid)}"
+                f"WHERE gid = {literal(gid)}"
             )
             if found and sqlstate(error) == _NO_SUCH_TRANSACTION:
                 raise
@@ -283,11 +300,11 @@ class Prepared(_Transaction):
                 f"Cannot finish {gid!r}, which belongs to the role {owner!r}. The connection leads through a pooler, "
                 "where SET ROLE would affect other clients. Make connect= log in as that role, or bypass the pooler."
             )
-        self._driver.transact(f"SELECT set_config('role', {_literal(owner)}, false)")
+        self._driver.transact(f"SELECT set_config('role', {literal(owner)}, false)")
         try:
             self._driver.finish(gid, commit)
         finally:
-            self._driver.transact(f"SELECT set_config('role', {_literal(role)}, false)")
+            self._driver.transact(f"SELECT set_config('role', {literal(role)}, false)")
 
 
 class Marked(_Transaction, DecisionTable):
@@ -300,6 +317,8 @@ class Marked(_Transaction, DecisionTable):
     def identity(self) -> str:
         self._check_idle()
         try:
+            if (schema := _schemas.get(self._driver.connection)) and self._read_identity(schema):
+                return self._identity
             if not self._find_table():
                 self._create_table()
             return self._identify()
@@ -320,7 +339,7 @@ class Marked(_Transaction, DecisionTable):
 
     def mark(self, id: str) -> None:
         # Without reading the table: at SERIALIZABLE, that would conflict with every other transaction's row.
-        insert = f"INSERT INTO {self._table} VALUES ({_literal(id)}, 'commit') ON CONFLICT DO NOTHING"
+        insert = f"INSERT INTO {self._table} VALUES ({literal(id)}, 'commit') ON CONFLICT DO NOTHING"
         if not self._change(insert):
             raise TransactionAborted("recovery has aborted it first", True)
         self._is_marked = True
@@ -342,7 +361,7 @@ class Marked(_Transaction, DecisionTable):
         if committed:
             # After a cancelled wait or a restart, the row is visible before the standby has it. The standby receives
             # the WAL in order, so a later write that it confirms proves that it has the row.
-            probe = _literal(f"{id}/probe")
+            probe = literal(f"{id}/probe")
             self._write_all(
                 f"INSERT INTO coord_decisions VALUES ({probe}, 'probe')",
                 f"DELETE FROM coord_decisions WHERE id = {probe}",
@@ -353,6 +372,20 @@ class Marked(_Transaction, DecisionTable):
     def _table(self) -> str:
         return f"{self._schema}.coord_decisions"
 
+    def _read_identity(self, schema: str) -> bool:
+        """Try the table that this connection used last, in one round trip."""
+        query = f"SELECT outcome, {_SERVER_PROCESS} || '.' || tableoid FROM {schema}.coord_decisions"
+        try:
+            rows = self._driver.transact(_READ_COMMITTED, f"{query} WHERE id = 'identity'")
+        except Exception as error:
+            if sqlstate(error) != _NO_SUCH_TABLE:
+                raise
+            return False
+        if rows:
+            [(self._identity, place)] = rows
+            self._use(schema, place)
+        return bool(rows)
+
     def _find_table(self) -> bool:
         """Find the table in any schema. Of several, prefer the one on the `search_path`, then the one in `public`."""
         rows = self._driver.transact(
@@ -361,18 +394,25 @@ class Marked(_Transaction, DecisionTable):
         )
         if not rows:
             return False
-        self._schema, visible, place = max(rows, key=lambda row: (row[1] == "true", row[0] == "public"))
-        if len(rows) > 1:
+        schema, visible, place = max(rows, key=lambda row: (row[1] == "true", row[0] == "public"))
+        if len(rows) == 1:
+            _schemas[self._driver.connection] = schema
+        else:
             schemas = ", ".join(sorted(row[0] for row in rows))
-            if visible != "true" and self._schema != "public":
+            if visible != "true" and schema != "public":
                 raise ConfigurationError(
                     f"Cannot choose a decision table. The schemas {schemas} each have a coord_decisions, and none is "
                     "on the search_path. When no transaction is in doubt, drop all but one."
                 )
             _warn_of_several_tables(schemas)
-        table = f"to_regclass({_literal(self._table)})::oid"
-        self._same_database = f"{_SERVER_PROCESS} || '.' || {table} = {_literal(place)}"
+        self._use(schema, place)
         return True
+
+    def _use(self, schema: str, place: str) -> None:
+        """`place` stands in for the identity, which a transaction must not read: see `mark`."""
+        self._schema = schema
+        oid = f"to_regclass({literal(self._table)})::oid"
+        self._elsewhere = f"{_SERVER_PROCESS} || '.' || {oid} IS DISTINCT FROM {literal(place)}"
 
     def _create_table(self) -> None:
         try:
@@ -403,14 +443,15 @@ class Marked(_Transaction, DecisionTable):
                 f"SET LOCAL search_path = {self._schema}, pg_temp",
                 # A paused coordinator may keep its row locked for any time, and recovery has other work.
                 "SET LOCAL lock_timeout = '2s'",
-                _block(_DURABLE),
+                f"SELECT {_DURABLE}",
                 *statements,
             )
 
     def _change(self, sql: str, *parameters: str) -> int:
         self._unchecked = False
+        checks = f"SELECT {_fail_if(self._checks())}, {_DURABLE}"
         with self._refusals():
-            return len(self._driver.execute(self._checks(_DURABLE), f"{_bind(sql, parameters)} RETURNING ''::text"))
+            return len(self._driver.execute(checks, f"{_bind(sql, parameters)} RETURNING ''::text"))
 
 
 class Unprepared(BestEffort):
@@ -452,20 +493,19 @@ def _gid(xid: Xid) -> str:
     return f"coord:{xid.gtrid}:{xid.bqual}"
 
 
-def _literal(text: str) -> str:
-    """Quote a string, independently of `standard_conforming_strings`."""
-    return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
-
-
 def _bind(sql: str, parameters: tuple[str, ...]) -> str:
     first, *rest = sql.split("?", len(parameters))
-    return first + "".join(_literal(value) + part for value, part in zip(parameters, rest, strict=True))
+    return first + "".join(literal(value) + part for value, part in zip(parameters, rest, strict=True))
 
 
-def _require(condition: str, code: str, message: str) -> str:
-    return f"IF ({condition}) IS NOT TRUE THEN RAISE 'coord: {message}' USING ERRCODE = '{code}'; END IF;"
+def _fail_if(checks: Mapping[str, str]) -> str:
+    """Return an expression that fails with the message of the first condition that holds.
+
+    It casts the message to a number. RAISE would need PL/pgSQL, which is slower and loads settings into the session.
+    """
+    cases = " ".join(f"WHEN {condition} THEN {literal(message)}" for message, condition in checks.items())
+    return f"CAST(CASE {cases} END AS int)"
 
 
-def _block(*steps: str) -> str:
-    """Return one statement that runs these PL/pgSQL statements."""
-    return "DO " + _literal(f"BEGIN {' '.join(steps)} END")
+def _has_failed(error: Exception, check: str) -> bool:
+    return sqlstate(error) == _NOT_A_NUMBER and check in str(error)

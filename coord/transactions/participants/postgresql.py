@@ -26,10 +26,7 @@ from coord.transactions.participants.base import (
     sqlstate,
 )
 from coord.transactions.participants.decision_table import CREATE, DecisionTable
-from coord.transactions.participants.driver import FAILED, IDLE, IN_TRANSACTION, Await, Driver, Rows, literal
-from coord.transactions.participants.psycopg_drivers import psycopg_driver
-
-__all__ = ["Await", "Marked", "Prepared", "Unprepared"]
+from coord.transactions.participants.driver import FAILED, IDLE, IN_TRANSACTION, Driver, Rows, literal
 
 _log = Log("coord.transactions")
 
@@ -68,8 +65,8 @@ class _Transaction(ABC):
 
     _xid: Xid
 
-    def __init__(self, driver: Any, wait: Await | None = None) -> None:
-        self._driver = driver if isinstance(driver, Driver) else psycopg_driver(driver, wait)
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
         #: An SQL condition that holds in any database but the one that `identity` found.
         self._elsewhere = "false"
         #: The session's role when the transaction began.
@@ -374,7 +371,8 @@ class Marked(_Transaction, DecisionTable):
 
     def _read_identity(self, schema: str) -> bool:
         """Try the table that this connection used last, in one round trip."""
-        query = f"SELECT outcome, {_SERVER_PROCESS} || '.' || tableoid FROM {schema}.coord_decisions"
+        self._schema = schema
+        query = f"SELECT outcome, {_SERVER_PROCESS} || '.' || tableoid FROM {self._table}"
         try:
             rows = self._driver.transact(_READ_COMMITTED, f"{query} WHERE id = 'identity'")
         except Exception as error:
@@ -383,7 +381,7 @@ class Marked(_Transaction, DecisionTable):
             return False
         if rows:
             [(self._identity, place)] = rows
-            self._use(schema, place)
+            self._expect(place)
         return bool(rows)
 
     def _find_table(self) -> bool:
@@ -405,12 +403,12 @@ class Marked(_Transaction, DecisionTable):
                     "on the search_path. When no transaction is in doubt, drop all but one."
                 )
             _warn_of_several_tables(schemas)
-        self._use(schema, place)
+        self._schema = schema
+        self._expect(place)
         return True
 
-    def _use(self, schema: str, place: str) -> None:
-        """`place` stands in for the identity, which a transaction must not read: see `mark`."""
-        self._schema = schema
+    def _expect(self, place: str) -> None:
+        """Check the server process and the table's OID from now on, because `mark` must not read the identity."""
         oid = f"to_regclass({literal(self._table)})::oid"
         self._elsewhere = f"{_SERVER_PROCESS} || '.' || {oid} IS DISTINCT FROM {literal(place)}"
 

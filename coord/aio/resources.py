@@ -4,14 +4,19 @@ because connections and pools are bound to it."""
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager
+from functools import partial
 from inspect import isawaitable
 from typing import Any, cast
 
+from coord.aio.bridge import Bridge
 from coord.aio.callbacks import block_on
 from coord.errors import ClosedError
+from coord.system.event_loops import outcome_of
 from coord.transactions.participants.adapt import ASYNC_SCOPED_SESSION, Mode, adapt, is_instance
 from coord.transactions.participants.base import Participant
 from coord.transactions.participants.driver import Await
@@ -39,39 +44,64 @@ async def check_out(resource: Any) -> Any:
     return resource
 
 
-def blocking_connect(connect: Callable[[], Any], mode: Mode, wait: Await) -> Callable[[], Any]:
-    """Return a `connect` for the recovery thread. It returns a synchronous connection unchanged. For an asynchronous
-    one, it returns a context manager that yields the participant."""
-    if is_instance(connect, ASYNC_SCOPED_SESSION):
-        connect = cast(Any, connect).session_factory  # recovery is in no scope
+class RecoveryConnections:
+    """Opens the asynchronous connections of one coordinator's recovery."""
 
-    def blocking() -> Any:
-        result = connect()
-        is_async = isawaitable(result) or isinstance(result, AbstractAsyncContextManager)
-        return _participant(result, connect, mode, wait) if is_async else result
+    def __init__(self, bridge: Bridge) -> None:
+        self._bridge = bridge
+        #: For each open connection, a future that completes when it is closed, and its process.
+        self._open: dict[Future[None], int] = {}
 
-    return blocking
+    def blocking(self, connect: Callable[[], Any], mode: Mode) -> Callable[[], Any]:
+        """Return a `connect` for the recovery thread. It returns a synchronous connection unchanged. For an
+        asynchronous one, it returns a context manager that yields the participant."""
+        if is_instance(connect, ASYNC_SCOPED_SESSION):
+            connect = cast(Any, connect).session_factory  # recovery is in no scope
+
+        def blocking() -> Any:
+            result = connect()
+            is_async = isawaitable(result) or isinstance(result, AbstractAsyncContextManager)
+            return self._participant(result, connect, mode) if is_async else result
+
+        return blocking
+
+    async def wait_closed(self, timeout: float) -> None:
+        """Wait for the last rounds of a stopped coordinator, which need the event loop to close their connections."""
+        if closing := [outcome_of(closed) for closed, pid in self._open.copy().items() if pid == os.getpid()]:
+            await asyncio.wait(closing, timeout=timeout)
+
+    @contextmanager
+    def _participant(self, result: Any, connect: Callable[[], Any], mode: Mode) -> Iterator[Participant]:
+        closed: Future[None] = Future()
+        self._open[closed] = os.getpid()
+        try:
+            # Checked second, so that either `wait_closed` sees this connection, or it is never opened.
+            is_running = (running := self._bridge.caller.loop) is not None and running.running
+            loop = self._bridge.callbacks.event_loop if is_running else None
+            wait = partial(wait_on, loop, "transactions.register(connect=...)")
+            with ExitStack() as stack:
+                yield adapt(_open(result, connect, wait, stack), mode, wait)
+        finally:
+            del self._open[closed]
+            closed.set_result(None)
 
 
-@contextmanager
-def _participant(result: Any, connect: Callable[[], Any], mode: Mode, wait: Await) -> Iterator[Participant]:
-    """Yield the participant for the `result` of `connect`. Then close the connection, or return it to its pool."""
-    with ExitStack() as stack:
+def _open(result: Any, connect: Callable[[], Any], wait: Await, stack: ExitStack) -> Any:
+    """Return the connection or session for the `result` of `connect`. `stack` closes it, or returns it to its pool."""
 
-        def enter(manager: Any) -> Any:
-            entered = wait(manager.__aenter__())
-            stack.callback(lambda: wait(manager.__aexit__(None, None, None)))
-            return entered
+    def enter(manager: Any) -> Any:
+        entered = wait(manager.__aenter__())
+        stack.callback(lambda: wait(manager.__aexit__(None, None, None)))
+        return entered
 
-        if isinstance(result, AbstractAsyncContextManager):
-            connection = enter(result)
-        else:
-            connection = wait(result)
-            if (pool := PoolFinder().pool_of(connection, connect)) is not None:
-                stack.callback(lambda: wait(pool.putconn(connection)))
-            elif hasattr(connection, "close"):
-                stack.callback(lambda: wait(connection.close()))
-        if is_instance(connection, f"{_SQLALCHEMY}.AsyncConnection"):
-            yield adapt(enter(sys.modules[_SQLALCHEMY].AsyncSession(connection)), mode, wait)
-        else:
-            yield adapt(connection, mode, wait)
+    if isinstance(result, AbstractAsyncContextManager):
+        connection = enter(result)
+    else:
+        connection = wait(result)
+        if (pool := PoolFinder().pool_of(connection, connect)) is not None:
+            stack.callback(lambda: wait(pool.putconn(connection)))
+        elif hasattr(connection, "close"):
+            stack.callback(lambda: wait(connection.close()))
+    if is_instance(connection, f"{_SQLALCHEMY}.AsyncConnection"):
+        return enter(sys.modules[_SQLALCHEMY].AsyncSession(connection))
+    return connection

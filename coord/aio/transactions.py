@@ -13,7 +13,7 @@ from typing import Any, Generic, Literal, TypeVar
 
 from coord.aio.bridge import Bridge
 from coord.aio.changes import Changes
-from coord.aio.resources import blocking_connect, check_out, wait_on
+from coord.aio.resources import RecoveryConnections, check_out, wait_on
 from coord.errors import ConfigurationError, HeuristicMixed, OutcomeUnknown
 from coord.machine.values import Value
 from coord.system.callbacks import check_callable
@@ -129,6 +129,7 @@ class Transactions:
 
     def __init__(self, bridge: Bridge) -> None:
         self._bridge = bridge
+        self._connections = RecoveryConnections(bridge)
 
     @property
     def sync(self) -> registry.Transactions:
@@ -149,14 +150,10 @@ class Transactions:
             coordinator's event loop, so this worker recovers only while that loop runs.
         work: runs on a thread. With it, `connect` must be synchronous too. Raises TypeError for a coroutine function.
         """
-
-        def wait(awaitable: Any) -> Any:
-            return wait_on(self._bridge.callbacks.event_loop, "transactions.register(connect=...)", awaitable)
-
         self._bridge.callbacks.bind()
         if work is None and not hasattr(connect, "cursor"):  # `sync` rejects a connection in place of a function
             check_callable(connect, "transactions.register(connect=...)")
-            connect = blocking_connect(connect, mode, wait)
+            connect = self._connections.blocking(connect, mode)
         self.sync.register(name, connect=connect, mode=mode, work=work)
 
     async def in_doubt(self, *, timeout: float | None = None) -> list[TransactionStatus]:
@@ -181,3 +178,8 @@ class Transactions:
     ) -> TransactionStatus:
         """Abort the transaction unless it is decided, finish its branches, and return its status."""
         return await self._bridge.request(partial(self.sync.resolve, id, outcome=outcome, finished=finished), timeout)
+
+
+async def wait_for_recovery(transactions: Transactions, timeout: float) -> None:
+    """After a stop, wait until recovery has closed its asynchronous connections. The event loop may end next."""
+    await transactions._connections.wait_closed(timeout)

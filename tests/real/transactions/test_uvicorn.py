@@ -1,0 +1,38 @@
+"""The FastAPI example with an AsyncSession, in uvicorn's workers."""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from checkout import ROOT
+from hosts.server import Server
+from transactions.async_drivers import url
+from transactions.databases import until
+
+
+@pytest.fixture
+def directory():
+    """Short enough for the paths of Unix sockets."""
+    with tempfile.TemporaryDirectory(prefix="coord") as path:
+        yield Path(path)
+
+
+def test_another_worker_finishes_the_commit_of_a_killed_one(postgres, directory):
+    shutil.copy(ROOT / "examples/fastapi_orders/main.py", directory)
+    postgres.ask("CREATE TABLE orders (id integer PRIMARY KEY); GRANT ALL ON orders TO app", "one")
+    command = ["uvicorn", "transactions.dying_app:app", "--app-dir", str(directory), "--uds", "{socket}"]
+    variables = {"DATABASE_URL": url("asyncpg", postgres.port)}
+    with Server(directory, *command, "--workers", "2", variables=variables) as server:
+        until(lambda: server.log().count("startup complete") == 2, "both workers")
+        assert server.get("/place/1") == {"placed": 1}
+        assert server.get("/place/2") == "died"
+        until(lambda: server.get() == {"orders": [1, 2], "last": 2}, "recovery")
+        assert server.get("/place/3") == {"placed": 3}
+        assert postgres.prepared() == []
+        server.stop()
+    assert "other drivers: []" in server.log()
+    assert "Traceback" not in server.log()

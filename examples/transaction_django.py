@@ -1,4 +1,7 @@
-"""Django's connection in a transaction with the config map. Needs `pip install django`."""
+"""Django's connection in a transaction with the config map. Needs `pip install django`.
+
+Enlist the connection outside `atomic()`. With ATOMIC_REQUESTS, decorate the view with `non_atomic_requests`.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +13,9 @@ from django.db import connection, models, transaction
 
 import coord
 
-with tempfile.TemporaryDirectory() as folder, coord.open(data_dir=f"{folder}/coord") as here:
-    settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{folder}/orders.db"}})
+with tempfile.TemporaryDirectory() as directory, coord.open(data_dir=f"{directory}/coord") as here:
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{directory}/orders.db"}
+    settings.configure(DATABASES={"default": database})
     django.setup()
 
     class Order(models.Model):
@@ -25,5 +29,6 @@ with tempfile.TemporaryDirectory() as folder, coord.open(data_dir=f"{folder}/coo
     with here.transaction() as tx:
         tx.enlist(connection, name="orders")
         tx.put("orders/last", Order.objects.create().pk)
+        # Runs when both the row and the key are committed.
         transaction.on_commit(lambda: print("orders:", Order.objects.count(), "last:", here.config["orders/last"]))
     connection.close()

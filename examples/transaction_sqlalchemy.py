@@ -19,15 +19,15 @@ class Order(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
 
 
-with tempfile.TemporaryDirectory() as folder, coord.open(data_dir=f"{folder}/coord") as here:
-    engine = create_engine(f"sqlite:///{folder}/orders.db")
+with tempfile.TemporaryDirectory() as directory, coord.open(data_dir=f"{directory}/coord") as here:
+    engine = create_engine(f"sqlite:///{directory}/orders.db")
     Base.metadata.create_all(engine)
     Session = sessionmaker(engine)
     here.transactions.register("orders", connect=Session)
     for order in (1, 2):
         try:
             with Session() as session, here.transaction() as tx:
-                tx.enlist(session, name="orders")
+                tx.enlist(session, name="orders")  # before its first statement; the end of the block commits it
                 session.add(Order(id=order))
                 tx.require_revision("orders/first", coord.ABSENT)
                 tx.put("orders/first", order)

@@ -11,7 +11,7 @@ from coord.errors import ConfigurationError
 from coord.transactions.participants.async_session import AsyncSession
 from coord.transactions.participants.asyncpg_driver import Asyncpg, AsyncpgInSQLAlchemy
 from coord.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE, BestEffort, Participant
-from coord.transactions.participants.django import DjangoConnection
+from coord.transactions.participants.django import participant_for
 from coord.transactions.participants.driver import Await, Driver
 from coord.transactions.participants.postgresql import Marked, Prepared, Unprepared
 from coord.transactions.participants.psycopg_drivers import psycopg_driver
@@ -74,13 +74,13 @@ def _find(resource: Any, mode: Mode, wait: Await | None) -> Any:
             "It belongs to one thread, and coord.aio commits on another. "
             "Run the whole transaction on one thread, with the coordinator's `sync`.",
         )
+    for_connection = partial(_for_connection, resource=resource, mode=mode)
+    if is_instance(resource, *_DJANGO):
+        return participant_for(resource, for_connection, best_effort=mode == "best effort")
     if mode == "best effort":
         if obstacle := _obstacle_to_best_effort(resource):
             raise _refusal(resource, obstacle)
         return Unprepared(psycopg_driver(resource)) if is_instance(resource, *_PSYCOPG) else BestEffort(resource)
-    for_connection = partial(_for_connection, resource=resource, mode=mode)
-    if is_instance(resource, *_DJANGO):
-        return DjangoConnection(resource.alias, for_connection)
     session = resource() if is_instance(resource, _SCOPED_SESSION, ASYNC_SCOPED_SESSION) else resource
     if is_instance(session, "sqlalchemy.orm.Session"):
         return SQLAlchemySession(session, for_connection)
@@ -131,7 +131,7 @@ def _obstacle_to_best_effort(resource: Any) -> str:
     methods = [getattr(resource, name, None) for name in ("commit", "rollback")]
     if is_asynchronous(resource) or not all(callable(one) and not inspect.iscoroutinefunction(one) for one in methods):
         return "Best effort needs synchronous commit() and rollback() methods."
-    if _commits_by_itself(resource):
+    if not is_instance(resource, *_DJANGO) and _commits_by_itself(resource):  # Django gets an atomic() block
         return "In autocommit mode, nothing can be rolled back. Turn autocommit off first."
     return ""
 

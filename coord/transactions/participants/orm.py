@@ -5,11 +5,6 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from coord.transactions.participants.django import DjangoConnection
-from coord.transactions.participants.sqlalchemy import SQLAlchemySession
-
-__all__ = ["DjangoConnection", "SQLAlchemySession", "is_in_use"]
-
 
 def is_in_use(resource: Any) -> bool:
     """Whether this is a connection of Django, or a Session, in which its thread has begun something."""

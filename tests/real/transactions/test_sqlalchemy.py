@@ -150,6 +150,20 @@ def test_a_commit_in_sql_is_reported_even_if_a_later_flush_fails(here, database,
         assert session.get(Row, key)
 
 
+@on("sqlite")
+def test_a_full_database_is_not_a_mixed_outcome(here, database, key):
+    with orm.Session(engine_of(database)) as session:
+
+        def fill():
+            session.flush()
+            session.execute(text("PRAGMA max_page_count = 20"))
+            session.add(Row(key="x" * 200_000))
+
+        with pytest.raises(coord.TransactionAborted, match="full"):
+            transact(here, session, key, then=fill)
+        assert session.get(Row, key) is None
+
+
 @on_postgres
 @pytest.mark.parametrize("of_engine", [False, True])
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@ from coord.aio.register import Register
 from coord.aio.retry import run_transaction
 from coord.aio.schedule import schedule
 from coord.aio.session import Session
-from coord.aio.transactions import DistributedTransaction, ThreePhaseTransaction, Transactions
+from coord.aio.transactions import DistributedTransaction, ThreePhaseTransaction, Transactions, wait_for_recovery
 from coord.api import coordinator as coordinators
 from coord.api.callables import Name
 from coord.api.local_view import LocalView
@@ -29,6 +29,7 @@ from coord.api.status import Member, Status
 from coord.machine.values import Value
 from coord.options import Options
 from coord.system.callbacks import is_async, name_of
+from coord.system.clock import clock
 from coord.system.event_loops import outcome_of
 from coord.transactions import three_phase
 
@@ -113,8 +114,10 @@ class Coordinator:
 
     async def stop(self, timeout: float = 5.0) -> None:
         """Resign from elections, end the session and close all connections. Completes even if the task is cancelled."""
+        started = clock()
         try:
             await self._bridge.end_work(on_behalf_of_task(self.sync.stop), timeout)
+            await wait_for_recovery(self.transactions, timeout - (clock() - started))
         finally:
             self._bridge.release_threads()
 

@@ -367,3 +367,21 @@ async def test_recovery_with_an_asynchronous_connect(app, kind, mode, key):
     for number, id in enumerate(ids):
         await app.here.transactions.resolve(id)
         assert app.has(f"{key}{number}")
+
+
+def test_stop_waits_until_recovery_has_closed_its_connection(postgres):
+    async def main():
+        node, opened = coord.aio.Node(registry=None), asyncio.Queue()
+
+        async def connect():
+            opened.put_nowait(connection := await asyncpg.connect(asyncpg_dsn(postgres.port)))
+            await asyncio.to_thread(until, lambda: not node._is_running(), "the stop")
+            return connection
+
+        node.transactions.register("one", connect=connect)
+        async with node:
+            connection = await asyncio.wait_for(opened.get(), PATIENCE)
+            await node.stop(PATIENCE)
+            assert connection.is_closed()
+
+    asyncio.run(main())

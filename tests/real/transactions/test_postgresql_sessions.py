@@ -12,7 +12,7 @@ import coord
 import coord.aio
 from coord.transactions.participants.adapt import adapt
 from coord.transactions.participants.base import FORMAT_ID
-from transactions.databases import Postgres, connect, dsn, read, run, write
+from transactions.databases import Postgres, connect, dsn, read, run, until, write
 from transactions.pgbouncer import PgBouncer
 from transactions.test_participants import on, on_postgres, transact
 from transactions.wire import Wire
@@ -218,7 +218,8 @@ def switching(pgbouncer, postgres, database):
 
         def switch():
             pgbouncer.ask("PAUSE")
-            postgres.ask("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname IN ('one', 'two')")
+            sessions = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname IN ('one', 'two')"
+            until(lambda: not postgres.ask(sessions), "the end of all sessions")
             for old, new in ("one", "swap"), ("two", "one"), ("swap", "two"):
                 postgres.ask(f"ALTER DATABASE {old} RENAME TO {new}")
             pgbouncer.ask("RESUME")

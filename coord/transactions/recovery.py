@@ -34,7 +34,6 @@ _log = Log("coord.transactions")
 _ROUND_SECONDS = 5.0
 #: A worker without the lock does one round in so many: the holder may hang in its database.
 _UNLOCKED_EVERY = 12
-_RESOLVE = "run `coord txn resolve ID --outcome committed` or `--outcome aborted`"
 
 
 def check_name(name: object) -> str:
@@ -198,7 +197,7 @@ class Resolver:
         marked = branch.table.marked() if branch.guarantee == MARKABLE else ()
         prepared = branch.prepared()
         for gtrid in self._recover_3pc(branch, prepared) if self._recover_3pc else ():
-            self._warn(gtrid, "this member no longer remembers it", "commit or roll back the prepared branch by hand")
+            self._warn(gtrid, "this member no longer remembers it")
         records = Records(self._caller, None)
         unfinished = {status.id: status for status in records.unfinished()}
         # Whatever its marker is: another service may use this database under another name.
@@ -244,15 +243,19 @@ class Resolver:
             records.ledger.count("recovered")
             _log.info("%s: recovered %r of transaction %s: %s", self._loop.name, branch.name, id, state)
         elif not records.is_ours(id) and (state == INTENT or id in self._seen):
-            self._warn(id, "another group began it, or this group did before it was restored", _RESOLVE)
+            self._warn(id, "another group began it, or this group did before it was restored")
         elif state == IN_DOUBT and id in self._seen:
-            self._warn(id, "it is older than the commits that the group remembers", _RESOLVE)
+            self._warn(id, "it is older than the commits that the group remembers")
 
-    def _warn(self, id: str, reason: str, remedy: str) -> None:
+    def _warn(self, id: str, reason: str) -> None:
         if id not in self._warned:
             self._warned.add(id)
             _log.warning(
                 "%s: The outcome of transaction %s is unknown, because %s. Its part at %r stays unfinished. Compare "
-                "the data, then %s.",
-                *(self._loop.name, id, reason, self._resource.name, remedy),
+                "the data. If `coord txn ls` lists the transaction, run `coord txn resolve ID` with `--outcome "
+                "committed` or `--outcome aborted`. Otherwise commit or roll back the prepared branch by hand.",
+                self._loop.name,
+                id,
+                reason,
+                self._resource.name,
             )

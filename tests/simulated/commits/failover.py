@@ -36,6 +36,12 @@ class FailoverWorld(World):
     def name_of(self, database):
         return self.rng.choice((database.name, SECOND_NAME)) if database is self.mail else database.name
 
+    def step(self, node, share, connection):
+        """Often lose a connection once `mail` has committed, so that recovery under both names meets its row."""
+        if connection.xid and connection.xid.gtrid in self.mail.decisions and self.rng.random() < 0.3:
+            connection.close()
+        super().step(node, share, connection)
+
     def fail_over(self):
         while self.group.now < SECONDS:
             self.stage.sleep(self.rng.uniform(1, 4))

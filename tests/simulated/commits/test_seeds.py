@@ -6,8 +6,9 @@ from collections import Counter
 
 import pytest
 
+from commits.failover import FailoverWorld
 from commits.mistakes import MISTAKES, hunt
-from commits.world import FAULTS, World
+from commits.world import FAULTS, World, protocol_2
 
 #: Where the hunt begins: `python tests commits --mutants` tells.
 FIRST = {
@@ -16,13 +17,28 @@ FIRST = {
     "databases of one name are taken for the same": 9,
     '"abort" is forgotten': 5,
     '"abort" is not written': 8,
-    "after a commit that fails the others are rolled back": 3,
+    "after a commit that fails the others are rolled back": 12,
+    "no answer of the database counts as an abort": 12,
+    "a commit that fails is acknowledged": 1,
+    "a row is deleted before it is mirrored": 4,
+    "an evicted commit is presumed to have aborted": 1,
+    "a branch of any age is presumed to have aborted": 1,
 }
 
 
 def test_seeds():
-    seen = sum((World(seed).run() for seed in range(12)), Counter())
+    seen = sum((World(seed).run() for seed in range(10)), Counter())
     assert seen.keys() >= {*FAULTS, "committed", "aborted", "in doubt"}
+
+
+def test_seeds_under_protocol_2():
+    with protocol_2():
+        assert all(World(seed).run()["committed"] for seed in (10, 11))
+
+
+def test_seeds_with_failovers():
+    seen = sum((FailoverWorld(seed).run() for seed in range(2)), Counter())
+    assert seen["reappeared"] > seen["reported"] > 0
 
 
 def test_a_seed_repeats():

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from coord.transactions.participants.driver import IDLE, IN_TRANSACTION, STANDBY_WAIT, Await, Driver, Rows
+from coord.transactions.participants.driver import IDLE, IN_TRANSACTION, STANDBY_WAIT, Await, Driver, Rows, literal
 
 
 class Asyncpg(Driver):
@@ -61,8 +61,7 @@ class Asyncpg(Driver):
         return self._run(self._transact(*statements))  # type: ignore[no-any-return]
 
     def finish(self, gid: str, commit: bool) -> None:
-        quoted = gid.replace("\\", "\\\\").replace("'", "''")
-        self._run(self._handle.execute(f"{'COMMIT' if commit else 'ROLLBACK'} PREPARED E'{quoted}'"))
+        self._run(self._handle.execute(f"{'COMMIT' if commit else 'ROLLBACK'} PREPARED {literal(gid)}"))
 
     @contextmanager
     def cancelled_waits(self) -> Iterator[list[str]]:
@@ -116,23 +115,14 @@ class AsyncpgInSQLAlchemy(Asyncpg):
         else:
             self._roll_back = self._outer.connection.rollback
 
-    def release(self) -> None:
-        try:
-            super().release()
-        finally:
-            self._report_loss()
-
     def _run(self, coroutine: Any) -> Any:
         try:
             return super()._run(coroutine)
         finally:
-            self._report_loss()
-
-    def _report_loss(self) -> None:
-        """Make SQLAlchemy notice a lost connection. Otherwise its pool would hand that connection out forever."""
-        if self.closed and not (self._outer.invalidated or self._outer.closed):
-            with suppress(Exception):
-                self._send_empty_statement()
+            # SQLAlchemy must see an error of its own. Otherwise its pool would hand a lost connection out forever.
+            if self.closed and not (self._outer.invalidated or self._outer.closed):
+                with suppress(Exception):
+                    self._send_empty_statement()
 
     def _send_empty_statement(self) -> None:
         self._outer.exec_driver_sql(";")

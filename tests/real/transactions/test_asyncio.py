@@ -320,6 +320,20 @@ def test_asyncpg_notices_a_cancelled_wait_for_the_standby(here, standby, key):
     test(App(here, standby.primary))
 
 
+@in_event_loop
+async def test_a_cancelled_call_of_recovery_does_not_cancel_the_caller(app, key, caplog):
+    async def connect():
+        asyncio.current_task().cancel()
+        await asyncio.sleep(PATIENCE)
+
+    await (tx := app.here.transaction()).enlist(await app.asyncpg(), name="one")
+    async with tx:
+        tx.put(key, 1)
+    app.here.transactions.register("one", connect=connect)
+    await app.here.transactions.resolve(tx.id)
+    assert "The event loop cancelled a database call" in caplog.text
+
+
 async def connect_function(app, kind):
     """Return a `connect` for `register`. Each pool has one connection, so a leak would stop recovery."""
     port, (library, name) = app.server.port, kind.split(".")

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import math
+import os
 import random
 import statistics
 import subprocess
@@ -26,6 +27,7 @@ from benchmarks.__main__ import say
 from benchmarks.processes import ROOT, JsonProcess, Ports, temporary_directory, usage_of
 from coord.security.keys import generate
 
+WORKER = Path(__file__).with_name("overhead_worker.py")
 WORKLOADS = ("put", "one lock", "distinct locks")
 #: A round takes a few milliseconds.
 ROUND_CALLS = 10
@@ -41,8 +43,8 @@ SCRAPE_INTERVAL = 0.6
 class Host:
     """Processes that run one checkout. The workers share a group of one, and the first worker runs its member."""
 
-    def __init__(self, checkout: Path, directory: Path, stack: ExitStack) -> None:
-        self._checkout, self._directory, self._stack = checkout, directory, stack
+    def __init__(self, checkout: Path, directory: Path, stack: ExitStack, script: Path) -> None:
+        self._checkout, self._directory, self._stack, self._script = checkout, directory, stack, script
         self.workers: list[JsonProcess] = []
         key_file, address = str(directory / "key"), f"tcp://127.0.0.1:{Ports().take()}"
         generate(key_file)
@@ -67,17 +69,19 @@ class Host:
         return node
 
     def _launch(self, name: str) -> JsonProcess:
-        script = str(Path(__file__).with_name("overhead_worker.py"))
-        command = ["env", f"PYTHONPATH={self._checkout}", sys.executable, script]
+        search_path = os.pathsep.join([str(self._checkout), *sys.path])
+        command = ["env", f"PYTHONPATH={search_path}", sys.executable, str(self._script)]
         process = JsonProcess(command, self._directory / f"{name}.log")
         self._stack.callback(process.stop)
         return process
 
 
 @contextmanager
-def start_hosts(checkouts: Sequence[Path], directory: Path, workers: int) -> Iterator[list[Host]]:
+def start_hosts(
+    checkouts: Sequence[Path], directory: Path, workers: int, script: Path = WORKER
+) -> Iterator[list[Host]]:
     with ExitStack() as stack:
-        hosts = [Host(checkout, Path(mkdtemp(dir=directory)), stack) for checkout in checkouts]
+        hosts = [Host(checkout, Path(mkdtemp(dir=directory)), stack, script) for checkout in checkouts]
         for host in random.sample(hosts, len(hosts)):
             host.grow(workers)
         yield hosts

@@ -72,8 +72,7 @@ class Worker:
             pass
 
 
-def main() -> None:
-    worker = Worker()
+def serve(worker: Worker) -> None:
     for line in sys.stdin:
         request = json.loads(line)
         result = getattr(worker, request.pop("do"))(**request)
@@ -81,4 +80,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    serve(Worker())

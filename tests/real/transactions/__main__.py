@@ -1,4 +1,4 @@
-"""Run the whole crash matrix, the drivers side by side: about a quarter of an hour. Or measure what a commit costs."""
+"""Run the crash matrix, or measure commits. The matrix logs each cell to stderr and prints a summary to stdout."""
 
 from __future__ import annotations
 
@@ -6,44 +6,38 @@ import argparse
 import logging
 import sys
 import tempfile
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from transactions.databases import DRIVERS, INITDB, MISSING
 from transactions.figures import measure
-from transactions.matrix import FAULTS, GRACE, STOPS, Lab, cells
+from transactions.full_matrix import run_matrix
+from transactions.latency import compare
+from transactions.matrix import SETUPS
+from transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING
 
-
-def run(driver):
-    found = {}
-    with tempfile.TemporaryDirectory(prefix="coord-matrix-") as folder, Lab(driver, Path(folder)) as lab:
-        for cell in cells(driver):
-            found[cell] = lab.cell(*cell)
-            print(driver, *cell, found[cell], sep="; ", file=sys.stderr)
-    return found
-
-
-def show(driver, found):
-    print(f"\n| {driver}: outcome (told) | {' | '.join(FAULTS)} |\n|---{'|---' * len(FAULTS)}|")
-    for stop in STOPS:
-        row = ("{} ({})".format(*found[stop, fault]) if (stop, fault) in found else "" for fault in FAULTS)
-        print(f"| {stop} | {' | '.join(row)} |")
-    longest = max(took for _, _, took in found.values())
-    print(f"{driver}: {len(found)} cells, none mixed; recovery took {longest:.1f} s at most")
-    return longest <= GRACE + 10
-
+FAULTS = list(dict.fromkeys(fault for faults in SETUPS.values() for fault in faults))
 
 parser = argparse.ArgumentParser(prog="python tests transactions", description=__doc__)
 parser.add_argument("--driver", action="append", choices=DRIVERS)
-parser.add_argument("--figures", action="store_true")
+parser.add_argument("--setup", action="append", choices=SETUPS)
+parser.add_argument("--fault", action="append", choices=FAULTS)
+parser.add_argument("--jobs", type=int, default=12, help="harnesses that run at once; 12 suits 2 cores")
+parser.add_argument("--figures", action="store_true", help="measure a commit beside its parts")
+parser.add_argument("--against", metavar="REVISION", help="compare the latency of commits with a git revision")
+parser.add_argument("--pairs", type=int, default=10, help="pairs of fresh processes for --against; 10")
 options = parser.parse_args()
-drivers = options.driver or list(DRIVERS)
+if options.jobs < 1 or options.pairs < 2:
+    parser.error("--jobs must be at least 1, and --pairs at least 2")
+drivers, setups = options.driver or list(DRIVERS), options.setup or list(SETUPS)
 logging.disable()
 if INITDB is None and drivers != ["sqlite"]:
     sys.exit(MISSING)
 if options.figures:
     with tempfile.TemporaryDirectory(prefix="coord-figures-") as place:
-        sys.exit(measure(Path(place)))
-with ThreadPoolExecutor(len(drivers)) as pool:
-    in_time = list(map(show, drivers, pool.map(run, drivers)))
-sys.exit(not all(in_time))
+        measure(Path(place))
+elif options.against:
+    compare(options.against, options.pairs)
+elif PGBOUNCER is None and drivers != ["sqlite"] and any("PgBouncer" in setup for setup in setups):
+    sys.exit(PGBOUNCER_MISSING)
+else:
+    sys.exit(not run_matrix(drivers, setups, options.fault, options.jobs))

@@ -26,12 +26,12 @@ NAMES = ("one", "two")
 TABLE = "CREATE TABLE rows (key TEXT PRIMARY KEY)"
 
 
-def until(condition, what, seconds=PATIENCE):
+def until(condition, what, seconds=PATIENCE, interval=0.02):
     """For what sends no event."""
     deadline = time.monotonic() + seconds
     while not (found := condition()):
         assert time.monotonic() < deadline, f"waited in vain for {what}"
-        time.sleep(0.02)
+        time.sleep(interval)
     return found
 
 

@@ -1,7 +1,8 @@
 """The crash matrix: a transaction stops at a step, a fault strikes, and recovery must leave all of it or nothing.
 
-Three members, the coordinator and PostgreSQL are processes; the resolver is in this one. With PostgreSQL a transaction
-has two databases, and stops at the first. In marker mode the "decision" of the group is the intent.
+Three hosts each have a worker that calls `coord.open` with keys and registers the databases. The transaction
+coordinator is a second worker on one host. With PostgreSQL a transaction has two databases, and stops at the first. In
+marker mode the "decision" of the group is the intent.
 """
 
 from __future__ import annotations
@@ -11,14 +12,21 @@ import time
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import coord
+from coord.security.keys import generate
 from processes.harness import Group, MemberProcess
 from safety import never
-from transactions.databases import DRIVERS, PATIENCE, Postgres, connect, make_sqlite, read, until
+from transactions.databases import DRIVERS, PATIENCE, connect, make_sqlite, read, until
+from transactions.deployment import Deployment
 from transactions.wire import Wire
 
 GRACE = 2.0
+#: A lasting fault gives recovery time to take over.
+FAULT_SECONDS = 2 * GRACE
+#: Each poll opens a connection to PostgreSQL, and many harnesses may run at once.
+POLL_SECONDS = 0.15
 OPTIONS = {"transaction_grace": GRACE, "session_ttl": 3.0, "election_timeout": (0.75, 1.5)}
 #: Where the coordinator stops, and what then happens before the fault.
 STOPS = {
@@ -40,47 +48,91 @@ STOPS = {
     "session expired, decided": ("after decision", "expired"),
     "session expired, forgotten": ("before decision", "expired"),
 }
-FAULTS = ("SIGKILL", "SIGSTOP", "leader killed", "group cut", "PostgreSQL killed", "PostgreSQL cut")
+#: The faults of each setup. With a standby, which is synchronous, every fault ends in a failover.
+SETUPS = {
+    "direct": ("SIGKILL", "SIGSTOP", "leader killed", "group cut", "PostgreSQL killed", "PostgreSQL cut"),
+    "PgBouncer": ("SIGKILL", "SIGSTOP", "PostgreSQL killed", "PgBouncer killed"),
+    "standby": ("failover", "replication delayed", "replication cut", "wait cancelled", "restart during wait"),
+    "PgBouncer+standby": ("failover", "wait cancelled"),
+}
 
 
-def cells(driver):
-    """SQLite has neither a server nor a wire."""
+def cells(driver, setup):
+    """Yield each stop with each fault. SQLite has neither a server nor a wire."""
     for stop, (_, then) in STOPS.items():
-        for fault in FAULTS:
-            if driver != "sqlite" or not (then in ("request", "answer") or fault.startswith("PostgreSQL")):
+        for fault in SETUPS[setup]:
+            needs_server = setup != "direct" or then in ("request", "answer") or fault.startswith("PostgreSQL")
+            if driver != "sqlite" or not needs_server:
                 yield stop, fault
 
 
-class Lab(ExitStack):
-    def __init__(self, driver, folder):
+class Result(NamedTuple):
+    #: Whether the map and each database have the write.
+    found: dict[str, bool]
+    #: The outcome that the transaction coordinator reported; "nothing" if it was killed.
+    reported: str
+    #: From the end of the fault to the end of recovery.
+    seconds: float
+    #: Whether the required lock still waits for the transaction.
+    lock_waits: bool
+
+    @property
+    def outcome(self):
+        written = set(self.found.values())
+        return "mixed" if len(written) > 1 else "committed" if True in written else "aborted"
+
+    @property
+    def violation(self):
+        if self.outcome == "mixed":
+            return f"mixed outcome: {self.found}; reported: {self.reported}"
+        if self.reported not in (self.outcome, "in doubt", "nothing"):
+            return f"{self.outcome}, but reported as {self.reported}"
+        return "the lock still waits for the transaction" if self.lock_waits else ""
+
+
+class Harness(ExitStack):
+    def __init__(self, driver, setup, directory):
         super().__init__()
-        self.driver, self.folder, self.modes = driver, folder, {"one": DRIVERS[driver]}
+        self.driver, self.modes = driver, {"one": DRIVERS[driver]}
         with ExitStack() as stack:
             if driver == "sqlite":
-                self.postgres, self.place = None, make_sqlite(folder)
+                self.servers, self.place = None, make_sqlite(directory)
             else:
-                self.postgres = stack.enter_context(Postgres())
-                self.place, self.modes["two"] = self.postgres.port, None
-            self.group = stack.enter_context(Group(folder, **OPTIONS))
-            self.here = stack.enter_context(
-                coord.connect(self.group.peers, options=coord.Options(transaction_grace=GRACE))
-            )
-            for name, mode in self.modes.items():
-                self.here.transactions.register(name, connect=partial(connect, driver, self.place, name), mode=mode)
+                self.servers = stack.enter_context(
+                    Deployment(pooled="PgBouncer" in setup, replicated="standby" in setup)
+                )
+                self.place, self.modes["two"] = self.servers.port, None
+            key_file = str(directory / "key")
+            generate(key_file)
+            self.group = stack.push(Group(directory, **OPTIONS))
+            self.worker = stack.enter_context(closing(MemberProcess("a", self.group.peers, directory, OPTIONS)))
+            self.worker.log = directory / "coordinator.log"
+            for process in (*self.group.members.values(), self.worker):
+                process.script = Path(__file__).with_name("worker.py")
+                process.settings |= {"key_file": key_file, "driver": driver, "modes": self.modes}
+                process.settings["recovers"] = None if process is self.worker else self.place
+            self.group.start(*self.group.members)
+            self.here = stack.enter_context(coord.connect(self.group.peers, keys=coord.Keys.load(key_file)))
             self.push(stack.pop_all())
 
-    def cell(self, stop, fault):
-        """Returns the outcome, what the coordinator was told, and the seconds from the fault's end to recovery's."""
-        key, (hook, then) = secrets.token_hex(8), STOPS[stop]
-        worker = MemberProcess("a", self.group.peers, self.folder, OPTIONS)
-        worker.script, worker.log = Path(__file__).with_name("worker.py"), self.folder / "worker.log"
-        with closing(worker), closing(Wire(self.place)) as wire:
+    def check(self, stop, fault):
+        """Run one cell, fail if it violates a guarantee, and return the outcome."""
+        result = self.run(stop, fault)
+        never(result.violation, f"{stop}, {fault}: {result.violation}")
+        return result.outcome
+
+    def run(self, stop, fault):
+        key, (hook, then), worker = secrets.token_hex(8), STOPS[stop], self.worker
+        if self.servers:
+            self.servers.replace_standby()
+        if not worker.alive:
             worker.start()
-            place = wire.port if self.postgres else self.place
-            running = worker.ask("run", key=key, stop=hook, driver=self.driver, place=place, modes=self.modes)
+        with closing(Wire(self.place)) as wire:
+            worker.call("reset")
+            running = worker.ask("run", key=key, stop=hook, place=wire.port if self.servers else self.place)
             id = worker.call("reached")
             self._lead_up(then, worker, wire, id)
-            with self._fault(fault, worker, wire):
+            with self._fault(fault, wire, id):
                 wire.mend()
                 if worker.alive:
                     worker.ask("go")
@@ -89,18 +141,18 @@ class Lab(ExitStack):
             ended = time.monotonic()
             if worker.alive:
                 worker.call("link", cut=False)
-            told = running.result(PATIENCE) if worker.alive else "nothing"
-            until(partial(self._is_clean, id), f"the recovery of {id}")
-            took = time.monotonic() - ended
+            reported = running.result(PATIENCE) if worker.alive else "nothing"
+            until(partial(self._is_clean, id), f"the recovery of {id}", interval=POLL_SECONDS)
+            seconds = time.monotonic() - ended
+        return Result(self._read(key), reported, seconds, bool(self.here.lock(key).describe().transactions))
+
+    def _read(self, key):
         found = {"map": self.here.config.get(key, False, linearizable=True)}
+        place = self.servers.primary.port if self.servers else self.place
         for name in self.modes:
-            with closing(connect(self.driver, self.place, name)) as connection:
+            with closing(connect(self.driver, place, name)) as connection:
                 found[name] = read(connection, key)
-        never(len(set(found.values())) > 1, f"{stop}, {fault}: a mixed outcome: {found}")
-        outcome = "committed" if found["map"] else "aborted"
-        never(told not in (outcome, "in doubt", "nothing"), f"{stop}, {fault}: {outcome}, but told {told}")
-        never(self.here.lock(key).describe().transactions, "the lock still waits for it")
-        return outcome, told, took
+        return found
 
     def _lead_up(self, then, worker, wire, id):
         status = partial(self.here.transactions.status, id)
@@ -111,29 +163,82 @@ class Lab(ExitStack):
         elif then == "decided":
             until(lambda: status().state != "undecided", "the decision")
         elif then == "forgotten":
-            until(lambda: status().state == "no longer known", "the end of the record")
+            until(lambda: (found := status()).state != "undecided" and not found.owner, "the end of the record")
         elif then == "expired":
             worker.call("link", cut=True)
             until(lambda: not status().attended, "the end of the session")
 
     @contextmanager
-    def _fault(self, fault, worker, wire):
-        """The coordinator is let go on within it."""
-        leader = self.group.leader()
-        begin, seconds, end = {
-            "SIGKILL": (worker.kill, 0, bool),
-            "SIGSTOP": (worker.pause, 2 * GRACE, worker.resume),
-            "leader killed": (leader.kill, 0, leader.start),
-            "group cut": (partial(worker.call, "link", cut=True), 2 * GRACE, bool),
-            "PostgreSQL killed": (lambda: self.postgres.kill(), 0, lambda: self.postgres.start()),
-            "PostgreSQL cut": (wire.cut, 0, bool),
-        }[fault]
-        begin()
+    def _fault(self, fault, wire, id):
+        """Start the fault, let the caller resume the transaction coordinator, and end the fault."""
+        worker, servers = self.worker, self.servers
+        match fault:
+            case "SIGKILL":
+                worker.kill()
+                yield
+            case "SIGSTOP":
+                worker.pause()
+                yield
+                time.sleep(FAULT_SECONDS)
+                worker.resume()
+            case "group cut":
+                worker.call("link", cut=True)
+                yield
+                time.sleep(FAULT_SECONDS)
+            case "leader killed":
+                leader = self._leader_on_another_host()
+                leader.kill()
+                yield
+                leader.start()
+            case "PostgreSQL killed" | "PgBouncer killed":
+                server = servers.primary if fault == "PostgreSQL killed" else servers.pgbouncer
+                server.kill()
+                yield
+                server.start()
+            case "PostgreSQL cut":
+                wire.cut()
+                yield
+            case "failover":
+                servers.fail_over()
+                yield
+            case _:
+                yield from self._replication_fault(fault, id)
+
+    def _replication_fault(self, fault, id):
+        standby, is_clean = self.servers.standby, partial(self._is_clean, id)
+        if fault == "replication delayed":
+            standby.delay_replication()
+        else:
+            standby.cut_replication()
         yield
-        time.sleep(seconds)
-        end()
+        if fault == "restart during wait":
+            # After the restart, the commit is visible on the primary although the standby never received it.
+            _poll(lambda: standby.waiting() or is_clean())
+            standby.primary.stop()
+            standby.primary.start()
+        if fault == "wait cancelled":
+            _poll(lambda: not standby.cancel_waits() and is_clean())
+        else:
+            _poll(is_clean)
+        if fault == "replication delayed":
+            standby.resume_replication()
+            standby.catch_up()
+        self.servers.fail_over()
+
+    def _leader_on_another_host(self):
+        """On its own host, the transaction coordinator would take the member over."""
+        while (leader := self.group.leader()).name == self.worker.name:
+            self.here.cluster.transfer_leadership("b")
+        return leader
 
     def _is_clean(self, id):
         if self.here.transactions.status(id).state == "undecided" or self.here.transactions.in_doubt():
             return False
-        return not (self.postgres and self.postgres.prepared())
+        return not (self.servers and self.servers.primary.prepared())
+
+
+def _poll(condition):
+    """Wait until the condition holds, but no longer than a fault lasts."""
+    deadline = time.monotonic() + FAULT_SECONDS
+    while not condition() and time.monotonic() < deadline:
+        time.sleep(POLL_SECONDS)

@@ -5,27 +5,43 @@ from __future__ import annotations
 import pytest
 
 from transactions.databases import INITDB, MISSING
-from transactions.matrix import Lab
+from transactions.matrix import Harness
+from transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING
 
 SAMPLE = {
-    "psycopg": [
+    ("psycopg", "direct"): [
         ("all prepared", "SIGKILL", "aborted"),
         ("one done", "PostgreSQL killed", "committed"),
         ("decision committed", "group cut", "committed"),
     ],
-    "psycopg2": [("session expired, forgotten", "leader killed", "aborted"), ("one done", "SIGKILL", "committed")],
-    "psycopg-marker": [("done, not answered", "PostgreSQL cut", "committed")],
-    "sqlite": [
+    ("psycopg2", "direct"): [
+        ("session expired, forgotten", "leader killed", "aborted"),
+        ("one done", "SIGKILL", "committed"),
+    ],
+    ("psycopg-marker", "direct"): [("done, not answered", "PostgreSQL cut", "committed")],
+    ("sqlite", "direct"): [
         ("decision answered", "SIGKILL", "aborted"),
         ("one done", "SIGKILL", "committed"),
         ("decision answered", "SIGSTOP", "committed"),
     ],
+    ("psycopg2", "PgBouncer+standby"): [
+        ("decision answered", "PgBouncer killed", "committed"),
+        ("decision answered", "wait cancelled", "committed"),
+        ("before the prepare", "wait cancelled", "aborted"),
+    ],
+    ("psycopg-marker", "PgBouncer+standby"): [
+        ("done, not answered", "failover", "committed"),
+        ("before the commit", "wait cancelled", "aborted"),
+    ],
 }
 
 
-@pytest.mark.parametrize("driver", SAMPLE)
-def test_all_or_nothing(driver, tmp_path):
+@pytest.mark.parametrize(("driver", "setup"), SAMPLE)
+def test_all_or_nothing(driver, setup, tmp_path):
     if INITDB is None and driver != "sqlite":
         pytest.skip(MISSING)
-    with Lab(driver, tmp_path) as lab:
-        assert [(stop, fault, lab.cell(stop, fault)[0]) for stop, fault, _ in SAMPLE[driver]] == SAMPLE[driver]
+    if PGBOUNCER is None and "PgBouncer" in setup:
+        pytest.skip(PGBOUNCER_MISSING)
+    with Harness(driver, setup, tmp_path) as harness:
+        for stop, fault, outcome in SAMPLE[driver, setup]:
+            assert harness.check(stop, fault) == outcome, f"{stop}, {fault}"

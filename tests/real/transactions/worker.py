@@ -1,4 +1,4 @@
-"""A client in a process of its own that runs one transaction, and stops in it where it is told to."""
+"""A `coord.open` worker of the crash matrix. It recovers the databases, or runs transactions that stop at a step."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import logging
 import os
 import sys
 import threading
+from contextlib import ExitStack, closing
+from functools import partial
 
 import coord
 from coord.machine import commands
@@ -17,16 +19,32 @@ from processes import member
 from transactions.databases import PATIENCE, connect, write
 
 
-class Worker:
-    def __init__(self, here):
-        self._here, self._stop = here, ""
+class Recoverer:
+    def __init__(self, here, name, driver, place, modes):
+        self._here, self._name = here, name
+        for database, mode in modes.items():
+            here.transactions.register(database, connect=partial(connect, driver, place, database), mode=mode)
+
+    def status(self):
+        """Return the status of this host's member, for `Group.leader`."""
+        leader = self._here.status().leader
+        return {"leader": leader, "role": "leader" if leader == self._name else "follower"}
+
+
+class Committer:
+    def __init__(self, here, driver, modes):
+        self._here, self._driver, self._modes = here, driver, modes
+        self._stop = ""
         self._reached, self._go = threading.Event(), threading.Event()
         self._mute = self._deaf = False
-        # A client finds its own ways to the members, so its link is cut here and not by a proxy.
+        # A worker finds its own ways to its member, so its link is cut here and not by a proxy.
         caller, engine = here._caller, here._caller.loop.engine
         send, receive, hand_over = engine._send_frame, engine._receive, caller.loop.send
         engine._send_frame = lambda *frame: self._mute or send(*frame)
         engine._receive = lambda *frame: self._deaf or receive(*frame)
+        # An inline call would bypass the cut, and cannot stop between its request and the answer.
+        dialer, take_side = caller.loop.transport, caller.loop.transport.take_side
+        dialer.take_side = lambda home: None if self._mute or self._stop == "proposed" else take_side(home)
 
         def proposing(proposal):
             self._deaf |= proposal.maker is commands.commit and self._stop == "proposed"
@@ -51,14 +69,20 @@ class Worker:
             self._reached.set()
             self._go.wait()
 
-    def run(self, key, stop, driver, place, modes):
+    def reset(self):
+        """Prepare for the next transaction."""
+        self._stop = ""
+        self._reached.clear()
+        self._go.clear()
+
+    def run(self, key, stop, place):
         hold = self._here.lock(key, fenced=True).acquire()
         self._stop = stop
         try:
-            with self._here.transaction(timeout=3.0) as self._tx:
+            with ExitStack() as stack, self._here.transaction(timeout=3.0) as self._tx:
                 self._tx.require(hold)
-                for name, mode in modes.items():
-                    connection = connect(driver, place, name)
+                for name, mode in self._modes.items():
+                    connection = stack.enter_context(closing(connect(self._driver, place, name)))
                     self._tx.enlist(Watched(adapt(connection, mode), self._hook), name=name)
                     write(connection, key)
                 self._tx.put(key, True)
@@ -79,9 +103,17 @@ class Worker:
         self._mute = self._deaf = cut
 
 
-if __name__ == "__main__":
+def main():
     settings = json.loads(sys.argv[1])
     logging.basicConfig(level=logging.INFO, format="%(created).4f %(name)s %(message)s")
-    worker = Worker(coord.connect(settings["peers"], options=coord.Options(**settings["options"])))
+    driver, modes, place = (settings.pop(name) for name in ("driver", "modes", "recovers"))
+    keys, options = coord.Keys.load(settings.pop("key_file")), coord.Options(**settings.pop("options"))
+    # With "auto", load could move the member to a helper process, which the faults would miss.
+    here = coord.open(**settings, keys=keys, options=options, mode="thread")
+    worker = Recoverer(here, settings["name"], driver, place, modes) if place else Committer(here, driver, modes)
     member.say(started=os.getpid())
     member.serve(worker)
+
+
+if __name__ == "__main__":
+    main()

@@ -12,14 +12,18 @@ from commits.world import FAULTS, World, protocol_2
 
 #: Where the hunt begins: `python tests commits --mutants` tells.
 FIRST = {
-    "an intent does not keep the lock": 27,
+    "an intent does not keep the lock": 31,
     "a resolver rolls back the branch of an intent": 10,
-    "databases of one name are taken for the same": 9,
-    '"abort" is forgotten': 5,
+    "databases of one name are taken for the same": 16,
+    '"abort" is forgotten': 8,
     '"abort" is not written': 8,
     "after a commit that fails the others are rolled back": 12,
     "no answer of the database counts as an abort": 12,
     "a commit that fails is acknowledged": 1,
+    "a put ignores intents": 1,
+    "a transaction ignores intents": 1,
+    "an intent ends with its session": 1,
+    "an intent is aborted without its database": 1,
     "a row is deleted before it is mirrored": 4,
     "an evicted commit is presumed to have aborted": 1,
     "a branch of any age is presumed to have aborted": 1,

@@ -72,7 +72,8 @@ True True
     "options": "",
     "registers": "worker-1\nworker-1\n1 10\n0 True\n",
     "schedules": "",
-    "transactions": "7 ('paid',)\n",
+    "transactions": "7 ('paid',)\n1\n",
+    "databases": "",
 }
 #: Pages whose code takes more than to run it: for each of them there is a test here, or a module that is named.
 ELSEWHERE = {

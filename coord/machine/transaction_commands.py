@@ -170,6 +170,8 @@ def _report_branch(state: State, index: int, command: Command) -> Reply:
     if record.state != IN_DOUBT or branch in record.pending:
         return _reply(record)
     if age is not None and table.outcomes.covers(age, state.time):
+        if record.pending:  # the caller rolls this branch back, so an operator must not commit the others
+            return _keep(state, index, record._replace(state=ABORTED))
         return _reply(Decision(id, FORGOTTEN))
     if len(table.records) >= RECORDS_MAX or len(record.pending) >= commands.BRANCHES_MAX:
         return _FULL

@@ -158,6 +158,14 @@ def test_an_operator_decides_a_reported_branch(committed, state):
     assert not records
 
 
+def test_the_age_of_one_branch_aborts_the_branches_that_were_reported_before():
+    driver, session = after_an_eviction()
+    driver.report(session, 1, None, "untimed@1")
+    driver.report(session, 1, 0)
+    assert driver.send(driver.resolver, commands.resolve, id_of(session, 1), "untimed@1", True)[3] == "aborted"
+    assert [record.pending for record in driver.machine.transactions.unfinished()] == [("untimed@1",)]
+
+
 def test_reported_branches_are_bounded(monkeypatch):
     driver, session = after_an_eviction()
     kinds = [driver.report(session, 2, None, f"db@{number}")[0] for number in range(commands.BRANCHES_MAX + 1)]

@@ -68,7 +68,7 @@ def step(state: State, sessions: Mapping[int, Session], move: Move, index: int, 
     if (before, after) == (OPEN, CLOSED):
         _empty_queues(state, sessions, index)
         return Move(attempt, CLOSED, to, claim)
-    if (before, after, claim) == (CLOSED, HANDED_OVER, move.claim) and not any(_awaited(state)):
+    if (before, after, claim) == (CLOSED, HANDED_OVER, move.claim) and _may_hand_over(state):
         return move._replace(stage=HANDED_OVER)
     return move
 
@@ -89,6 +89,12 @@ def is_refused(state: State, command: Command) -> bool:
     # A job that could not record its end would run again in etcd.
     allowed = (ENDING, *JOB_KEYS) if state.locks.records() else (ENDING,)
     return not (keys and all(key.startswith(allowed) for key in keys))
+
+
+def _may_hand_over(state: State) -> bool:
+    """Records without an owner do not count: recovery can report a branch during the copy, and it holds no key."""
+    records = state.transactions.records.values()
+    return not state.locks.records() and not any(record.unfinished and record.owner for record in records)
 
 
 def _awaited(state: State) -> tuple[int, int]:

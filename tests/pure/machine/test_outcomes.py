@@ -8,6 +8,7 @@ import msgpack
 import pytest
 
 from coord.machine import command_checks, commands, outcomes, replies
+from coord.machine.move import Progress
 from coord.machine.outcomes import RETENTION, Outcomes
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import MAGIC, DamagedState, read_state
@@ -164,6 +165,15 @@ def test_the_age_of_one_branch_aborts_the_branches_that_were_reported_before():
     driver.report(session, 1, 0)
     assert driver.send(driver.resolver, commands.resolve, id_of(session, 1), "untimed@1", True)[3] == "aborted"
     assert [record.pending for record in driver.machine.transactions.unfinished()] == [("untimed@1",)]
+
+
+def test_a_branch_that_is_reported_during_a_move_does_not_stop_the_handover():
+    driver, session = after_an_eviction()
+    driver.send(session, commands.move, 0, commands.OPEN, commands.CLOSED, "etcd://new", "claim")
+    assert driver.report(session, 2, None)[3] == "in doubt"
+    reply = driver.send(session, commands.move, 0, commands.CLOSED, commands.HANDED_OVER, "etcd://new", "claim")
+    progress = Progress(*reply[3:])
+    assert (progress.stage, progress.transactions) == (commands.HANDED_OVER, 1)
 
 
 def test_reported_branches_are_bounded(monkeypatch):

@@ -210,7 +210,8 @@ def commit(
 
 def resolve(session: int, sequence: int, low_water: int, id: str, witness: str = "", committed: bool = False) -> bytes:
     """Abort the transaction `id` if it is undecided. `committed` decides an intent if `witness` is its marker, and a
-    transaction in doubt if `witness` is one of its reported branches."""
+    transaction in doubt if `witness` is one of its reported branches. Since version 3, an intent can also be aborted
+    with one of its branches as `witness`. Its record then stays until the branches are acknowledged."""
     return pack((RESOLVE, session, sequence, low_water, id, witness, committed))
 
 

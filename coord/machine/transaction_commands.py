@@ -31,7 +31,7 @@ from coord.machine.transaction_table import (
 )
 
 _FULL: Reply = (replies.QUOTA, "transactions", RECORDS_MAX)
-#: From this protocol version on, commits are remembered after their records are removed.
+#: From this protocol version on, commits outlive their records, and an abort can wait for its branches.
 _OUTCOMES_SINCE = commands.SINCE[commands.REPORT_BRANCH]
 
 
@@ -139,9 +139,11 @@ def _resolve(state: State, index: int, command: Command) -> Reply:
         return _keep(state, index, Decision(id, ABORTED, session.owner, state.time))
     if record.state == IN_DOUBT and witness in record.pending:
         return _keep(state, index, record._replace(state=COMMITTED if committed else ABORTED))
+    decided = record._replace(compares=(), operations=())
+    if record.state == INTENT and witness in record.pending and not committed and state.protocol >= _OUTCOMES_SINCE:
+        return _keep(state, index, decided._replace(state=ABORTED))
     if record.state != INTENT or witness != record.marker:
         return _reply(record)
-    decided = record._replace(compares=(), operations=())
     if not committed:
         return _keep(state, index, decided._replace(state=ABORTED, pending=()))
     state.carry_out(index, session, record.operations)

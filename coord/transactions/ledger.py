@@ -70,10 +70,6 @@ class Ledger:
             loop.check()
         return known[1]
 
-    def protocol(self, caller: Caller, timeout: float) -> int:
-        """Return the cluster protocol version, which may be out of date. Unavailable."""
-        return caller.view.stem(self.loop.engine.numbering.session, timeout)[1]
-
     def draw(self, caller: Caller, timeout: float | None) -> str:
         """A new id, which `close` or `doubt` must follow."""
         return f"{self.stem(caller, timeout)}-{next(self._numbers)}"

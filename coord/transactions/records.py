@@ -12,10 +12,12 @@ from coord.api.config_writes import outcome
 from coord.engine.proposals import Maker
 from coord.errors import CoordError
 from coord.machine import commands
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.transaction_rows import PAGE_ROWS, Row
 from coord.machine.transaction_table import FORGOTTEN, IN_DOUBT, UNDECIDED
 from coord.transactions.ledger import ledger_of
 from coord.wire.owner_names import shown
+from coord.wire.version import active
 
 
 @dataclass(slots=True, frozen=True)
@@ -74,6 +76,11 @@ class Records:
             return stem is not None and commands.fits(id, commands.TRANSACTION_ID) and id[:16] != stem[:16]
         return False
 
+    def can_report(self) -> bool:
+        """Return whether the group's protocol version has records for branches in doubt."""
+        version = self.caller.view.stem(self.ledger.loop.engine.numbering.session, self.left)[1]
+        return active("reported branches", version)
+
     def status(self, id: str) -> TransactionStatus:
         if not commands.fits(id, commands.TRANSACTION_ID):
             raise ValueError(f"{id!r:.100} is not the id of a transaction, which looks like 5f3a9c0e12b7d481-17-3")
@@ -94,6 +101,11 @@ class Records:
         """As `commands.resolve`. Returns the state, and the revision at which the map was written."""
         reply = self._propose(commands.resolve, id, witness, committed)
         return reply[3], reply[1]
+
+    def report(self, id: str, branch: str, age: float | None) -> str:
+        """As `commands.report_branch`, with `age` in seconds. Returns the state."""
+        nanoseconds = None if age is None else int(age * NANOSECONDS)
+        return str(self._propose(commands.report_branch, id, branch, nanoseconds)[3])
 
     def acknowledge(self, id: str, branch: str) -> None:
         self._propose(commands.acknowledge, [(id, branch)])

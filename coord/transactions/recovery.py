@@ -12,13 +12,11 @@ from functools import partial
 from typing import cast
 
 from coord.api.caller import Caller
-from coord.api.config_writes import outcome
 from coord.api.hold import Hold, give_up
 from coord.api.lock import Lock
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError
 from coord.machine import commands
-from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, IN_DOUBT, INTENT
 from coord.security.permissions import TRANSACTIONS
 from coord.system.logs import Log, clean_up
@@ -26,7 +24,6 @@ from coord.system.texts import plain
 from coord.transactions.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
 from coord.transactions.records import Records, TransactionStatus
 from coord.transactions.resource import Resource
-from coord.wire.version import active
 
 _log = Log("coord.transactions")
 
@@ -118,11 +115,8 @@ class Branch:
         if self.key in status.pending:
             if not prepared:  # it was finished by hand
                 records.acknowledge(id, self.key)
-        elif prepared and active("reported branches", records.ledger.protocol(records.caller, records.left)):
-            arguments = id, self.key, None if age is None else int(age * NANOSECONDS)
-            reply = records.caller.propose(commands.report_branch, arguments, records.left)
-            outcome(reply, records.caller.view.config)
-            return str(reply[3])
+        elif prepared and records.can_report():
+            return records.report(id, self.key, age)
         return IN_DOUBT
 
 

@@ -178,7 +178,7 @@ def _repair(
 ) -> TransactionStatus:
     """Record what an operator has decided or finished, and return the status. Raises Conflict if it does not fit."""
     id = status.id
-    witness = status.pending[0] if status.state == IN_DOUBT and status.pending else status.marker
+    witness = _witness(records, status, outcome)
     decides = outcome is not None and status.state in (INTENT, IN_DOUBT) and witness
     state = outcome if decides else status.state
     # An intent's branches are prepared, and the group waits for them only after a commit.
@@ -197,6 +197,15 @@ def _repair(
     for name in finished:
         records.acknowledge(id, pending[name])
     return status
+
+
+def _witness(records: Records, status: TransactionStatus, outcome: str | None) -> str:
+    """Return the witness for `commands.resolve` with which an operator decides the transaction, or "" if none."""
+    if not status.pending:
+        return status.marker
+    # Recovery presumes no abort for another group's id, so the record must stay until the branches are rolled back.
+    keeps_abort = outcome == ABORTED and not records.is_ours(status.id) and records.can_report()
+    return status.pending[0] if status.state == IN_DOUBT or keeps_abort else status.marker
 
 
 def is_registered(transactions: Transactions, name: str) -> bool:

@@ -176,6 +176,17 @@ def test_a_branch_that_is_reported_during_a_move_does_not_stop_the_handover():
     assert (progress.stage, progress.transactions) == (commands.HANDED_OVER, 1)
 
 
+@pytest.mark.parametrize(("protocol", "state"), [(2, "intent"), (3, "aborted")])
+def test_a_branch_is_a_witness_for_the_abort_of_an_intent(protocol, state):
+    driver = Driver(protocol)
+    id = id_of(session := driver.open(), 1)
+    driver.send(session, commands.commit, [], [], id, ["db@1"], "marker@1")
+    driver.close(session)
+    assert driver.send(driver.resolver, commands.resolve, id, "db@1", True)[3] == "intent"
+    assert driver.send(driver.resolver, commands.resolve, id, "db@1", False)[3] == state
+    assert read_state(driver.machine.cut().chunks()).transactions.records[id].pending == ("db@1",)
+
+
 def test_reported_branches_are_bounded(monkeypatch):
     driver, session = after_an_eviction()
     kinds = [driver.report(session, 2, None, f"db@{number}")[0] for number in range(commands.BRANCHES_MAX + 1)]

@@ -13,6 +13,7 @@ import coord
 from cli.lab import complaint, output, parsed
 from cli.lab import run as command
 from cli.test_snapshot import saved_file
+from commits.databases import Database
 from coord.api.caller import caller_of
 from coord.testing.participants import Watched
 from coord.transactions.participants.adapt import adapt
@@ -153,3 +154,25 @@ def test_an_intent_in_the_backup_is_not_aborted_for_lack_of_a_row(directory, dat
             assert "came from a backup" in complaint(1, "txn", "resolve", id, *group.at)
             output("txn", "resolve", id, "--outcome", "committed", *group.at)
         assert until(lambda: node.config.get(key), "the key") == "decided"
+
+
+@pytest.mark.parametrize("database", ["sqlite"], indirect=True)
+def test_the_abort_of_an_intent_in_the_backup_rolls_back_its_branches(directory, database, key):
+    def hook(step):
+        if step == "before tpc_commit":
+            raise ConnectionError
+
+    group, other = Group(directory, "a"), Database("two", "1", False)
+    with group.running() as [node]:
+        tx = node.transaction()
+        tx.enlist(Watched(adapt(database.open()), hook), name="one")
+        tx.enlist(other.connect(), name="two").rows.add(key)
+        with pytest.raises(coord.TransactionInDoubt):
+            tx.commit()
+        group.save()
+    group.restore()
+    with group.running() as [node]:
+        assert node.transactions.resolve(tx.id, outcome="aborted").state == "aborted"
+        node.transactions.register("two", connect=other.connect)
+        until(lambda: {one.state for one in node.transactions.in_doubt()} != {"aborted"}, "the end of the abort")
+        assert (other.prepared, other.rows, node.transactions.in_doubt()) == ({}, set(), [])

@@ -62,7 +62,7 @@ def resolve(args: argparse.Namespace) -> int:
     with client_of(args) as client:
         status = client.call("resolve", args.timeout, id=args.id, outcome=args.outcome, finished=args.finished)
     _print(args, status)
-    if status["state"] == "in doubt":
+    if status["state"] == "in doubt" and status["pending"]:
         raise CommandError("The group cannot know the outcome. Compare the data, then pass --outcome.", FAILED)
     if awaited := _awaited(status):
         remedy = "A running worker that registers the resource finishes it within seconds."

@@ -15,6 +15,7 @@ from cli.lab import run as command
 from cli.test_snapshot import saved_file
 from commits.databases import Database
 from coord.api.caller import caller_of
+from coord.machine import commands
 from coord.testing.participants import Watched
 from coord.transactions.participants.adapt import adapt
 from coord.transactions.participants.base import FORMAT_ID
@@ -176,3 +177,11 @@ def test_the_abort_of_an_intent_in_the_backup_rolls_back_its_branches(directory,
         node.transactions.register("two", connect=other.connect)
         until(lambda: {one.state for one in node.transactions.in_doubt()} != {"aborted"}, "the end of the abort")
         assert (other.prepared, other.rows, node.transactions.in_doubt()) == ({}, set(), [])
+
+
+def test_resolve_succeeds_for_a_branch_in_doubt_that_was_finished_by_hand(directory):
+    group, id = Group(directory, "a"), "0123456789abcdef-999-1"
+    with group.running() as [node]:
+        caller_of(node).propose(commands.report_branch, (id, "one@1", None), PATIENCE)
+        output("txn", "resolve", id, "--finished", "one", *group.at)
+        assert parsed("txn", "ls", *group.at) == []

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+from coord.errors import ConfigurationError
 from coord.system.callbacks import implementation
 
 
@@ -17,6 +18,18 @@ class PoolFinder:
         #: The pool of the last psycopg2 connection.
         self._psycopg2_pool: Any = None
         self._is_unpooled = False
+
+    def call(self, connect: Callable[[], Any]) -> Any:
+        """Return `connect()`. Raises ConfigurationError if it has drained a pool that `pool_of` did not find."""
+        try:
+            return connect()
+        except loaded_class("psycopg2.pool", "PoolError") as error:
+            if not self._is_unpooled:
+                raise
+            raise ConfigurationError(
+                f"connect= uses a psycopg2 pool that coord cannot find ({error}). Its connections were closed instead "
+                "of returned. Pass pool.getconn itself, or a context manager that calls putconn."
+            ) from error
 
     def pool_of(self, connection: Any, connect: Callable[[], Any]) -> Any:
         """Return the pool whose `putconn` must get `connection`, or None if `close()` is the way to release it."""
@@ -46,8 +59,12 @@ def _has_lent(pool: Any, connection: Any) -> bool:
 
 
 def _psycopg2_pools() -> list[Any]:
-    """Return a list that includes all pools of psycopg2, whose connections have no reference to their pool. This scans
-    the heap, so callers must cache the result."""
+    """Return a list that includes the pools of psycopg2, except those from before a `gc.freeze()`. This scans the heap,
+    so callers must cache the result.
+
+    There is no other way to tell `lambda: pool.getconn()` from `lambda: psycopg2.connect()`: the pool lends plain
+    connections, which have no reference to it.
+    """
     base = loaded_class("psycopg2.pool", "AbstractConnectionPool")
     if not base:
         return []

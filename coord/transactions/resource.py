@@ -39,7 +39,7 @@ class Resource:
     def connection(self) -> Iterator[Any]:
         """Yield a connection that `adapt` accepts. Afterwards, close it or return it to its pool."""
         connect, pools = self.connect, self.pools
-        connection = check_result(connect(), "transactions.register(connect=...)")
+        connection = check_result(pools.call(connect), "transactions.register(connect=...)")
         if is_in_use(connection):  # an ORM has one for each thread, and closing it would undo that thread's work
             raise ConfigurationError("connect= has returned the connection of this thread, which is in a transaction")
         with ExitStack() as stack:

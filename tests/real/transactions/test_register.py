@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import threading
 from contextlib import closing, contextmanager
 
@@ -13,6 +14,7 @@ import sqlalchemy
 import coord
 from coord.testing.participants import Watched
 from coord.transactions.participants.adapt import adapt
+from coord.transactions.resource import Resource
 from transactions.databases import PATIENCE, connect, dsn, read, until, write
 from transactions.standby import Standby
 
@@ -70,6 +72,20 @@ def test_a_psycopg2_pool_gets_its_connections_back(here, postgres, key, connect_
         recover_with(here, postgres.port, key, connect_of(pool))
         until(lambda: [connection.closed for connection in pool._pool] == [0, 0], "both connections in the pool")
     finally:
+        pool.closeall()
+
+
+def test_a_psycopg2_pool_that_cannot_be_found_is_reported(postgres):
+    pool = psycopg2.pool.ThreadedConnectionPool(0, 1, dsn(postgres.port))
+    resource = Resource("one", lambda: pool.getconn(), None)
+    gc.freeze()
+    try:
+        with resource.connection():
+            pass
+        with pytest.raises(coord.ConfigurationError, match=r"Pass pool\.getconn itself"), resource.connection():
+            pass
+    finally:
+        gc.unfreeze()
         pool.closeall()
 
 

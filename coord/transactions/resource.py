@@ -9,9 +9,8 @@ from typing import Any
 
 from coord.errors import ConfigurationError
 from coord.system.callbacks import check_result
-from coord.transactions.participants.adapt import Mode, adapt
+from coord.transactions.participants.adapt import Mode, adapt, is_in_use
 from coord.transactions.participants.base import Participant
-from coord.transactions.participants.orm import is_in_use
 from coord.transactions.pools import PoolFinder, loaded_class
 
 

@@ -20,7 +20,8 @@ from coord.paxos.three_phase import ABORT, COMMIT
 from coord.system.callbacks import check_result
 from coord.system.logs import Log
 from coord.transactions.participants.adapt import Mode, adapt
-from coord.transactions.participants.base import RECOVERABLE, may_pass
+from coord.transactions.participants.base import RECOVERABLE
+from coord.transactions.participants.driver_errors import may_pass
 from coord.transactions.records import TransactionStatus
 from coord.transactions.recovery import Branch, connected
 from coord.transactions.resource import Resource

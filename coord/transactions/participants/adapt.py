@@ -34,7 +34,7 @@ _REMEDIES = {RECOVERABLE: 'Use mode="prepare".', MARKABLE: 'Use mode="marker".',
 
 _PSYCOPG = "psycopg.Connection", "psycopg2.extensions.connection"
 _DJANGO = "django.db.backends.base.base.BaseDatabaseWrapper", "django.utils.connection.ConnectionProxy"
-_SCOPED_SESSION = "sqlalchemy.orm.scoped_session"
+_SESSION, _SCOPED_SESSION = "sqlalchemy.orm.Session", "sqlalchemy.orm.scoped_session"
 _ASYNC_SESSION = "sqlalchemy.ext.asyncio.AsyncSession"
 ASYNC_SCOPED_SESSION = "sqlalchemy.ext.asyncio.async_scoped_session"
 
@@ -57,6 +57,14 @@ def adapt(resource: Any, mode: Mode = None, wait: Await | None = None) -> Partic
 def is_asynchronous(resource: object) -> bool:
     """Return whether `adapt` needs `wait` for this resource."""
     return is_instance(resource, "psycopg.AsyncConnection", "asyncpg.Connection", _ASYNC_SESSION, ASYNC_SCOPED_SESSION)
+
+
+def is_in_use(resource: Any) -> bool:
+    """Return whether `resource` is a Session or a Django connection with an open transaction."""
+    session = resource() if is_instance(resource, _SCOPED_SESSION) else resource
+    if is_instance(session, _SESSION):
+        return bool(session.in_transaction())
+    return getattr(resource, "in_atomic_block", False) is True
 
 
 def is_instance(resource: object, *classes: str) -> bool:
@@ -82,7 +90,7 @@ def _find(resource: Any, mode: Mode, wait: Await | None) -> Any:
             raise _refusal(resource, obstacle)
         return Unprepared(psycopg_driver(resource)) if is_instance(resource, *_PSYCOPG) else BestEffort(resource)
     session = resource() if is_instance(resource, _SCOPED_SESSION, ASYNC_SCOPED_SESSION) else resource
-    if is_instance(session, "sqlalchemy.orm.Session"):
+    if is_instance(session, _SESSION):
         return SQLAlchemySession(session, for_connection)
     if wait is not None and is_instance(session, _ASYNC_SESSION):
         return AsyncSession(session, partial(_for_async_session, session, mode), wait)

@@ -6,8 +6,6 @@ from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from coord.errors import ConfigurationError, HeuristicMixed
-from coord.transactions.participants.driver_errors import may_pass as may_pass
-from coord.transactions.participants.driver_errors import sqlstate as sqlstate
 
 RECOVERABLE, MARKABLE, BEST_EFFORT = "recoverable", "markable", "best effort"
 #: "COOR"

@@ -10,8 +10,9 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from coord.errors import ConfigurationError, TransactionAborted
-from coord.transactions.participants.base import BEST_EFFORT, RECOVERABLE, BestEffort, Xid, may_pass
+from coord.transactions.participants.base import BEST_EFFORT, RECOVERABLE, BestEffort, Xid
 from coord.transactions.participants.driver import FAILED
+from coord.transactions.participants.driver_errors import may_pass
 from coord.transactions.participants.wrapper import Adapt, Wrapper
 
 

@@ -22,11 +22,10 @@ from coord.transactions.participants.base import (
     Xid,
     ended_early,
     in_transaction,
-    may_pass,
-    sqlstate,
 )
 from coord.transactions.participants.decision_table import CREATE, DecisionTable
 from coord.transactions.participants.driver import FAILED, IDLE, IN_TRANSACTION, Driver, Rows, literal
+from coord.transactions.participants.driver_errors import may_pass, sqlstate
 
 _log = Log("coord.transactions")
 

@@ -10,7 +10,8 @@ from contextlib import suppress
 from typing import Any, cast
 
 from coord.errors import ConfigurationError, HeuristicMixed, TransactionAborted
-from coord.transactions.participants.base import RECOVERABLE, MarkableParticipant, Xid, may_pass
+from coord.transactions.participants.base import RECOVERABLE, MarkableParticipant, Xid
+from coord.transactions.participants.driver_errors import may_pass
 from coord.transactions.participants.wrapper import Adapt, Wrapper
 
 _FLUSHES_MAX = 100

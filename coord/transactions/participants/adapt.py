@@ -13,7 +13,9 @@ from coord.transactions.participants.asyncpg_driver import Asyncpg, AsyncpgInSQL
 from coord.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE, BestEffort, Participant
 from coord.transactions.participants.django import participant_for
 from coord.transactions.participants.driver import Await, Driver
-from coord.transactions.participants.postgresql import Marked, Prepared, Unprepared
+from coord.transactions.participants.postgresql import Unprepared
+from coord.transactions.participants.postgresql_marker import Marked
+from coord.transactions.participants.postgresql_prepare import Prepared
 from coord.transactions.participants.psycopg_drivers import psycopg_driver
 from coord.transactions.participants.sqlalchemy import SQLAlchemySession
 from coord.transactions.participants.sqlite import SQLite

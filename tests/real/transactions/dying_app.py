@@ -9,7 +9,7 @@ import sys
 from main import app, place_order
 
 from coord.transactions import recovery
-from coord.transactions.participants.postgresql import Prepared
+from coord.transactions.participants.postgresql_prepare import Prepared
 
 recovery._ROUND_SECONDS = 0.2
 

@@ -13,7 +13,7 @@ import coord
 from commits.databases import Database
 from coord.testing import check_participant
 from coord.transactions.participants.adapt import adapt
-from coord.transactions.participants.postgresql import Prepared
+from coord.transactions.participants.postgresql_prepare import Prepared
 from coord.transactions.participants.sqlite import SQLite
 from transactions.databases import DRIVERS, Postgres, connect, dsn, make_sqlite, read, run, write
 

@@ -1,0 +1,194 @@
+"""A PostgreSQL connection as a markable participant."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cache
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from coord.errors import ConfigurationError, TransactionAborted
+from coord.system.logs import Log
+from coord.transactions.participants.base import Xid
+from coord.transactions.participants.decision_table import CREATE, DecisionTable
+from coord.transactions.participants.driver import literal
+from coord.transactions.participants.driver_errors import sqlstate
+from coord.transactions.participants.postgresql import (
+    DURABLE,
+    NO_PERMISSION,
+    READ_COMMITTED,
+    PostgresTransaction,
+    fail_if,
+)
+
+_log = Log("coord.transactions")
+
+_NO_SUCH_SCHEMA, _NO_SUCH_TABLE, _READ_ONLY = "3F000", "42P01", "25006"
+#: Another connection created the table at the same moment.
+_CREATED_TWICE = ("23505", "42P07", "42710")
+_SERVER_PROCESS = "extract(epoch FROM pg_postmaster_start_time()) || '.' || current_database()"
+
+#: The schema in which each connection last found the only decision table.
+_schemas: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
+
+
+class Marked(PostgresTransaction, DecisionTable):
+    """With a decision table. A database has one, whatever the `search_path` of a connection is."""
+
+    #: The schema of the table, quoted.
+    _schema = "public"
+    _is_marked = False
+
+    def identity(self) -> str:
+        self._check_idle()
+        try:
+            if (schema := _schemas.get(self._driver.connection)) and self._read_identity(schema):
+                return self._identity
+            if not self._find_table():
+                self._create_table()
+            return self._identify()
+        except Exception as error:
+            if sqlstate(error) in (NO_PERMISSION, _NO_SUCH_SCHEMA, _READ_ONLY):
+                raise self._unusable(str(error).partition("\n")[0]) from error
+            raise
+
+    def check_recovery(self) -> None:
+        super().check_recovery()
+        self.identity()
+        allowed = " AND ".join(f"has_table_privilege('coord_decisions', '{verb}')" for verb in ("INSERT", "DELETE"))
+        if not self._read(f"SELECT '' WHERE {allowed} AND current_setting('transaction_read_only') = 'off'"):
+            raise self._unusable("recovery cannot insert and delete rows")
+
+    def prepared_ages(self) -> Mapping[Xid, float]:
+        return {}
+
+    def mark(self, id: str) -> None:
+        # Without reading the table: at SERIALIZABLE, that would conflict with every other transaction's row.
+        insert = f"INSERT INTO {self._table} VALUES ({literal(id)}, 'commit') ON CONFLICT DO NOTHING"
+        if not self._change(insert):
+            raise TransactionAborted("recovery has aborted it first", True)
+        self._is_marked = True
+
+    def tpc_commit(self, xid: Xid | None = None) -> None:
+        if not self._is_marked:
+            super().tpc_commit()
+            return
+        self.tpc_prepare()
+        with self._replicated():
+            self._end("COMMIT")
+
+    def release(self, committed: bool) -> None:
+        self._is_marked = False
+        super().release(committed)
+
+    def decide(self, id: str) -> bool:
+        committed = super().decide(id)
+        if committed:
+            # After a cancelled wait or a restart, the row is visible before the standby has it. The standby receives
+            # the WAL in order, so a later write that it confirms proves that it has the row.
+            probe = literal(f"{id}/probe")
+            self._write_all(
+                f"INSERT INTO coord_decisions VALUES ({probe}, 'probe')",
+                f"DELETE FROM coord_decisions WHERE id = {probe}",
+            )
+        return committed
+
+    @property
+    def _table(self) -> str:
+        return f"{self._schema}.coord_decisions"
+
+    def _read_identity(self, schema: str) -> bool:
+        """Try the table that this connection used last, in one round trip."""
+        self._schema = schema
+        query = f"SELECT outcome, {_SERVER_PROCESS} || '.' || tableoid FROM {self._table}"
+        try:
+            rows = self._driver.transact(READ_COMMITTED, f"{query} WHERE id = 'identity'")
+        except Exception as error:
+            if sqlstate(error) != _NO_SUCH_TABLE:
+                raise
+            return False
+        if rows:
+            [(self._identity, place)] = rows
+            self._expect(place)
+        return bool(rows)
+
+    def _find_table(self) -> bool:
+        """Find the table in any schema. Of several, prefer the one on the `search_path`, then the one in `public`."""
+        rows = self._driver.transact(
+            f"SELECT relnamespace::regnamespace::text, pg_table_is_visible(oid)::text, {_SERVER_PROCESS} || '.' || oid "
+            "FROM pg_class WHERE relname = 'coord_decisions' AND relkind IN ('r', 'p') AND relpersistence = 'p'"
+        )
+        if not rows:
+            return False
+        schema, visible, place = max(rows, key=lambda row: (row[1] == "true", row[0] == "public"))
+        if len(rows) == 1:
+            _schemas[self._driver.connection] = schema
+        else:
+            schemas = ", ".join(sorted(row[0] for row in rows))
+            if visible != "true" and schema != "public":
+                raise ConfigurationError(
+                    f"Cannot choose a decision table. The schemas {schemas} each have a coord_decisions, and none is "
+                    "on the search_path. When no transaction is in doubt, drop all but one."
+                )
+            _warn_of_several_tables(schemas)
+        self._schema = schema
+        self._expect(place)
+        return True
+
+    def _expect(self, place: str) -> None:
+        """Check the server process and the table's OID from now on, because `mark` must not read the identity."""
+        oid = f"to_regclass({literal(self._table)})::oid"
+        self._elsewhere = f"{_SERVER_PROCESS} || '.' || {oid} IS DISTINCT FROM {literal(place)}"
+
+    def _create_table(self) -> None:
+        try:
+            self._driver.transact(CREATE.replace("coord_decisions", self._table))
+        except Exception as error:
+            if sqlstate(error) not in _CREATED_TWICE:
+                raise
+        if not self._find_table():
+            raise self._unusable("it is not an ordinary, logged table")
+
+    def _unusable(self, why: str) -> ConfigurationError:
+        return ConfigurationError(
+            f"Cannot use the decision table {self._table}: {why}. Marker mode needs a writable connection, USAGE on "
+            f"the schema, and: {CREATE.replace('coord_decisions', self._table)}; "
+            f"GRANT SELECT, INSERT, DELETE ON {self._table} TO your_role"
+        )
+
+    def _read(self, sql: str, *parameters: str) -> list[Any]:
+        rows = self._transact(f"SET LOCAL search_path = {self._schema}, pg_temp", _bind(sql, parameters))
+        return [row[0] for row in rows]
+
+    def _write(self, sql: str, *parameters: str) -> None:
+        self._write_all(_bind(sql, parameters))
+
+    def _write_all(self, *statements: str) -> None:
+        with self._replicated():
+            self._transact(
+                f"SET LOCAL search_path = {self._schema}, pg_temp",
+                # A paused coordinator may keep its row locked for any time, and recovery has other work.
+                "SET LOCAL lock_timeout = '2s'",
+                f"SELECT {DURABLE}",
+                *statements,
+            )
+
+    def _change(self, sql: str, *parameters: str) -> int:
+        self._unchecked = False
+        checks = f"SELECT {fail_if(self._checks())}, {DURABLE}"
+        with self._refusals():
+            return len(self._driver.execute(checks, f"{_bind(sql, parameters)} RETURNING ''::text"))
+
+
+@cache
+def _warn_of_several_tables(schemas: str) -> None:
+    _log.warning(
+        "The schemas %s each have a table coord_decisions. A transaction is recovered only if a registered connect= "
+        "has its table on the search_path. When no transaction is in doubt, drop all but one.",
+        schemas,
+    )
+
+
+def _bind(sql: str, parameters: tuple[str, ...]) -> str:
+    first, *rest = sql.split("?", len(parameters))
+    return first + "".join(literal(value) + part for value, part in zip(parameters, rest, strict=True))

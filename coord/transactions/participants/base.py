@@ -126,10 +126,10 @@ def in_transaction() -> ConfigurationError:
     )
 
 
-def ended_early(xid: Xid) -> HeuristicMixed:
+def ended_early(xid: Xid, cause: str = "commit() or executescript()") -> HeuristicMixed:
     return HeuristicMixed(
         xid.gtrid,
         (xid.bqual,),
-        "a database's transaction ended within the block, as by commit() or executescript(), so what came before may "
-        "be committed; the rest was rolled back, and the config map was not written",
+        f"a database's transaction ended within the block, as by {cause}, so what came before may be committed; "
+        "the rest was rolled back, and the config map was not written",
     )

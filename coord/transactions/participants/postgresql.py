@@ -24,6 +24,8 @@ _MOVED = "coord: the connection leads to another database"
 
 #: A local setting that disappears with the transaction. A savepoint would forbid SET TRANSACTION in the block.
 _BRANCH = "current_setting('coord.branch', true)"
+#: RESET ALL removes the setting too, and leaves nothing that distinguishes it from the end of the transaction.
+_ENDED_BY = "COMMIT or ROLLBACK (or the block ran RESET ALL, which coord cannot distinguish from them)"
 #: Makes the commit wait for the disk and for a synchronous standby, and lets the warning of a cancelled wait through.
 DURABLE = (
     "CASE WHEN current_setting('synchronous_commit') IN ('off', 'local') "
@@ -76,7 +78,7 @@ class PostgresTransaction(ABC):
             raise TransactionAborted(self._driver.obstacle)
         if self._driver.status == IDLE:
             self._unchecked = False
-            raise ended_early(self._xid)
+            raise ended_early(self._xid, _ENDED_BY)
         if self._driver.status == FAILED:
             raise _failed_statement(self._xid)
 
@@ -88,7 +90,7 @@ class PostgresTransaction(ABC):
         unchecked, self._unchecked = self._unchecked, False
         try:
             if unchecked and self._has_ended():
-                raise ended_early(self._xid)
+                raise ended_early(self._xid, _ENDED_BY)
         finally:
             self._driver.release()
 
@@ -126,7 +128,7 @@ class PostgresTransaction(ABC):
         except Exception as error:
             code = sqlstate(error)
             if has_failed(error, _ENDED):
-                raise ended_early(self._xid) from None
+                raise ended_early(self._xid, _ENDED_BY) from None
             if has_failed(error, _MOVED):
                 raise TransactionAborted(self._moved(), True) from error
             if not code or code.startswith(_UNCERTAIN) or self._driver.closed:

@@ -10,10 +10,9 @@ from __future__ import annotations
 import sys
 from abc import abstractmethod
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
-from coord.errors import ConfigurationError
 from coord.transactions.participants.driver import FAILED, IN_TRANSACTION, STANDBY_WAIT, Await, Driver, Rows
 
 
@@ -181,19 +180,23 @@ class _Psycopg2(_Psycopg):
         if value or not (characteristics := self._characteristics()):
             self.connection.autocommit = value
             return
-        self._send("BEGIN")
-        if self._has_begun:
-            self.connection.rollback()
-            raise ConfigurationError(
-                "Cannot leave autocommit mode within `with connection:` without resetting the session's "
-                f"{' and '.join(characteristics)}. Enlist it outside that statement, or turn autocommit off."
-            )
-        try:
+        with self._untracked_transaction():
             self.connection.set_session(**dict.fromkeys(characteristics, "DEFAULT"))
-        finally:
-            self._send("ROLLBACK")
         self.connection.autocommit = False
         self.connection.set_session(**characteristics)
+
+    @contextmanager
+    def _untracked_transaction(self) -> Iterator[None]:
+        """Run a transaction that psycopg2 does not track, so that it allows `set_session`. Then roll it back."""
+        with ExitStack() as stack:
+            self._send("BEGIN")
+            if self._has_begun:  # within `with connection:`, psycopg2 tracks one even in autocommit mode
+                base = sys.modules["psycopg2.extensions"].connection  # a subclass may close itself at the exit
+                base.__exit__(self.connection, None, None, None)
+                stack.callback(base.__enter__, self.connection)
+                self._send("BEGIN")
+            stack.callback(self._send, "ROLLBACK")
+            yield
 
     def _roll_back(self) -> None:
         if not self._has_begun:

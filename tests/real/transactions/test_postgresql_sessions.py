@@ -72,6 +72,14 @@ def test_a_transaction_that_was_replaced_in_the_block_is_reported(here, postgres
     assert database.has(f"{key}-next")
 
 
+@on("psycopg", "psycopg-marker")
+def test_reset_all_rolls_back_and_is_named_in_the_error(here, database, key):
+    connection = database.open()
+    with pytest.raises(coord.HeuristicMixed, match="RESET ALL"):
+        transact(here, connection, key, mode=database.mode, then=lambda: run(connection, "RESET ALL"))
+    assert (database.has(key), key in here.config) == (False, False)
+
+
 @on_postgres
 def test_a_commit_in_sql_is_reported_if_the_block_raises_later(here, database, key):
     connection = database.open()
@@ -164,13 +172,17 @@ def test_every_setting_is_the_same_afterwards(here, database, key, autocommit):
     assert levels == ["serializable" if database.driver.startswith("psycopg2") else "repeatable read"]
 
 
-@on("psycopg2")
-def test_psycopg2_is_refused_where_it_would_reset_the_isolation_level(here, database, key):
-    connection = database.open()
+@on("psycopg2", "psycopg2-marker")
+def test_psycopg2_keeps_its_isolation_level_in_autocommit_mode_within_its_with_statement(here, database, key):
+    connection, levels = database.open(), []
     connection.set_session(isolation_level="SERIALIZABLE", autocommit=True)
-    with connection, pytest.raises(coord.ConfigurationError, match="isolation_level"):
-        transact(here, connection, key)
-    assert run(connection, "SHOW transaction_isolation") == ["serializable"]
+    show = "SHOW transaction_isolation"
+    with connection:
+        transact(here, connection, key, mode=database.mode, then=lambda: levels.extend(run(connection, show)))
+        write(connection, f"{key}-later")
+        connection.rollback()  # has an effect only within the `with` statement
+    assert (database.has(key), database.has(f"{key}-later"), connection.autocommit) == (True, False, True)
+    assert levels == run(connection, show) == ["serializable"]
 
 
 @on("psycopg", "psycopg2")

@@ -19,6 +19,7 @@ from coord.transactions.participants.postgresql import (
     READ_COMMITTED,
     PostgresTransaction,
     fail_if,
+    has_failed,
 )
 
 _log = Log("coord.transactions")
@@ -26,6 +27,11 @@ _log = Log("coord.transactions")
 _NO_SUCH_SCHEMA, _NO_SUCH_TABLE, _READ_ONLY = "3F000", "42P01", "25006"
 #: Another connection created the table at the same moment.
 _CREATED_TWICE = ("23505", "42P07", "42710")
+#: The key of the advisory lock under which the table is created: "coord_db" in ASCII.
+_CREATION_LOCK = 0x636F6F72645F6462
+#: The message of a failed check.
+_EXISTS = "coord: harmless, another connection has created the decision table"
+_TABLES = "pg_class WHERE relname = 'coord_decisions' AND relkind IN ('r', 'p') AND relpersistence = 'p'"
 _SERVER_PROCESS = "extract(epoch FROM pg_postmaster_start_time()) || '.' || current_database()"
 
 #: The schema in which each connection last found the only decision table.
@@ -116,7 +122,7 @@ class Marked(PostgresTransaction, DecisionTable):
         """Find the table in any schema. Of several, prefer the one on the `search_path`, then the one in `public`."""
         rows = self._driver.transact(
             f"SELECT relnamespace::regnamespace::text, pg_table_is_visible(oid)::text, {_SERVER_PROCESS} || '.' || oid "
-            "FROM pg_class WHERE relname = 'coord_decisions' AND relkind IN ('r', 'p') AND relpersistence = 'p'"
+            f"FROM {_TABLES}"
         )
         if not rows:
             return False
@@ -141,10 +147,22 @@ class Marked(PostgresTransaction, DecisionTable):
         self._elsewhere = f"{_SERVER_PROCESS} || '.' || {oid} IS DISTINCT FROM {literal(place)}"
 
     def _create_table(self) -> None:
+        """Create the table in `public`, or else in the current schema. Since PostgreSQL 15, only the database's owner
+        can create tables in `public` by default."""
+        allowed = self._driver.transact(
+            "SELECT oid::regnamespace::text FROM pg_namespace WHERE nspname IN ('public', current_schema()) "
+            "AND has_schema_privilege(oid, 'CREATE') ORDER BY nspname <> 'public'"
+        )
+        self._schema = allowed[0][0] if allowed else "public"
         try:
-            self._driver.transact(CREATE.replace("coord_decisions", self._table))
+            self._driver.transact(
+                READ_COMMITTED,
+                f"SELECT pg_advisory_xact_lock({_CREATION_LOCK})",  # another role may choose another schema
+                f"SELECT {fail_if({_EXISTS: f'EXISTS (SELECT FROM {_TABLES})'})}",
+                CREATE.replace("coord_decisions", self._table),
+            )
         except Exception as error:
-            if sqlstate(error) not in _CREATED_TWICE:
+            if not has_failed(error, _EXISTS) and sqlstate(error) not in _CREATED_TWICE:
                 raise
         if not self._find_table():
             raise self._unusable("it is not an ordinary, logged table")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import psycopg
@@ -11,7 +12,7 @@ import coord
 from coord.system import logs
 from coord.transactions.participants.adapt import adapt
 from coord.transactions.participants.base import FORMAT_ID
-from transactions.databases import PATIENCE, dsn, run, write
+from transactions.databases import PATIENCE, dsn, run, until, write
 from transactions.test_participants import on, transact
 
 pytestmark = on("psycopg-marker", "psycopg2-marker")
@@ -99,6 +100,38 @@ def test_a_role_that_cannot_create_tables_needs_only_the_grants_in_the_error(her
         sql(f"REVOKE DELETE ON coord_decisions FROM {role}")
         with pytest.raises(coord.ConfigurationError, match="cannot insert and delete"):
             recovering.check_recovery()
+
+
+def open_as_owner_of_a_schema(database, sql, role):
+    sql(f"CREATE USER {role}; CREATE SCHEMA AUTHORIZATION {role}; GRANT INSERT ON rows TO {role}")
+    database.callback(sql, f"DROP SCHEMA {role} CASCADE")
+    sql("REVOKE CREATE ON SCHEMA public FROM PUBLIC")
+    return database.enter_context(closing(psycopg.connect(dsn(database.place), user=role)))
+
+
+def test_a_role_that_cannot_create_tables_in_public_uses_its_own_schema(here, database, sql, key):
+    connection = open_as_owner_of_a_schema(database, sql, role := f"role_{key}")
+    tx = transact(here, connection, key, mode="marker")
+    with pytest.raises(coord.ConfigurationError, match=f"ON {role}.coord_decisions TO your_role"):
+        adapt(database.open(), "marker").identity()
+    sql(f"GRANT {role} TO app")
+    (recovering := adapt(database.open(), "marker")).identity()
+    assert (recovering.marked(), sql(SCHEMAS)) == ([tx.id], [role])
+
+
+def test_simultaneous_first_uses_in_different_schemas_create_one_table(database, sql, key):
+    first, second = (open_as_owner_of_a_schema(database, sql, f"role_{key}_{n}") for n in range(2))
+    sql(f"GRANT role_{key}_0 TO role_{key}_1")
+    waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted"
+    with ThreadPoolExecutor(2) as pool, closing(psycopg.connect(dsn(database.place), user="root")) as blocker:
+        run(blocker, "LOCK pg_depend IN SHARE MODE")  # blocks CREATE TABLE
+        futures = []
+        for connection in first, second:
+            futures.append(pool.submit(adapt(connection, "marker").identity))
+            until(lambda: run(blocker, waiting) == [len(futures)], "a blocked first use")
+        blocker.rollback()
+        assert len({future.result(PATIENCE) for future in futures}) == 1
+    assert sql(SCHEMAS) == [f"role_{key}_0"]
 
 
 def test_serializable_transactions_do_not_conflict_on_their_markers(database, sql, key):

@@ -17,7 +17,7 @@ from coord.transactions.participants.postgresql import Unprepared
 from coord.transactions.participants.postgresql_marker import Marked
 from coord.transactions.participants.postgresql_prepare import Prepared
 from coord.transactions.participants.psycopg_drivers import psycopg_driver
-from coord.transactions.participants.sqlalchemy import SQLAlchemySession
+from coord.transactions.participants.sqlalchemy import SQLAlchemySession, binds_of, is_autocommit
 from coord.transactions.participants.sqlite import SQLite
 
 Mode = Literal["prepare", "marker", "best effort"] | None
@@ -147,6 +147,10 @@ def _obstacle_to_best_effort(resource: Any) -> str:
 
 
 def _commits_by_itself(resource: Any) -> bool:
+    if is_instance(resource, _SESSION, _SCOPED_SESSION):
+        return any(map(is_autocommit, binds_of(resource() if is_instance(resource, _SCOPED_SESSION) else resource)))
+    if is_instance(resource, "sqlalchemy.engine.Connection"):
+        return is_autocommit(resource)
     autocommit = (
         resource.get_autocommit() if hasattr(resource, "get_autocommit") else getattr(resource, "autocommit", None)
     )

@@ -18,10 +18,23 @@ _FLUSHES_MAX = 100
 _ONE_DATABASE = "enlist one Session for each database"
 
 
+def binds_of(session: Any) -> list[Any]:
+    """Return the engines and connections that a Session is configured with, without connecting."""
+    by_table = session.binds if hasattr(session, "binds") else session._Session__binds  # private in SQLAlchemy 2.0
+    return [bind for bind in (session.bind, *by_table.values()) if bind is not None]
+
+
+def is_autocommit(bind: Any) -> bool:
+    """Return whether an engine or a connection has the isolation level AUTOCOMMIT."""
+    level = bind.get_execution_options().get("isolation_level") or bind.dialect._on_connect_isolation_level
+    return str(level).upper() == "AUTOCOMMIT"
+
+
 class SQLAlchemySession(Wrapper):
     """The driver's participant ends the transaction. The Session then commits or rolls back to update its objects."""
 
     def __init__(self, session: Any, adapt: Adapt) -> None:
+        # SQLAlchemy 2.0 has no `binds` attribute. There, `_check` aborts if the Session uses a second engine.
         if session.twophase or getattr(session, "binds", None):
             raise ConfigurationError(f"{_ONE_DATABASE}, without binds= and twophase=True")
         begins_now = not (session.in_transaction() or getattr(session.bind, "in_transaction", bool)())

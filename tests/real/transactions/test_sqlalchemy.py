@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext, suppress
+from contextlib import closing, nullcontext, suppress
 
 import pytest
 import sqlalchemy
@@ -201,3 +201,28 @@ def test_settings_apply_in_the_block_and_are_the_same_afterwards(here, database,
                 tx.require_exists(key_exists)
             assert plain.pool.checkedout() == 0
         assert (describe(plain), describe(engine)) == before
+
+
+@pytest.mark.parametrize("per_engine", [False, True])
+@pytest.mark.parametrize(
+    "create",
+    [
+        orm.Session,
+        lambda engine: orm.scoped_session(orm.sessionmaker(engine)),
+        lambda engine: orm.Session(binds={Row: engine}),
+        sqlalchemy.Engine.connect,
+    ],
+    ids=["Session", "scoped_session", "binds", "Connection"],
+)
+def test_best_effort_is_refused_on_an_autocommit_engine(here, create, per_engine):
+    """Otherwise an abort would keep the writes, and `run_transaction` would repeat them."""
+    options = {"isolation_level": "AUTOCOMMIT"}
+    engine = sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool, **(options if per_engine else {}))
+
+    def enlist(bind):
+        with closing(create(bind)) as resource, here.transaction() as tx:
+            tx.enlist(resource, name="one", mode="best effort")
+
+    with pytest.raises(coord.ConfigurationError, match="autocommit"):
+        enlist(engine if per_engine else engine.execution_options(**options))
+    enlist(engine.execution_options(isolation_level="SERIALIZABLE"))

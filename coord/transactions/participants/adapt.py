@@ -12,12 +12,11 @@ from coord.transactions.participants.async_session import AsyncSession
 from coord.transactions.participants.asyncpg_driver import Asyncpg, AsyncpgInSQLAlchemy
 from coord.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE, BestEffort, Participant
 from coord.transactions.participants.django import participant_for
-from coord.transactions.participants.driver import Await, Driver
-from coord.transactions.participants.postgresql import Unprepared
+from coord.transactions.participants.driver import FAILED, Await, Driver
 from coord.transactions.participants.postgresql_marker import Marked
 from coord.transactions.participants.postgresql_prepare import Prepared
 from coord.transactions.participants.psycopg_drivers import psycopg_driver
-from coord.transactions.participants.sqlalchemy import SQLAlchemySession, binds_of, is_autocommit
+from coord.transactions.participants.sqlalchemy import SQLAlchemySession, binds_of, connections_of, is_autocommit
 from coord.transactions.participants.sqlite import SQLite
 
 Mode = Literal["prepare", "marker", "best effort"] | None
@@ -37,6 +36,7 @@ _REMEDIES = {RECOVERABLE: 'Use mode="prepare".', MARKABLE: 'Use mode="marker".',
 _PSYCOPG = "psycopg.Connection", "psycopg2.extensions.connection"
 _DJANGO = "django.db.backends.base.base.BaseDatabaseWrapper", "django.utils.connection.ConnectionProxy"
 _SESSION, _SCOPED_SESSION = "sqlalchemy.orm.Session", "sqlalchemy.orm.scoped_session"
+_SQLALCHEMY_CONNECTION = "sqlalchemy.engine.Connection"
 _ASYNC_SESSION = "sqlalchemy.ext.asyncio.AsyncSession"
 ASYNC_SCOPED_SESSION = "sqlalchemy.ext.asyncio.async_scoped_session"
 
@@ -63,8 +63,7 @@ def is_asynchronous(resource: object) -> bool:
 
 def is_in_use(resource: Any) -> bool:
     """Return whether `resource` is a Session or a Django connection with an open transaction."""
-    session = resource() if is_instance(resource, _SCOPED_SESSION) else resource
-    if is_instance(session, _SESSION):
+    if is_instance(session := _unscoped(resource), _SESSION):
         return bool(session.in_transaction())
     return getattr(resource, "in_atomic_block", False) is True
 
@@ -90,7 +89,7 @@ def _find(resource: Any, mode: Mode, wait: Await | None) -> Any:
     if mode == "best effort":
         if obstacle := _obstacle_to_best_effort(resource):
             raise _refusal(resource, obstacle)
-        return Unprepared(psycopg_driver(resource)) if is_instance(resource, *_PSYCOPG) else BestEffort(resource)
+        return BestEffort(resource, partial(_has_failed, resource))
     session = resource() if is_instance(resource, _SCOPED_SESSION, ASYNC_SCOPED_SESSION) else resource
     if is_instance(session, _SESSION):
         return SQLAlchemySession(session, for_connection)
@@ -147,9 +146,9 @@ def _obstacle_to_best_effort(resource: Any) -> str:
 
 
 def _commits_by_itself(resource: Any) -> bool:
-    if is_instance(resource, _SESSION, _SCOPED_SESSION):
-        return any(map(is_autocommit, binds_of(resource() if is_instance(resource, _SCOPED_SESSION) else resource)))
-    if is_instance(resource, "sqlalchemy.engine.Connection"):
+    if is_instance(session := _unscoped(resource), _SESSION):
+        return any(map(is_autocommit, binds_of(session)))
+    if is_instance(resource, _SQLALCHEMY_CONNECTION):
         return is_autocommit(resource)
     autocommit = (
         resource.get_autocommit() if hasattr(resource, "get_autocommit") else getattr(resource, "autocommit", None)
@@ -157,6 +156,20 @@ def _commits_by_itself(resource: Any) -> bool:
     if is_instance(resource, "sqlite3.Connection") and not isinstance(autocommit, bool):
         return resource.isolation_level is None and not resource.in_transaction
     return autocommit is True
+
+
+def _has_failed(resource: Any) -> bool:
+    """Return whether `resource` has a PostgreSQL transaction in which a statement has failed."""
+    if is_instance(session := _unscoped(resource), _SESSION):
+        return any(map(_has_failed, connections_of(session)))
+    if is_instance(resource, _SQLALCHEMY_CONNECTION):
+        # If it is invalidated, its commit raises.
+        return not (resource.closed or resource.invalidated) and _has_failed(resource.connection.driver_connection)
+    return is_instance(resource, *_PSYCOPG) and psycopg_driver(resource).status == FAILED
+
+
+def _unscoped(resource: Any) -> Any:
+    return resource() if is_instance(resource, _SCOPED_SESSION) else resource
 
 
 def _refusal(resource: object, why: str) -> ConfigurationError:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from coord.errors import ConfigurationError, HeuristicMixed
+from coord.errors import ConfigurationError, HeuristicMixed, TransactionAborted
 
 RECOVERABLE, MARKABLE, BEST_EFFORT = "recoverable", "markable", "best effort"
 #: "COOR"
@@ -90,21 +90,26 @@ class BestEffort:
     """Anything that has `commit()` and `rollback()`."""
 
     guarantee = BEST_EFFORT
+    _xid: Xid
 
-    def __init__(self, resource: Any) -> None:
-        self._resource = resource
+    def __init__(self, resource: Any, has_failed: Callable[[], bool] = lambda: False) -> None:
+        """has_failed: returns whether `commit()` would roll back without an error, as PostgreSQL does after a failed
+        statement."""
+        self._resource, self._has_failed = resource, has_failed
         self._open = False
 
     def identity(self) -> str:
         return "any"
 
     def tpc_begin(self, xid: Xid) -> None:
-        self._open = True
+        self._xid, self._open = xid, True
 
     def tpc_prepare(self) -> None:
-        """It promises nothing."""
+        if self._has_failed():
+            raise failed_statement(self._xid)
 
     def tpc_commit(self, xid: Xid | None = None) -> None:
+        self.tpc_prepare()
         self._resource.commit()
         self._open = False
 
@@ -124,6 +129,10 @@ def in_transaction() -> ConfigurationError:
     return ConfigurationError(
         "the connection is in a transaction already, which even a SELECT may begin; commit() or rollback() first"
     )
+
+
+def failed_statement(xid: Xid) -> TransactionAborted:
+    return TransactionAborted(f"a statement on {xid.bqual!r} failed, and the block went on")
 
 
 def ended_early(xid: Xid, cause: str = "commit() or executescript()") -> HeuristicMixed:

@@ -29,7 +29,7 @@ def participant_for(connection: Any, adapt: Adapt, best_effort: bool) -> Any:
         connection.close_if_health_check_failed()  # or atomic() would replace the driver's connection later
         if not connection.get_autocommit():
             if best_effort:
-                return BestEffort(connection)
+                return BestEffort(connection, lambda: _has_failed(connection))
             raise ConfigurationError(
                 f"Cannot enlist the Django connection {connection.alias!r} while its autocommit is off. Nothing was "
                 "started on it. Commit or roll back, then call set_autocommit(True)."
@@ -52,6 +52,12 @@ def _in_atomic_block(connection: Any) -> str:
             f"@django.db.transaction.non_atomic_requests(using={connection.alias!r})."
         )
     return message
+
+
+def _has_failed(connection: Any) -> bool:
+    """Return whether a statement has failed in PostgreSQL's transaction, whose commit would silently roll back."""
+    driver = connection.connection
+    return connection.vendor == "postgresql" and driver is not None and driver.info.transaction_status == FAILED
 
 
 def _is_in_memory_test_database(connection: Any) -> bool:
@@ -90,7 +96,7 @@ class AtomicBlock:
             raise TransactionAborted(f"the Django connection {connection.alias!r} was closed within the block")
         if connection.needs_rollback:
             raise TransactionAborted("Django has marked the transaction for a rollback")
-        if connection.vendor == "postgresql" and connection.connection.info.transaction_status == FAILED:
+        if _has_failed(connection):
             raise TransactionAborted(f"a statement on {connection.alias!r} failed, and the block continued")
         if connection.atomic_blocks[-1] is not self._atomic:
             raise TransactionAborted("commit() was called inside an atomic() block that started after enlist")
@@ -186,13 +192,15 @@ class DjangoConnection(Wrapper):
         try:
             self._identity = self._inner.identity()
         finally:
-            if self._is_lost:  # Django has not seen the error, and would keep the connection for CONN_MAX_AGE
-                self._connection.close()
+            self._close_if_lost()
         return self._identity
 
     def tpc_begin(self, xid: Xid) -> None:
         self._xid = xid
-        self._block.tpc_begin(xid)
+        try:
+            self._block.tpc_begin(xid)
+        finally:
+            self._close_if_lost()
         self._driver.rollback()  # on SQLite, Django has started a transaction, which is still empty
         self._inner.tpc_begin(xid)
 
@@ -228,6 +236,11 @@ class DjangoConnection(Wrapper):
 
     def _flush(self) -> None:
         self._block.tpc_prepare()
+
+    def _close_if_lost(self) -> None:
+        """Django would keep the lost connection for CONN_MAX_AGE, or until the request ends."""
+        if self._is_lost:
+            self._connection.close()
 
     @property
     def _is_lost(self) -> bool:

@@ -1,4 +1,4 @@
-"""The transaction that the PostgreSQL participants share, and the participant for best effort.
+"""The transaction that the PostgreSQL participants share.
 
 Behind a pooler, each transaction of a connection may reach another session, or another server. So settings are local to
 a transaction, and each transaction checks that it runs in the database that `identity` found.
@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
 from coord.errors import ConfigurationError, TransactionAborted
-from coord.transactions.participants.base import BestEffort, Xid, ended_early, in_transaction
+from coord.transactions.participants.base import Xid, ended_early, failed_statement, in_transaction
 from coord.transactions.participants.driver import FAILED, IDLE, IN_TRANSACTION, Driver, Rows, literal
 from coord.transactions.participants.driver_errors import may_pass, sqlstate
 
@@ -80,7 +80,7 @@ class PostgresTransaction(ABC):
             self._unchecked = False
             raise ended_early(self._xid, _ENDED_BY)
         if self._driver.status == FAILED:
-            raise _failed_statement(self._xid)
+            raise failed_statement(self._xid)
 
     def tpc_commit(self, xid: Xid | None = None) -> None:
         PostgresTransaction.tpc_prepare(self)
@@ -168,32 +168,6 @@ class PostgresTransaction(ABC):
             if has_failed(error, _MOVED):
                 raise ConnectionError(self._moved()) from error
             raise
-
-
-class Unprepared(BestEffort):
-    """With best effort. After a failed statement, `commit()` would roll back without an error."""
-
-    _xid: Xid
-
-    def __init__(self, driver: Driver) -> None:
-        super().__init__(driver.connection)
-        self._driver = driver
-
-    def tpc_begin(self, xid: Xid) -> None:
-        self._xid = xid
-        super().tpc_begin(xid)
-
-    def tpc_prepare(self) -> None:
-        if self._driver.status == FAILED:
-            raise _failed_statement(self._xid)
-
-    def tpc_commit(self, xid: Xid | None = None) -> None:
-        self.tpc_prepare()
-        super().tpc_commit()
-
-
-def _failed_statement(xid: Xid) -> TransactionAborted:
-    return TransactionAborted(f"a statement on {xid.bqual!r} failed, and the block went on")
 
 
 def gid_of(xid: Xid) -> str:

@@ -24,6 +24,18 @@ def binds_of(session: Any) -> list[Any]:
     return [bind for bind in (session.bind, *by_table.values()) if bind is not None]
 
 
+def connections_of(session: Any) -> list[Any]:
+    """Return the connections of the Session's transaction."""
+    return [connection for connection, *_ in _connections(session).values()]
+
+
+def _connections(session: Any) -> dict[Any, tuple[Any, Any, bool, bool]]:
+    """Return by bind: a connection, its transaction, and whether the Session commits and closes it. SQLAlchemy has no
+    public way to list them."""
+    transaction = session.get_transaction()
+    return transaction._connections if transaction else {}
+
+
 def is_autocommit(bind: Any) -> bool:
     """Return whether an engine or a connection has the isolation level AUTOCOMMIT."""
     level = bind.get_execution_options().get("isolation_level") or bind.dialect._on_connect_isolation_level
@@ -115,8 +127,9 @@ class SQLAlchemySession(Wrapper):
             # Recovery commits the branch. The Session must keep its objects and fire its events without a connection.
             self._connection.invalidate()
             self._connection.rollback()
-            for bind, (connection, transaction, _, close) in self._connections.items():
-                self._connections[bind] = connection, transaction, False, close
+            connections = _connections(self._session)
+            for bind, (connection, transaction, _, close) in connections.items():
+                connections[bind] = connection, transaction, False, close
         try:
             self._session.commit()
         except BaseException:
@@ -130,18 +143,11 @@ class SQLAlchemySession(Wrapper):
         """Whether the branch is prepared in the database. The group may have decided to commit it."""
         return self._prepared and self._inner.guarantee == RECOVERABLE
 
-    @property
-    def _connections(self) -> dict[Any, tuple[Any, Any, bool, bool]]:
-        """By bind: a connection, its transaction, and whether the Session commits and closes it. SQLAlchemy 2.0 has no
-        public way to list them."""
-        transaction = self._session.get_transaction()
-        return transaction._connections if transaction else {}
-
     def _check(self, session: Any) -> None:
         if self._given_back:
             raise TransactionAborted("the Session was rolled back within the block")
         # `get_bind` may choose any engine, and the Session would commit that one after the decision.
-        if any(connection is not self._connection for connection, *_ in self._connections.values()):
+        if any(connection is not self._connection for connection in connections_of(self._session)):
             raise TransactionAborted(
                 f"the Session has used a second engine, before or after enlist, which takes no part: {_ONE_DATABASE}, "
                 "and end earlier reads with commit() or rollback()"

@@ -251,3 +251,31 @@ def test_manage_py_test(request, tmp_path, kind):
     script = Path(__file__).with_name("django_project.py")
     subprocess.run([sys.executable, script, json.dumps(database)], check=True, timeout=PATIENCE, cwd=tmp_path)
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_failed_statement_aborts_with_best_effort_while_autocommit_is_off(here, postgres, add_alias, key):
+    connection = add_alias("one", on_server(postgres), AUTOCOMMIT=False)
+
+    def fail():
+        with suppress(django.db.DataError):
+            run(connection, "SELECT 1/0")
+
+    with pytest.raises(coord.TransactionAborted, match="failed"):
+        transact(here, connection, key, "best effort", fail)
+    assert (read(connection, key), key in here.config) == (False, False)
+
+
+def test_a_connection_that_is_lost_while_atomic_starts_is_replaced(here, postgres, add_alias, key, monkeypatch):
+    connection = add_alias("one", on_server(postgres), CONN_MAX_AGE=None)
+
+    def set_autocommit(value):
+        """With an isolation level, psycopg2 sends a statement here."""
+        monkeypatch.undo()
+        disconnect(postgres)
+        run(connection, "SELECT")
+
+    connection.ensure_connection()
+    monkeypatch.setattr(connection, "_set_autocommit", set_autocommit)
+    with pytest.raises(django.db.OperationalError):
+        transact(here, connection, key)
+    assert not read(connection, key)

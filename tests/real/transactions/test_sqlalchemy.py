@@ -226,3 +226,24 @@ def test_best_effort_is_refused_on_an_autocommit_engine(here, create, per_engine
     with pytest.raises(coord.ConfigurationError, match="autocommit"):
         enlist(engine if per_engine else engine.execution_options(**options))
     enlist(engine.execution_options(isolation_level="SERIALIZABLE"))
+
+
+@on("psycopg", "psycopg2")
+@pytest.mark.parametrize("alone", [False, True])
+@pytest.mark.parametrize("create", [orm.Session, sqlalchemy.Engine.connect], ids=["Session", "Connection"])
+def test_a_failed_statement_aborts_with_best_effort(here, database, key, create, alone):
+    with create(engine_of(database)) as resource:
+
+        def attempt(sql):
+            with here.transaction() as tx:
+                tx.enlist(resource, name="one", mode="best effort").execute(sqlalchemy.insert(Row).values(key=key))
+                with suppress(sqlalchemy.exc.DataError):
+                    resource.execute(text(sql))
+                if not alone:
+                    tx.put(key, 1)
+
+        with pytest.raises(coord.TransactionAborted, match="failed"):
+            attempt("SELECT 1/0")
+        assert (database.has(key), key in here.config) == (False, False)
+        attempt("SELECT 1")
+    assert database.has(key)

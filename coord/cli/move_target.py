@@ -85,9 +85,11 @@ class Target:
     def begin_anew(self, claim: Claim, source: str, attempt: int) -> Claim:
         """End the attempts before this one and delete their copy, unless one has opened the place. Returns the claim
         as it is then. The claim stays: callers that were sent here must not find an empty group that grants locks."""
+        retries = self._gateway.retries("replace the claim of an earlier move")
         while claim.attempt < attempt and not claim.opened:
             put = kv.put(self._layout.moving, Claim(claim.id, source, attempt).encode())
-            self._write(self._requiring(claim), [put, kv.delete(kv.under(self._layout.config))])
+            if not self._write(self._requiring(claim), [put, kv.delete(kv.under(self._layout.config))]):
+                retries.failed()
             claim = self.find(claim.id)
         return claim
 

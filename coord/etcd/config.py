@@ -53,6 +53,7 @@ class Write:
         # Most keys have no lease, and to try that spares a read.
         is_plain = not self._compares and len(self._puts) == len(self._operations)
         seen = {} if is_plain and not any(put[4] for put in self._puts) else self._read()
+        retries = self._session.gateway.retries("write to the config map")
         while isinstance(guards := self._judge(seen), list):
             leases = {key: self._lease(key, ephemeral, ttl, seen) for _, key, _, ephemeral, ttl in self._puts}
             deleted = [key for kind, key, *_ in self._operations if kind == commands.DELETE and seen[key]]
@@ -62,6 +63,7 @@ class Write:
                 _tidy(self._session, [pair.lease for key in (*leases, *deleted) for pair in seen.get(key, ())])
                 return replies.OK, revision, len(writes)
             _tidy(self._session, list(leases.values()))
+            retries.failed()
             seen = self._read()
         return guards
 
@@ -134,18 +136,21 @@ def delete_prefix(session: EtcdSession, prefix: str) -> Reply:
         request = {**span, "count_only": True, "revision": str(revision)}
         return int(session.gateway.ask("kv/range", request, NEVER).get("count", 0))
 
+    retries = session.gateway.retries(f"delete the prefix {prefix!r}")
     while (found := count(0)) <= commands.PREFIX_KEYS_MAX:
         if revision := session.commit((), [kv.delete(span)]):
             # Not from the write's answer, which may have been lost.
             with suppress(Compacted):
                 found = count(revision - 1)
             return replies.OK, revision, found
+        retries.failed()
     return replies.QUOTA, "prefix_keys", commands.PREFIX_KEYS_MAX
 
 
 def renew(session: EtcdSession, key: str, ttl: int, expected: int) -> Reply:
     """Renew the key's lease. A lease keeps its length, and only a write would give the key another lease."""
     where = session.layout.key(key)
+    retries = session.gateway.retries(f"renew {key!r}")
     while True:
         revision, (found,) = session.read(kv.one(where))
         if not found or expected not in (commands.ANY, found[0].revision):
@@ -161,6 +166,7 @@ def renew(session: EtcdSession, key: str, ttl: int, expected: int) -> Reply:
         session.claim()
         if kv.keep_alive(session.gateway, [pair.lease], where, NEVER) == pair:
             return replies.OK, revision, 0
+        retries.failed()
 
 
 def _has_length(session: EtcdSession, lease: int, ttl: int) -> bool:

@@ -28,6 +28,7 @@ def raise_epoch(gateway: Gateway, layout: Layout, at_least: int, deadline: float
     """See to it that the group has an epoch of this cluster that is `at_least` so high, and return it. Harmless to
     repeat, also after Unavailable."""
     span = kv.one(layout.epoch)
+    retries = gateway.retries("raise the group's epoch", deadline)
     while True:
         (found,) = kv.read(gateway, [span], deadline)[1]
         number, cluster = _read(found[0]) if found else (0, "")
@@ -39,7 +40,10 @@ def raise_epoch(gateway: Gateway, layout: Layout, at_least: int, deadline: float
         if number > EPOCH_MAX:
             raise QuotaExceeded(f"epoch {number} is more than a token can hold; nothing was changed; check the clock")
         write = kv.put(layout.epoch, to_json({"epoch": number, "cluster": here}))
-        gateway.ask("kv/txn", kv.txn([kv.compare(span, "MOD", revision)], [write]), deadline)
+        answer = gateway.ask("kv/txn", kv.txn([kv.compare(span, "MOD", revision)], [write]), deadline)
+        if answer.get("succeeded"):
+            return Epoch(number, kv.revision_of(answer))
+        retries.failed()
 
 
 def _read(pair: kv.Pair) -> tuple[int, str]:

@@ -35,6 +35,7 @@ from coord.errors import (
     Unavailable,
 )
 from coord.etcd.address import Address
+from coord.etcd.retry import Retries, backoff
 from coord.system.clock import clock
 from coord.system.threads import Event
 
@@ -44,8 +45,6 @@ _BROKEN = (OSError, HTTPException, HTTPError, ValueError, RecursionError)
 _IDLE_MAX = 8
 _ANSWER_BYTES_MAX = 256 << 20
 _PIECE_BYTES = 64 << 10
-#: The longest pause after all servers have failed, in seconds.
-_PAUSE_MAX = 0.5
 #: A server that is slow gets up to so many times the usual patience.
 _PATIENCE_TIMES = 5
 #: The system finds out within half a minute that a silent connection is dead.
@@ -158,8 +157,7 @@ class Gateway:
         """
         rounds, place = divmod(attempt, len(self.address.servers))
         if rounds and not place:
-            pause = random.SystemRandom().uniform(0.02, 0.05) * rounds
-            self._closed.wait(max(0.0, min(pause, _PAUSE_MAX, deadline - clock())))
+            self.sleep(min(backoff(rounds), deadline - clock()))
         until = min(deadline, clock() + self._patience * min(1 + rounds, _PATIENCE_TIMES))
         server, reached = self._server, self.revision
         try:
@@ -212,8 +210,16 @@ class Gateway:
 
     def pause(self) -> None:
         """Wait a moment before another attempt. ClosedError after `close`."""
-        self._closed.wait(random.SystemRandom().uniform(0.1, 0.3))
+        self.sleep(random.SystemRandom().uniform(0.1, 0.3))
+
+    def sleep(self, seconds: float) -> None:
+        """Wait for `seconds`. Raises ClosedError as soon as the gateway is closed."""
+        self._closed.wait(max(0.0, seconds))
         self._check_open()
+
+    def retries(self, action: str, deadline: float = math.inf) -> Retries:
+        """Return the backoff and bound for one retry loop. `action` completes the error message "Could not ..."."""
+        return Retries(self.sleep, action, deadline)
 
     def close(self) -> None:
         """Break all requests; later ones raise ClosedError. Idempotent."""

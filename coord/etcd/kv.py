@@ -101,11 +101,13 @@ def scan(gateway: Gateway, span: Json, deadline: float) -> tuple[int, list[Pair]
     """As `read`, for one span of any size, page by page."""
     found: list[Pair] = []
     revision, limit = 0, _PAGE_KEYS
+    retries = gateway.retries("list keys at one revision", deadline)
     while True:
         after = one(found[-1].key + b"\0") if found else {}
         try:
             answer = gateway.ask("kv/range", {**span, **after, "limit": limit, "revision": str(revision)}, deadline)
         except Compacted:
+            retries.failed()
             found, revision = [], 0
         except QuotaExceeded:
             # Some gateways pass on no more than 4 MiB.
@@ -143,10 +145,11 @@ def keep_alive(gateway: Gateway, leases: Sequence[int], key: bytes, deadline: fl
 
     A leader renews without asking a quorum, even if it was deposed and does not know (etcd 15247). So a renewal counts
     only if a linearizable read after it finds the same term; any later leader counts the lease's time anew."""
+    retries = gateway.retries("renew a lease within one term", deadline)
     while True:
         renewals = [gateway.ask("lease/keepalive", {"ID": str(lease)}, deadline) for lease in leases]
         answer = gateway.ask("kv/range", one(key), deadline)
         if all(term_of(renewal) == term_of(answer) for renewal in renewals):
             alive = all(int(renewal.get("TTL", 0)) > 0 for renewal in renewals)
             return next(iter(pairs_of(answer)), None) if alive else None
-        gateway.pause()
+        retries.failed()

@@ -1,0 +1,48 @@
+"""Backoff and bounds for the retry loops of the etcd back end.
+
+A loop that waits for etcd to come back sleeps for `backoff(failures)`, and ends at its deadline or when the client
+stops. A loop that repeats a step which etcd answered, such as a transaction whose compare failed, uses `Retries`.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Callable
+
+from coord.errors import Unavailable
+from coord.system.clock import clock
+
+#: With the delays below, a step that never succeeds fails after about 8 s.
+ATTEMPTS_MAX = 50
+_CONFLICT_FIRST, _CONFLICT_LONGEST = 0.002, 0.25
+
+
+def backoff(failures: int, first: float = 0.05, longest: float = 0.5) -> float:
+    """Return the seconds to wait after `failures` consecutive failures. The limit starts at `first` and doubles up to
+    `longest`; the result is random within the upper half of that limit, so that clients do not retry in step."""
+    if failures <= 0:
+        return 0.0
+    # SystemRandom, because forked workers would share the state of any other generator.
+    return min(longest, first * (1 << min(failures - 1, 30))) * random.SystemRandom().uniform(0.5, 1.0)
+
+
+class Retries:
+    """Paces and bounds one loop whose failed attempts have no effect. Get one from `Gateway.retries`."""
+
+    def __init__(self, sleep: Callable[[float], None], action: str, deadline: float = math.inf) -> None:
+        self._sleep, self._action, self._deadline = sleep, action, deadline
+        self._failures = 0
+
+    def failed(self) -> None:
+        """Record a failed attempt and wait for the next one. Raises Unavailable after `ATTEMPTS_MAX` attempts, or at
+        the deadline."""
+        self._failures += 1
+        left = self._deadline - clock()
+        if self._failures >= ATTEMPTS_MAX or left <= 0:
+            raise Unavailable(
+                f"Could not {self._action}: etcd's state changed during each of {self._failures} attempts. "
+                "Nothing was changed. Try again."
+            )
+        # The first retry is immediate: many first attempts are guesses that save a read.
+        self._sleep(min(left, backoff(self._failures - 1, _CONFLICT_FIRST, _CONFLICT_LONGEST)))

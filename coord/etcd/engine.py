@@ -31,6 +31,7 @@ from coord.etcd.lock_state import LockState
 from coord.etcd.locks import SessionLocks, Standing
 from coord.etcd.pulse import Pulse, take_pulse
 from coord.etcd.session import Ended, EtcdSession, GivenUp
+from coord.etcd.waiters import Waiters
 from coord.etcd.workers import Worker
 from coord.machine import command_checks, commands, replies
 from coord.options import Options
@@ -98,11 +99,7 @@ class EtcdEngine(Turn):
         self._feeds: list[Feed] = []
         self.outbox: _WriteQueue = _WriteQueue()
         self._standing: dict[int, Standing] = {}
-        #: For each lock that a request waits for: its feed, and what that has told last.
-        self._awaited: dict[str, Feed] = {}
-        self._states: dict[str, LockState] = {}
-        #: Locks for which the writer has something to do.
-        self._to_serve: dict[str, None] = {}
+        self._waiters = Waiters(self.follow, self._complain)
         self._serves = False
         #: No hold's ttl is over before this.
         self._first_end = math.inf
@@ -155,8 +152,8 @@ class EtcdEngine(Turn):
         self._locks = SessionLocks(self._session)
         self.machine.begin(self._session.id)
         self.outbox = _WriteQueue(self.numbering.unanswered())
-        self._standing, self._to_serve, self._renewal = {}, {}, 0
-        self._follow_awaited()
+        self._standing, self._renewal = {}, 0
+        self._waiters.clear()
 
     def send_renewal(self, session: int, number: int) -> None:
         self._renewal = number
@@ -218,20 +215,6 @@ class EtcdEngine(Turn):
         feed = self.follow(kv.under(prefix + part), changed, ended)
         return feed
 
-    def _follow_awaited(self) -> None:
-        names = {standing.name for standing in self._standing.values() if not standing.token}
-        for name in self._awaited.keys() - names:
-            self._awaited.pop(name).close()
-            self._states.pop(name, None)
-        for name in names - self._awaited.keys():
-            self._awaited[name] = self.follow_lock(name, b"", partial(self._look, name), partial(self._complain, name))
-
-    def _look(self, name: str, state: LockState) -> None:
-        self._states[name] = state
-        waiting = (request for request, one in self._standing.items() if one.name == name and not one.token)
-        if any(state.has_news_for((self._session.id, request)) for request in waiting):
-            self._to_serve[name] = None
-
     def _complain(self, name: str, error: CoordError) -> None:
         if self.failure is None:
             _log.warning("%s: lock %r: %s; trying again", self._loop.name, name, error)
@@ -248,11 +231,11 @@ class EtcdEngine(Turn):
         while self.outbox and self.outbox[0].abandoned:
             self.outbox.popleft()
         # In turns with commands, so that neither starves.
-        self._serves = bool(self._to_serve) and not self.own.leaving and not (self._serves and self.outbox)
+        self._serves = bool(self._waiters.due) and not self.own.leaving and not (self._serves and self.outbox)
         if self._serves:
-            name = next(iter(self._to_serve))
-            del self._to_serve[name]
-            self._writer.begin(partial(locks.serve, name), partial(self._served, name))
+            request = next(iter(self._waiters.due))
+            del self._waiters.due[request]
+            self._writer.begin(partial(locks.serve, request), partial(self._served, self._standing[request].name))
         elif self.outbox:
             proposal = session.proposal = self.outbox.popleft()
             command = proposal.maker(session.id, proposal.sequence, proposal.sequence - 1, *proposal.arguments)
@@ -304,16 +287,17 @@ class EtcdEngine(Turn):
         for request, standing in self._locks.take_news().items():
             if standing is None:
                 self._standing.pop(request, None)
+                self._waiters.remove(request)
                 events += known.change([(request, GONE, 0, 0, False)])
                 known.answered(request)
                 continue
-            name, claim, token, _, ends_at = self._standing[request] = standing
-            self._first_end = min(self._first_end, ends_at)
+            self._standing[request], claim, token = standing, standing.claim, standing.token
+            self._first_end = min(self._first_end, standing.ends_at)
             events += known.change([(request, HELD if token else WAITING, token, claim.slot, claim.shared)])
-            if not token and name in self._states:
-                self._look(name, self._states[name])  # the feed may have been quicker than the writer
-        if events:
-            self._follow_awaited()
+            if token:
+                self._waiters.remove(request)
+            else:
+                self._waiters.wait(request, standing.name, standing.watched)
         self.requests.publish(events)
 
     def _give_session_up(self) -> None:
@@ -346,16 +330,10 @@ class EtcdEngine(Turn):
         if pulse.ended:
             self._give_session_up()
             return
-        missing = {self._standing[request].name: None for request in pulse.missing if request in self._standing}
-        self._to_serve.update(missing)
+        self._waiters.due.update({request: None for request in pulse.missing if request in self._standing})
         if not session.over:
             self.own.answered(session.id, number, True)
-        # Try again what has failed.
-        self._awaited = {name: feed for name, feed in self._awaited.items() if not feed.closed}
-        self._states = {name: state for name, state in self._states.items() if name in self._awaited}
-        self._follow_awaited()
-        for name, state in self._states.items():
-            self._look(name, state)
+        self._waiters.retry()
 
     def _housekeep(self) -> None:
         self._housekeeping_due = self.now + self.options.heartbeat
@@ -363,7 +341,9 @@ class EtcdEngine(Turn):
         self.outbox = _WriteQueue(proposal for proposal in self.outbox if not proposal.abandoned)
         self._feeds = [feed for feed in self._feeds if not feed.closed or feed.thread.is_alive()]
         if self.now >= self._first_end:
-            self._to_serve.update({one.name: None for one in self._standing.values() if self.now >= one.ends_at})
+            self._waiters.due.update(
+                {request: None for request, one in self._standing.items() if self.now >= one.ends_at}
+            )
             self._first_end = min((one.ends_at for one in self._standing.values()), default=math.inf)
         self.requests.housekeep()
 

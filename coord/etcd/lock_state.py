@@ -12,16 +12,21 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import takewhile
 from typing import NamedTuple
 
 from coord.errors import IdentityError
 from coord.etcd.kv import Pair
 from coord.etcd.layout import to_json
-from coord.machine.commands import PERMITS_MAX
+from coord.machine.commands import PERMITS_MAX, PRIORITY_MAX
 from coord.machine.lock_table import EPOCH_SHIFT
 
 TAKEN = b"taken/"
 WAITING, EXCLUSIVE, SHARED, DELAY = b"waiting/", TAKEN + b"exclusive/", TAKEN + b"shared/", TAKEN + b"delay/"
+#: A request for a semaphore watches at most this many waiters. It can take a free slot while fewer waiters ahead of
+#: it are paused or dead; otherwise it waits until one of them leaves the queue.
+WATCHED_MAX = 4
+_RANKED = b'{"rank":"'
 
 
 class Claim(NamedTuple):
@@ -46,6 +51,15 @@ class Claim(NamedTuple):
     #: The token of the shared holds that it has joined, or 0.
     joined: int = 0
 
+    @property
+    def id(self) -> tuple[int, int]:
+        return self.session, self.request
+
+    @property
+    def rank(self) -> str:
+        """A string that sorts higher priorities first; "" for a named successor, which precedes all priorities."""
+        return "" if self.named else f"{PRIORITY_MAX - self.priority:04d}"
+
     def key(self, prefix: bytes, kind: bytes) -> bytes:
         return prefix + kind + b"%016x-%d" % (self.session, self.request)
 
@@ -57,7 +71,9 @@ class Claim(NamedTuple):
         return self.joined or (self.epoch << EPOCH_SHIFT) + created
 
     def encode(self) -> bytes:
-        return to_json(self._asdict())
+        """The value starts with the rank, so that etcd can sort the queue. Values without one start with "owner" and
+        sort first. That includes the values of older releases, which ignore the rank when they read."""
+        return to_json({"rank": self.rank, **self._asdict()} if self.rank else self._asdict())
 
 
 class Found(NamedTuple):
@@ -70,28 +86,35 @@ class Found(NamedTuple):
 
 
 class LockState:
-    """All three tables are by (session, request), and in order: the oldest hold, or the next waiter, is the first."""
+    """All three tables are by (session, request), and in order: the oldest hold, or the next waiter, is the first.
+
+    A state may be built from only some of the lock's keys: see `coord.etcd.lock_reads`."""
 
     def __init__(self, prefix: bytes, revision: int, pairs: Iterable[Pair]) -> None:
         self.prefix, self.revision = prefix, revision
-        found = [Found(_claim(pair), pair) for pair in sorted(pairs, key=lambda pair: pair.created)]
+        self._pairs = sorted(pairs, key=lambda pair: pair.created)
+        found = [Found(_claim(pair), pair) for pair in self._pairs]
         #: 0: nobody uses the lock.
         self.permits = found[0].claim.permits if found else 0
         self.holders = self._table(found, EXCLUSIVE, SHARED)
         self.delays = {id: one for id, one in self._table(found, DELAY).items() if id not in self.holders}
         self.queue = self._table(sorted(found, key=lambda one: (-one.claim.named, -one.claim.priority)), WAITING)
 
+    def with_key(self, pair: Pair) -> LockState:
+        return LockState(self.prefix, self.revision, [*self._pairs, pair])
+
     def _table(self, found: list[Found], *kinds: bytes) -> dict[tuple[int, int], Found]:
         start = len(self.prefix)
-        return {(one.claim.session, one.claim.request): one for one in found if one.pair.key.startswith(kinds, start)}
+        return {one.claim.id: one for one in found if one.pair.key.startswith(kinds, start)}
+
+    def _ahead_of(self, claim: Claim) -> list[Found]:
+        return list(takewhile(lambda one: one.claim.id != claim.id, self.queue.values()))
 
     def slot_for(self, claim: Claim) -> int:
         """The slot that `claim` may take now; -1: none. Those ahead of it in the queue take theirs themselves, so these
         are left for them. One that is not in the queue comes last."""
         taken = [one.claim for one in (*self.holders.values(), *self.delays.values())]
-        for id, (ahead, _) in self.queue.items():
-            if id == (claim.session, claim.request):
-                break
+        for ahead, _ in self._ahead_of(claim):
             if (slot := _free_slot(ahead, taken)) < 0:
                 return -1
             taken.append(ahead._replace(slot=slot))
@@ -103,15 +126,49 @@ class LockState:
         slots = {one.claim.slot for one in self.delays.values()} - {one.claim.slot for one in others}
         return [one for one in self.delays.values() if one.claim.slot == min(slots, default=-1)]
 
-    def has_news_for(self, id: tuple[int, int]) -> bool:
-        """Whether a request that waited may take the lock, or has lost its place."""
-        return id not in self.queue or self.slot_for(self.queue[id].claim) >= 0
+    def blockers(self, claim: Claim) -> list[Found]:
+        """Return the keys that a blocked waiter must watch besides its own: while they are unchanged, it stays blocked
+        (see `WATCHED_MAX` for the exception). The nearest waiters are preferred, so a release wakes only the first."""
+        taken = [*self.delays.values(), *self.holders.values()]
+        ahead = self._ahead_of(claim)
+        if mismatched := [one for one in taken + ahead if one.claim.permits != claim.permits]:
+            return mismatched[-1:]
+        enough = min(claim.permits, WATCHED_MAX)
+        waiters = [one for one in ahead if _conflict(one.claim, claim)][-enough:]
+        slots = {one.claim.slot: one for one in taken if _conflict(one.claim, claim)}
+        return waiters if len(waiters) == enough else [*waiters, *slots.values()]
+
+    def watched(self, claim: Claim) -> dict[bytes, list[Pair]]:
+        """Return the keys whose change may let the waiter `claim` proceed, grouped by the prefixes to watch. The result
+        is empty if `claim` can take the lock now."""
+        if self.slot_for(claim) >= 0:
+            return {}
+        own = self.prefix + WAITING + b"%016x-" % claim.session
+        # A session's requests are served in queue order. Only the first needs watches on other sessions' keys.
+        blockers = [one for one in self._ahead_of(claim) if one.pair.key.startswith(own)][-1:] or self.blockers(claim)
+        groups = (own, self.prefix + TAKEN) if claim.permits > 1 else (own,)
+        watched: dict[bytes, list[Pair]] = {}
+        # Its own key changes when the request is named as a successor, or loses its place.
+        for _, pair in (self.queue[claim.id], *blockers):
+            watched.setdefault(next(filter(pair.key.startswith, groups), pair.key), []).append(pair)
+        return watched
+
+
+def rank_of(pair: Pair) -> str:
+    """Return the rank by which etcd sorts this key's value; "" if the value has none."""
+    return (
+        pair.value[len(_RANKED) :].partition(b'"')[0].decode(errors="replace") if pair.value.startswith(_RANKED) else ""
+    )
+
+
+def _conflict(one: Claim, other: Claim) -> bool:
+    return not (one.shared and other.shared)
 
 
 def _free_slot(claim: Claim, taken: list[Claim]) -> int:
     if any(other.permits != claim.permits for other in taken):
         return -1
-    closed = {other.slot for other in taken if not (other.shared and claim.shared)}
+    closed = {other.slot for other in taken if _conflict(other, claim)}
     return next((slot for slot in range(claim.permits) if slot not in closed), -1)
 
 

@@ -5,21 +5,23 @@ A request takes the lock itself, by a write that requires that nobody has taken 
 A key has one lease. So a hold with a ttl is on a lease of its own if that is shorter than the session's; and either way
 this process ends it when the ttl is over.
 
-What must not live here: who may take it (`coord.etcd.lock_state`), when to look again (`coord.etcd.engine`).
+What must not live here: who may take it (`coord.etcd.lock_state`), when to check again (`coord.etcd.waiters`).
 """
 
 from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import NamedTuple
 
-from coord.errors import IdentityError, QuotaExceeded
+from coord.errors import IdentityError, QuotaExceeded, Unavailable
 from coord.etcd import kv
 from coord.etcd.gateway import Json
 from coord.etcd.layout import OTHER, new_lease, to_etcd
+from coord.etcd.lock_reads import read_for
 from coord.etcd.lock_state import DELAY, EXCLUSIVE, SHARED, TAKEN, WAITING, Claim, Found, LockState
 from coord.etcd.session import NEVER, Ended, EtcdSession
 from coord.machine import replies
@@ -28,6 +30,9 @@ from coord.machine.commands import Command
 from coord.machine.replies import Reply
 from coord.system.clock import clock
 from coord.wire.owner_names import shown
+
+#: A blocking request joins the queue after losing this many races for a free lock.
+_RACES_MAX = 3
 
 
 class Standing(NamedTuple):
@@ -40,6 +45,9 @@ class Standing(NamedTuple):
     #: Seconds for which it is granted, and when they are over, by `clock`.
     ttl: float
     ends_at: float = math.inf
+    #: While it waits: the revision that created its key, and the result of `LockState.watched`.
+    created: int = 0
+    watched: Mapping[bytes, Sequence[kv.Pair]] = {}
 
 
 class SessionLocks:
@@ -60,40 +68,49 @@ class SessionLocks:
         claim = Claim(session.owner, id, request, shared, permits, priority, seconds, _text(value), time.time_ns())
         # Most locks are free, and to try that spares a read.
         state = LockState(session.layout.lock(name), 0, ())
+        retries, races = session.gateway.retries(f"acquire {name!r}"), 0
         while state.permits in (0, permits):
             lifted = state.reclaimable(claim.owner) if reclaim else []
             slot = lifted[0].claim.slot if lifted else state.slot_for(claim)
-            if slot >= 0:
+            if slot >= 0 and (lifted or not wait or races < _RACES_MAX):
                 if token := self._take(name, state, claim._replace(slot=slot), lifted, ttl):
                     return replies.GRANTED, token, slot
+                races += 1
             elif not wait:
                 return replies.DENIED, next((one.claim.owner for one in state.holders.values()), "")
-            elif len(state.queue) >= session.options.max_waiters:
+            elif self._count_waiters(state) >= session.options.max_waiters:
                 return replies.QUEUE_FULL, session.options.max_waiters
-            elif session.commit((), [kv.put(claim.key(state.prefix, WAITING), claim.encode(), id)]):
-                self._note(request, Standing(name, claim, 0, ttl))
+            elif self._enqueue(name, state, claim, ttl):
                 return replies.WAITING_REPLY
-            state = self._read(name)
+            retries.failed()
+            state = self._read_for(name, claim, 0)
         return replies.PERMITS_DIFFER, state.permits
 
-    def serve(self, name: str) -> None:
-        """Take the lock for the requests whose turn it is, and end those whose keys are gone or whose ttl is over."""
-        state = self._read(name)
-        for request, (of, claim, token, ttl, ends_at) in list(self._requests.items()):
-            id = claim.session, request
-            if of != name:
-                continue
-            while not token and id in state.queue and (slot := state.slot_for(claim)) >= 0:
-                token = self._take(name, state, claim._replace(slot=slot), [state.queue[id]], ttl)
-                state = self._read(name)
-            if id not in (state.holders if token else state.queue) or clock() >= ends_at:
+    def serve(self, request: int) -> None:
+        """Take the lock for a waiting request, or record the keys that it waits for. End a request if its key is gone
+        or its ttl is over."""
+        standing = self._requests.get(request)
+        if standing is None:
+            return
+        name, claim = standing.name, standing.claim
+        if standing.token:
+            if clock() >= standing.ends_at or claim.id not in self._read(name, TAKEN).holders:
                 self._lose(name, claim)
-                state = self._read(name)
+            return
+        retries = self._session.gateway.retries(f"acquire {name!r}")
+        while claim.id in (state := self._read_for(name, claim, standing.created)).queue:
+            if (slot := state.slot_for(claim)) < 0:
+                self._note(request, standing._replace(watched=state.watched(claim)))
+                return
+            if self._take(name, state, claim._replace(slot=slot), [state.queue[claim.id]], standing.ttl):
+                return
+            retries.failed()
+        self._lose(name, claim)
 
     def release(self, command: Command) -> Reply:
         name, request, _, successor = command[4:]
         if successor and request in self._requests:
-            with suppress(QuotaExceeded, IdentityError):
+            with suppress(QuotaExceeded, IdentityError, Unavailable):
                 self._name_successor(name, successor)
         reply = self.cancel(command)
         return reply if reply[2] else replies.NOT_HELD_REPLY
@@ -111,10 +128,12 @@ class SessionLocks:
 
     def renew(self, command: Command) -> Reply:
         name, request, ttl = command[4], command[5], command[6] / NANOSECONDS
-        while (hold := self._read(name).holders.get((self._session.id, request))) and request in self._requests:
+        id, retries = (self._session.id, request), self._session.gateway.retries(f"renew the hold of {name!r}")
+        while (hold := self._read(name, TAKEN).holders.get(id)) and request in self._requests:
             if revision := self._session.commit([still_there(hold)], self._puts(name, hold.claim, ttl)):
                 self._note(request, Standing(name, hold.claim, hold.token, ttl, clock() + ttl))
                 return replies.OK, revision, 1
+            retries.failed()
         return replies.NOT_HELD_REPLY
 
     def set_value(self, command: Command) -> Reply:
@@ -148,13 +167,27 @@ class SessionLocks:
 
     def _while_held(self, command: Command, write: Callable[[LockState, Found], Reply | None]) -> Reply:
         name, request, token = command[4:7]
+        retries = self._session.gateway.retries(f"change the hold of {name!r}")
         while True:
-            state = self._read(name)
+            state = self._read(name, TAKEN)
             hold = state.holders.get((self._session.id, request))
             if hold is None or hold.token != token or request not in self._requests:
                 return replies.NOT_HELD_REPLY
             if (reply := write(state, hold)) is not None:
                 return reply
+            retries.failed()
+
+    def _count_waiters(self, state: LockState) -> int:
+        request = {**kv.under(state.prefix + WAITING), "count_only": True}
+        return int(self._session.gateway.ask("kv/range", request, NEVER).get("count", 0))
+
+    def _enqueue(self, name: str, state: LockState, claim: Claim, ttl: float) -> bool:
+        key, value = claim.key(state.prefix, WAITING), claim.encode()
+        if created := self._session.commit((), [kv.put(key, value, claim.session)]):
+            # Keys that block the request in an older state still do, or their watches report that they have changed.
+            watched = state.with_key(kv.Pair(key, value, created, created, 1, claim.session)).watched(claim)
+            self._note(claim.request, Standing(name, claim, 0, ttl, created=created, watched=watched))
+        return bool(created)
 
     def _take(self, name: str, state: LockState, claim: Claim, replaced: Sequence[Found], ttl: float) -> int:
         """Make `claim` a hold, in place of the `replaced` keys. Returns its token; 0: `state` is out of date."""
@@ -162,9 +195,11 @@ class SessionLocks:
         joined = [one for one in state.holders.values() if one.claim.shared][:1]
         claim = claim._replace(epoch=session.epoch.number, joined=joined[0].token if joined else 0)
         claim = claim._replace(since=time.time_ns())
+        # While the joined hold exists, only shared holds can be added, so these need not conflict with each other.
+        # Only a newcomer must yield to requests that were queued after its read.
+        unchanged = ([] if replaced else [WAITING]) if joined else [TAKEN if replaced else b""]
         compares = [
-            # Only a newcomer must mind those who have begun to wait since.
-            kv.compare(kv.under(prefix + TAKEN if replaced else prefix), "MOD", state.revision + 1, "LESS"),
+            *(kv.compare(kv.under(prefix + part), "MOD", state.revision + 1, "LESS") for part in unchanged),
             kv.compare(kv.one(session.layout.epoch), "MOD", session.epoch.revision),
             # Had the joined hold ended, an exclusive one with a higher token could have come and gone.
             *map(still_there, (*replaced, *joined)),
@@ -191,35 +226,55 @@ class SessionLocks:
         return kv.grant(self._session.gateway, new_lease(OTHER), math.ceil(seconds), NEVER)
 
     def _name_successor(self, name: str, owner: str) -> None:
+        retries = self._session.gateway.retries(f"name a successor for {name!r}")
         while True:
-            state = self._read(name)
+            state = self._read(name, WAITING)
             first = next((one for one in state.queue.values() if shown(one.claim.owner) == shown(owner)), None)
             if first is None:
                 return
             put = kv.put(first.pair.key, first.claim._replace(named=state.revision).encode(), first.pair.lease)
             if self._session.commit([still_there(first)], [put]):
                 return
+            retries.failed()
 
     def _lose(self, name: str, claim: Claim) -> None:
         """End a request that was not released. Its delay begins now: the lease that it has may be renewed for ever."""
-        id = claim.session, claim.request
-        while id in (state := self._read(name)).holders or id in state.delays:
+        retries = self._session.gateway.retries(f"end the lost hold of {name!r}")
+        while claim.id in (state := self._read(name, TAKEN)).holders or claim.id in state.delays:
             writes = [kv.delete(kv.one(claim.held_key(state.prefix)))]
             if claim.delay:
                 writes.append(kv.put(claim.key(state.prefix, DELAY), claim.encode(), self._lease(claim.delay)))
             if self._session.commit((), writes):
                 break
+            retries.failed()
         self._note(claim.request, None)
 
-    def _read(self, name: str) -> LockState:
+    def _read(self, name: str, part: bytes) -> LockState:
+        prefix = self._session.layout.lock(name)
+        revision, (pairs,) = self._read_spans([kv.under(prefix + part)])
+        return LockState(prefix, revision, pairs)
+
+    def _read_for(self, name: str, claim: Claim, created: int) -> LockState:
+        """See `read_for`. Also reads this session's previous waiting request, which `LockState.watched` prefers."""
+        prefix = self._session.layout.lock(name)
+        earlier = (
+            one.claim.key(prefix, WAITING)
+            for one in reversed(self._requests.values())
+            if one.name == name
+            and not one.token
+            and one.claim.request < claim.request
+            and one.claim.priority >= claim.priority
+        )
+        return read_for(self._read_spans, prefix, claim, created, list(islice(earlier, 1)))
+
+    def _read_spans(self, spans: Sequence[Json]) -> tuple[int, list[list[kv.Pair]]]:
         session, layout = self._session, self._session.layout
-        spans = kv.under(layout.lock(name)), kv.one(layout.epoch), kv.one(layout.session(session.id))
-        revision, (pairs, epoch, own) = session.read(*spans)
+        revision, (epoch, own, *found) = session.read(kv.one(layout.epoch), kv.one(layout.session(session.id)), *spans)
         if not own or session.over:
             raise Ended
         if not epoch or epoch[0].revision != session.epoch.revision:
             session.read_epoch()
-        return LockState(layout.lock(name), revision, pairs)
+        return revision, found
 
     def _note(self, request: int, standing: Standing | None) -> None:
         self._news[request] = standing

@@ -1,0 +1,103 @@
+"""Watches the keys that a session's waiting requests depend on, and records which requests the writer must serve.
+
+Everything here is on the loop's thread. What must not live here: which keys block a request (`coord.etcd.lock_state`),
+taking the lock (`coord.etcd.locks`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+
+from coord.errors import CoordError
+from coord.etcd import kv
+from coord.etcd.feed import Changed, Feed
+from coord.etcd.gateway import Json
+
+Follow = Callable[[Json, Changed, Callable[[CoordError], None]], Feed]
+
+
+class _Watch:
+    """The keys of one lock that start with `prefix`, as etcd last reported them."""
+
+    feed: Feed
+
+    def __init__(self, name: str, prefix: bytes) -> None:
+        self.name, self.prefix = name, prefix
+        #: For each request, the keys as the writer read them.
+        self.expected: dict[int, Sequence[kv.Pair]] = {}
+        self.revision = 0
+        self.revisions: dict[bytes, int] = {}
+
+    def has_changed(self, request: int) -> bool:
+        """Compare revisions instead of waiting for events: a key may change before its watch starts."""
+        return any(
+            pair.revision <= self.revision and self.revisions.get(pair.key) != pair.revision
+            for pair in self.expected[request]
+        )
+
+
+class Waiters:
+    """Requests that depend on the same prefix share one watch."""
+
+    def __init__(self, follow: Follow, failed: Callable[[str, CoordError], None]) -> None:
+        """failed: called with the name of a lock when one of its watches ends. `retry` starts the watch again."""
+        self._follow, self._failed = follow, failed
+        self._watches: dict[bytes, _Watch] = {}
+        self._prefixes: dict[int, set[bytes]] = {}
+        #: The requests that the writer must serve, oldest first.
+        self.due: dict[int, None] = {}
+
+    def wait(self, request: int, name: str, watched: Mapping[bytes, Sequence[kv.Pair]]) -> None:
+        """Make `request` due when a key in `watched` changes, or immediately if `watched` is empty."""
+        self.due.pop(request, None)
+        self._unwatch(request, self._prefixes.get(request, set()) - watched.keys())
+        self._prefixes[request] = set(watched)
+        for prefix, pairs in watched.items():
+            if prefix not in self._watches:
+                self._watches[prefix] = _Watch(name, prefix)
+                self._start(self._watches[prefix])
+            self._watches[prefix].expected[request] = pairs
+        self._check(request)
+
+    def remove(self, request: int) -> None:
+        self.due.pop(request, None)
+        self._unwatch(request, self._prefixes.pop(request, set()))
+
+    def clear(self) -> None:
+        for request in [*self._prefixes, *self.due]:
+            self.remove(request)
+
+    def retry(self) -> None:
+        """Restart the watches that have ended, and make requests due again if serving them failed."""
+        for watch in self._watches.values():
+            if watch.feed.closed:
+                self._start(watch)
+        for request in self._prefixes:
+            self._check(request)
+
+    def _check(self, request: int) -> None:
+        prefixes = self._prefixes[request]
+        if not prefixes or any(self._watches[prefix].has_changed(request) for prefix in prefixes):
+            self.due[request] = None
+
+    def _start(self, watch: _Watch) -> None:
+        watch.revision, watch.revisions = 0, {}
+        watch.feed = self._follow(
+            kv.under(watch.prefix), partial(self._changed, watch), partial(self._failed, watch.name)
+        )
+
+    def _changed(self, watch: _Watch, changes: list[kv.Pair], revision: int) -> None:
+        watch.revision = revision
+        for pair in changes:
+            watch.revisions[pair.key] = pair.revision
+            if not pair.version:
+                del watch.revisions[pair.key]
+        self.due.update(dict.fromkeys(filter(watch.has_changed, watch.expected)))
+
+    def _unwatch(self, request: int, prefixes: set[bytes]) -> None:
+        for prefix in prefixes:
+            watch = self._watches[prefix]
+            del watch.expected[request]
+            if not watch.expected:
+                self._watches.pop(prefix).feed.close()

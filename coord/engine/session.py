@@ -85,6 +85,7 @@ class OwnSession:
         self._number = 0
         self._sent: dict[int, float] = {}
         self._renew_at = float("-inf")
+        self._interval = context.options.keepalive
         #: Renewals stop at this time, unless a sign of life from the host has moved it on. Any thread writes it.
         self.beat_by = float("inf")
         self._told = SUSPENDED
@@ -173,6 +174,11 @@ class OwnSession:
         """Renew in this turn. What an older leader was sent is lost, and a new one counts from its own beginning."""
         self._renew_at = self._context.now
 
+    def renew_every(self, seconds: float) -> None:
+        """Set the interval between renewals, which is `Options.keepalive` at first."""
+        self._interval = seconds
+        self._renew_at = min(self._renew_at, self._context.now + seconds)
+
     @property
     def renewable_at(self) -> float:
         """From when on the next renewal may go with a heartbeat, which spares it a turn of its own."""
@@ -183,7 +189,7 @@ class OwnSession:
         session = self.lease.session
         if self._context.core.leader is None:
             return
-        self._renew_at = now + self._options.keepalive
+        self._renew_at = now + self._interval
         self._number += 1
         self._sent[self._number] = now
         if len(self._sent) > _SENT_MAX:

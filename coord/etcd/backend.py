@@ -90,10 +90,12 @@ class EtcdBackend(ClientBackend):
         return _EtcdHealth(self._caller, self._caller.group)
 
     def _make_loop(self) -> Loop:
-        def build(loop: Loop, rng: random.Random) -> EtcdEngine:
-            return EtcdEngine(loop, self._gateway, self._layout, self._options, self._caller.owner)
+        wakeups = Wakeups(self._gateway)
 
-        return Loop(self._caller.name, cast(Transport, Wakeups(self._gateway)), build, beat=self._options.keepalive)
+        def build(loop: Loop, rng: random.Random) -> EtcdEngine:
+            return EtcdEngine(loop, self._gateway, wakeups.poller, self._layout, self._options, self._caller.owner)
+
+        return Loop(self._caller.name, cast(Transport, wakeups), build, beat=self._options.keepalive)
 
     def _make_view(self, loop: Loop) -> View:
         return EtcdView(self._caller, loop, self._gateway, self._layout)

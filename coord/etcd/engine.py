@@ -1,6 +1,7 @@
 """A client of etcd, turn by turn: the counterpart of `coord.remote.engine`. Everything here is on the loop's thread.
 
-One worker carries commands out, one at a time and in order. Another renews the session, so that no write delays that.
+Commands run on a worker, one at a time and in order. Renewals run on another, so that no write delays them. A worker's
+thread ends when there is no work, except that a session that is not idle keeps one.
 
 What must not live here: what a command does in etcd (`coord.etcd.config`, `coord.etcd.locks`), reads
 (`coord.etcd.view`).
@@ -25,19 +26,23 @@ from coord.engine.turn import Turn
 from coord.errors import CoordError, OutcomeUnknown, Unavailable, Unsupported
 from coord.etcd import config, kv
 from coord.etcd.feed import Changed, Feed
+from coord.etcd.feeds import Feeds
 from coord.etcd.gateway import Gateway, Json
 from coord.etcd.layout import SESSION, Layout, new_lease
 from coord.etcd.lock_state import LockState
 from coord.etcd.locks import SessionLocks, Standing
+from coord.etcd.pace import Pace, Plan, uses_lease
 from coord.etcd.pulse import Pulse, take_pulse
+from coord.etcd.retry import backoff
 from coord.etcd.session import Ended, EtcdSession, GivenUp
 from coord.etcd.waiters import Waiters
-from coord.etcd.workers import Worker
+from coord.etcd.workers import Lane, Workers
 from coord.machine import command_checks, commands, replies
 from coord.options import Options
 from coord.remote.session_state import Attachment, SessionState
 from coord.system.logs import Log
 from coord.transports.base import Arrival, PeerEvent
+from coord.transports.poller import Poller
 from coord.wire.client_messages import GONE, HELD, WAITING
 from coord.wire.frame import Identity
 
@@ -45,6 +50,8 @@ _log = Log("coord.net")
 
 #: Seconds for which the end waits for its threads. Only one that is connecting takes any time.
 _JOIN_SECONDS = 0.5
+#: Seconds for which a thread stays after a write, so that a series of writes does not start a thread for each.
+_LINGER_SECONDS = 0.05
 _WRITES = (commands.PUT, commands.DELETE, commands.TRANSACTION)
 _OF_LOCKS = {
     commands.ACQUIRE: SessionLocks.acquire,
@@ -80,7 +87,9 @@ class EtcdEngine(Turn):
     #: Every read asks etcd, and is linearizable by that.
     reads_until = math.inf
 
-    def __init__(self, loop: Loop, gateway: Gateway, layout: Layout, options: Options, owner: str) -> None:
+    def __init__(
+        self, loop: Loop, gateway: Gateway, poller: Poller, layout: Layout, options: Options, owner: str
+    ) -> None:
         self._loop, self.gateway, self.layout, self.options = loop, gateway, layout, options
         self._owner = owner
         self.now = loop.clock()
@@ -92,19 +101,22 @@ class EtcdEngine(Turn):
         self.numbering = Numbering(new_lease(SESSION))
         self.own = OwnSession(self, _SessionIds(), alone=False)
         self.requests = Requests(self)
-        #: When the last request began that has shown etcd to have a quorum.
+        #: When the last request began that has shown etcd to have a leader.
         self.heard_at = -math.inf
         self._answers = []
-        self._writer, self._pulse = Worker(loop, "writes"), Worker(loop, "renewals")
-        self._feeds: list[Feed] = []
+        self._workers = Workers(loop)
+        self._writer, self._pulse = Lane(self._workers), Lane(self._workers)
+        self.feeds = Feeds(gateway, loop, poller, self._workers)
+        #: The command that the writer is carrying out may make something depend on the lease.
+        self._writes_on_lease = False
         self.outbox: _WriteQueue = _WriteQueue()
         self._standing: dict[int, Standing] = {}
         self._waiters = Waiters(self.follow, self._complain)
         self._serves = False
         #: No hold's ttl is over before this.
         self._first_end = math.inf
-        self._renewal = 0
-        self._open_at = self._housekeeping_due = self.now
+        self._renewal = self._failed_opens = 0
+        self._open_at = self._housekeeping_due = self._linger_until = self.now
         self._pulse_due = math.inf
         self._session = EtcdSession(gateway, layout, options, owner, 0)
         self.restart_outbox()
@@ -140,16 +152,21 @@ class EtcdEngine(Turn):
         self._answer()
         if not self._writer.busy:
             self._write_next()
-        if not self._pulse.busy and (self._renewal or now >= self._pulse_due):
+        is_waking = self._pace.waking and not self._session.over
+        if not self._pulse.busy and (self._renewal or is_waking or now >= self._pulse_due):
             self._take_pulse()
-        return min(self.own.deadline(), max(self._housekeeping_due, now if self.unanswered else self._first_end))
+        self.own.renew_every(self._pace.interval)
+        # Holds must not depend on the system having a new thread for each renewal.
+        self._workers.shrink(keep=int(not self._pace.idle or now < self._linger_until))
+        housekeeping = max(self._housekeeping_due, now if self.unanswered else self._first_end)
+        return min(self.own.deadline(), housekeeping, *(at for at in (self._open_at, self._linger_until) if at > now))
 
     def restart_outbox(self) -> None:
         """Another session begins."""
         epoch = self._session.epoch
         self._session = EtcdSession(self.gateway, self.layout, self.options, self._owner, self.numbering.session)
         self._session.epoch = epoch
-        self._locks = SessionLocks(self._session)
+        self._locks, self._pace = SessionLocks(self._session), Pace(self.options)
         self.machine.begin(self._session.id)
         self.outbox = _WriteQueue(self.numbering.unanswered())
         self._standing, self._renewal = {}, 0
@@ -164,32 +181,28 @@ class EtcdEngine(Turn):
     def _end_parts(self, error: CoordError) -> None:
         self._writer.close()
         self._pulse.close()
+        self._workers.close()
         self.own.stop(error)
-        for feed in self._feeds:
-            feed.end(error)
+        self.feeds.end(error)
 
     def close(self, patience: float = 0.0) -> None:
-        deadline = self._loop.clock() + _JOIN_SECONDS
-        for thread in (self._writer.thread, self._pulse.thread, *(feed.thread for feed in self._feeds)):
-            if thread.is_alive():
-                thread.join(max(0.0, deadline - self._loop.clock()))
+        self._workers.join(self._loop.clock() + _JOIN_SECONDS)
 
     # -- following keys
 
     @property
     def watches(self) -> list[Feed]:
         """All that is followed now."""
-        return [feed for feed in self._feeds if not feed.closed]
+        return self.feeds.open
 
     def start_feed(self, feed: Feed) -> None:
         if self.failure is not None:
             feed.end(self.failure)
         else:
-            self._feeds.append(feed)
-            feed.start()
+            self.feeds.start(feed)
 
     def follow(self, span: Json, changed: Changed, ended: Callable[[CoordError], None]) -> Feed:
-        feed = Feed(self.gateway, self._loop, span, changed, ended)
+        feed = Feed(self.feeds.context, span, changed, ended)
         self.start_feed(feed)
         return feed
 
@@ -237,14 +250,18 @@ class EtcdEngine(Turn):
             del self._waiters.due[request]
             self._writer.begin(partial(locks.serve, request), partial(self._served, self._standing[request].name))
         elif self.outbox:
+            on_lease = uses_lease(self.outbox[0])
+            if on_lease and not self._pace.use(self.now) and not self.own.leaving:
+                return  # until the lease is verified
             proposal = session.proposal = self.outbox.popleft()
+            self._writes_on_lease = on_lease
             command = proposal.maker(session.id, proposal.sequence, proposal.sequence - 1, *proposal.arguments)
             self._writer.begin(partial(_carry_out, session, locks, command), partial(self._done, proposal))
 
     def _opened(self, began: float, error: Exception | None) -> None:
         self.now = self._loop.clock()
         if error is None:
-            self.heard_at = max(self.heard_at, began)
+            self.heard_at, self._failed_opens = max(self.heard_at, began), 0
             self.machine.opened(self._session.revision)
             self.own.applied()
             return
@@ -253,9 +270,10 @@ class EtcdEngine(Turn):
                 self.end(error)
                 return
             _log.warning("%s: no session can be opened: %s; trying again", self._loop.name, error)
-            self._open_at = self.now + self.options.keepalive
         elif not isinstance(error, Ended | OutcomeUnknown):
             raise error
+        self._failed_opens += 1
+        self._open_at = self.now + backoff(self._failed_opens, longest=self.options.keepalive)
         self.own.opened((replies.SESSION_ID_IN_USE,))
 
     def _served(self, name: str, error: Exception | None) -> None:
@@ -265,6 +283,7 @@ class EtcdEngine(Turn):
 
     def _done(self, proposal: Proposal, reply: Any) -> None:
         self._take_news(reply)
+        self._writes_on_lease, self._linger_until = False, self.now + _LINGER_SECONDS
         # A key that cannot be deleted would keep its lock closed for as long as the session is renewed.
         stays = proposal.kind in (commands.RELEASE, commands.CANCEL) and isinstance(reply, CoordError)
         if stays or proposal.kind == commands.CLOSE_SESSION:
@@ -309,12 +328,17 @@ class EtcdEngine(Turn):
     def _take_pulse(self) -> None:
         """Also when nothing is to be renewed: only requests find out that a server hangs, and move watches on."""
         number, self._renewal = self._renewal, 0
-        self._pulse_due = self.now + 2 * self.options.keepalive
+        if self._standing or self._writes_on_lease:
+            self._pace.use(self.now)
+        self._pulse_due = self.now + self._pace.interval + self.options.keepalive
+        plan = self._pace.plan(self.now) if number or self._pace.waking else None
         holds = [standing for standing in self._standing.values() if standing.token]
-        task = partial(take_pulse, self._session, holds, renews=bool(number))
-        self._pulse.begin(task, partial(self._pulse_taken, self._session, number, self.now))
+        task = partial(take_pulse, self._session, holds, plan)
+        self._pulse.begin(task, partial(self._pulse_taken, self._session, plan, number, self.now))
 
-    def _pulse_taken(self, session: EtcdSession, number: int, began: float, pulse: Pulse | Exception) -> None:
+    def _pulse_taken(
+        self, session: EtcdSession, plan: Plan | None, number: int, began: float, pulse: Pulse | Exception
+    ) -> None:
         self.now = self._loop.clock()
         if isinstance(pulse, Unavailable):
             return
@@ -331,15 +355,19 @@ class EtcdEngine(Turn):
             self._give_session_up()
             return
         self._waiters.due.update({request: None for request in pulse.missing if request in self._standing})
-        if not session.over:
+        if plan is not None and not session.over:
             self.own.answered(session.id, number, True)
+            self.lease.confirm(began)  # a renewal that a command waits for has no number
+            self._pace.renewed(plan, began, pulse.unused)
+            if self._pace.idle:
+                session.drop_delay_leases()
         self._waiters.retry()
 
     def _housekeep(self) -> None:
         self._housekeeping_due = self.now + self.options.heartbeat
         self._expire_proposals()
         self.outbox = _WriteQueue(proposal for proposal in self.outbox if not proposal.abandoned)
-        self._feeds = [feed for feed in self._feeds if not feed.closed or feed.thread.is_alive()]
+        self.feeds.forget_closed()
         if self.now >= self._first_end:
             self._waiters.due.update(
                 {request: None for request, one in self._standing.items() if self.now >= one.ends_at}

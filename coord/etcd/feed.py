@@ -1,150 +1,259 @@
-"""Follows some keys of etcd without a gap, from server to server, on a thread and a connection of its own.
+"""Follows some keys of etcd without a gap, from server to server.
 
-What must not live here: what the keys mean, and who is told (`coord.etcd.view`, `coord.etcd.engine`).
+A worker lists the keys and sends the watch request. The loop's thread then reads the connection without blocking.
+
+What must not live here: what the keys mean, and who is notified (`coord.etcd.view`, `coord.etcd.engine`).
 """
 
 from __future__ import annotations
 
-import threading
+import math
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
 
 from coord.engine.loop import Loop
 from coord.errors import Compacted, CoordError, OutcomeUnknown, Unavailable
 from coord.etcd import kv
 from coord.etcd.gateway import FutureRevision, Gateway, Json
+from coord.etcd.retry import backoff
+from coord.etcd.stream import Stream
+from coord.etcd.workers import Lane
 from coord.system.clock import clock
-from coord.system.threads import awaited, start_thread
+from coord.transports.poller import Poller
 
-#: A feed that may jump makes a new watch after so many silent seconds: a proxy may have kept a dead one open.
-SILENCE = 30.0
-_READ_SECONDS = 60.0
+READ_SECONDS = 60.0
+#: Seconds in which a server must confirm a new watch. A watch that lasts this long also resets the backoff.
+_CONFIRM_SECONDS = 10.0
+#: The first and the longest delay before a reconnect, in seconds.
+_RETRY_SECONDS = 0.2, 2.0
 
-#: Called with changes, oldest first, and the revision up to which all is told. The first call has what was there.
+#: Called with changes, oldest first, and the revision up to which all were delivered. The first call has the keys that
+#: existed at the start.
 Changed = Callable[[list[kv.Pair], int], None]
 
 
+class FeedContext(NamedTuple):
+    """What the feeds of one client share."""
+
+    gateway: Gateway
+    loop: Loop
+    poller: Poller
+    lane: Lane
+
+
 class Feed:
-    """Its callbacks run on the loop's thread, and not after `close`. It ends only by `close`, or by calling `ended`."""
+    """Its callbacks run on the loop's thread, and not after `close`. It ends only by `close`, or by calling `ended`.
+
+    While it has a stream, only the loop's thread uses its state; while it connects, only the worker does."""
 
     def __init__(
         self,
-        gateway: Gateway,
-        loop: Loop,
+        context: FeedContext,
         span: Json,
         changed: Changed,
         ended: Callable[[CoordError], None],
         *,
         first: int | None = None,
         jumps: bool = True,
+        initial: bool = True,
     ) -> None:
-        """first: begin with the changes of this revision, not with what is there. jumps: if etcd has compacted changes
-        that were not told, tell the difference that they made, instead of ending with Compacted."""
-        self._gateway, self._loop, self._span = gateway, loop, span
-        self._changed, self._ended = changed, ended
-        self._first, self._jumps = first, jumps and first is None
-        #: All up to this revision was told; -1: nothing yet.
-        self._told = -1
-        #: The revision of each key, if it jumps.
+        """first: start with the changes of this revision, not with the existing keys. jumps: if etcd has compacted
+        undelivered changes, deliver their net effect instead of ending with Compacted. initial: False if the first call
+        of `changed` does not need the existing keys."""
+        self._gateway, self._loop, self._poller, self._lane = context
+        self._span, self._changed, self._ended = span, changed, ended
+        self._first, self._jumps, self._initial = first, jumps and first is None, initial
+        #: All changes up to this revision were delivered; -1 before the start.
+        self._revision = -1
+        #: The revision of each key, if the feed jumps.
         self._known: dict[bytes, int] = {}
-        self._interrupt: Callable[[], None] = lambda: None
+        #: What the worker must do before it sends the next watch request.
+        self._prepare: Callable[[], object] | None = self._begin
+        self._stream: Stream | None = None
+        #: The events of a response that is still missing fragments.
+        self._events: list[kv.Pair] = []
+        self._failures = 0
+        #: When the current stream was opened, and when its last message arrived.
+        self._opened_at = self._heard_at = -math.inf
         self.closed = False
-        self.thread = threading.Thread(target=self._run, name=f"coord-etcd-watch-{loop.name}", daemon=True)
 
     def start(self) -> None:
-        try:
-            start_thread(self.thread, clock())
-        except Unavailable as error:
-            self._end_soon(error)
+        if not self.closed:
+            self._lane.begin(self._open, self._opened)
 
     def close(self) -> None:
         """From any thread. Idempotent; never blocks."""
-        self.closed = True
-        self._interrupt()
+        if not self.closed:
+            self.closed = True
+            self._loop.post(self._disconnect)
 
     def end(self, error: CoordError) -> None:
         if not self.closed:
-            self.close()
+            self.closed = True
+            self._disconnect()
             self._ended(error)
 
-    def _end_soon(self, error: CoordError) -> None:
-        self._loop.post(lambda: self.end(error))
+    # -- silent connections
 
-    def _run(self) -> None:
-        try:
-            with awaited():
-                while not self.closed:
-                    with suppress(Unavailable, OutcomeUnknown):
-                        if self._told < 0:
-                            self._begin()
-                        self._follow()
-                    if not self.closed:
-                        self._gateway.pause()
-        except Exception as error:
-            self._end_soon(error if isinstance(error, CoordError) else CoordError(f"a watch of etcd failed: {error!r}"))
+    def is_silent(self, since: float) -> bool:
+        """Return whether the feed jumps, and its connection has been open and silent since that time."""
+        return self._jumps and self._stream is not None and max(self._opened_at, self._heard_at) < since
+
+    def missed_changes_query(self) -> Json:
+        """Return a range request that counts the keys and finds at most one that changed since the last message."""
+        return {**self._span, "keys_only": True, "limit": 1, "min_mod_revision": str(self._revision + 1)}
+
+    def reconnect_if_behind(self, answer: Json) -> None:
+        """Take the answer to `missed_changes_query`. The feed must have been silent since that call."""
+        if answer.get("kvs") or int(answer.get("count", 0)) != len(self._known):
+            self._reconnect()
+
+    # -- on a worker
+
+    def _open(self) -> Stream | None:
+        if self._prepare is not None and not self.closed:
+            self._prepare()
+            self._prepare = None
+        if self.closed:
+            return None
+        # One revision early: a compaction at exactly the first one drops its deletes, and etcd would not report that.
+        start = str(max(1, self._revision))
+        request = {**self._span, "start_revision": start, "fragment": True, "progress_notify": True}
+        return self._gateway.watch({"create_request": request})
 
     def _begin(self) -> None:
-        if self._first is None:
-            self._list()
-            return
+        if self._first is not None:
+            self._begin_at(self._first)
+        elif self._initial:
+            self._post(*self._scan())
+        elif self._jumps:
+            self._revision, keys = self._scan(keys_only=True)
+            self._known = {pair.key: pair.revision for pair in keys}
+            self._post(self._revision, [])
+        else:
+            self._post(self._probe(0), [])
+
+    def _begin_at(self, first: int) -> None:
         try:
             with suppress(FutureRevision):
-                self._probe(max(1, self._first - 1))
+                self._probe(max(1, first - 1))
         except Compacted:
-            self._told = self._first - 1  # only a watch tells which revision is the oldest
+            self._revision = first - 1  # only a watch reports which revision is the oldest
         else:
-            self._tell([], self._first - 1)
+            self._post(first - 1, [])
 
-    def _probe(self, revision: int) -> None:
+    def _catch_up(self) -> None:
+        """Deliver the difference between the known keys and the current ones."""
+        revision, keys = self._scan(keys_only=True)
+        count = sum(pair.revision > self._revision for pair in keys)
+        changes: list[kv.Pair] = []
+        # etcd filters the whole range again for each page, so this only pays if most keys are unchanged.
+        if 0 < count <= len(keys) // 2:
+            changes = self._scan(min_mod_revision=str(self._revision + 1), max_mod_revision=str(revision))[1]
+        if len(changes) != count:  # also if a key has changed again between the two scans
+            revision, keys = self._scan()
+            changes = [pair for pair in keys if pair.revision > self._revision]
+        gone = sorted(self._known.keys() - {pair.key for pair in keys})
+        self._post(revision, changes + [kv.Pair(key, b"", revision, 0, 0, 0) for key in gone])
+
+    def _scan(self, **options: object) -> tuple[int, list[kv.Pair]]:
+        return kv.scan(self._gateway, {**self._span, **options}, clock() + READ_SECONDS)
+
+    def _probe(self, revision: int) -> int:
+        """Check that the keys can be read at `revision` (0: now), and return etcd's current revision."""
         request = {**self._span, "count_only": True, "revision": str(revision)}
-        self._gateway.ask("kv/range", request, clock() + _READ_SECONDS)
+        return kv.revision_of(self._gateway.ask("kv/range", request, clock() + READ_SECONDS))
 
-    def _list(self) -> None:
-        revision, pairs = kv.scan(self._gateway, self._span, clock() + _READ_SECONDS)
-        gone = sorted(self._known.keys() - {pair.key for pair in pairs})
-        changes = [pair for pair in pairs if self._known.get(pair.key) != pair.revision]
+    def _post(self, revision: int, changes: list[kv.Pair]) -> None:
         changes.sort(key=lambda pair: pair.revision)
-        self._tell(changes + [kv.Pair(key, b"", revision, 0, 0, 0) for key in gone], revision)
+        self._record(changes, revision)
+        self._loop.post(lambda: None if self.closed else self._changed(changes, revision))
 
-    def _follow(self) -> None:
-        # One revision early: a compaction at exactly the first one drops its deletes, and etcd would not say so.
-        request = {"create_request": {**self._span, "start_revision": str(max(1, self._told)), "fragment": True}}
-        events: list[kv.Pair] = []
-        with closing(self._gateway.stream(request, SILENCE if self._jumps else None, self._opened)) as answers:
-            for answer in answers:
-                if answer.get("canceled") or int(answer.get("compact_revision", 0)):
-                    self._cancelled(int(answer.get("compact_revision", 0)))
-                    return
-                events += [kv.pair_of(event["kv"]) for event in answer.get("events", ())]
-                if not answer.get("fragment"):
-                    if changes := [pair for pair in events if pair.revision > self._told]:
-                        self._tell(changes, changes[-1].revision)
-                    events = []
-
-    def _cancelled(self, compacted: int) -> None:
-        if not compacted:
-            # etcd has the same words for an expired login as for a lost permission. A read mends the one, and raises
-            # the other.
-            self._probe(0)
-        elif self._jumps:
-            self._list()
-        else:
-            raise Compacted(
-                f"etcd has compacted its history up to revision {compacted}, and this watch is at {self._told}; read "
-                "the present state, then watch from its revision",
-                revision=compacted + 1,
-            )
-
-    def _opened(self, interrupt: Callable[[], None]) -> None:
-        self._interrupt = interrupt
-        if self.closed:
-            interrupt()
-
-    def _tell(self, changes: list[kv.Pair], revision: int) -> None:
-        self._told = revision
+    def _record(self, changes: list[kv.Pair], revision: int) -> None:
+        self._revision = revision
         for pair in changes if self._jumps else ():
             if pair.version:
                 self._known[pair.key] = pair.revision
             else:
                 self._known.pop(pair.key, None)
-        self._loop.post(lambda: None if self.closed else self._changed(changes, revision))
+
+    # -- on the loop's thread
+
+    def _opened(self, result: Stream | Exception | None) -> None:
+        if isinstance(result, Exception):
+            self._fail(result)
+        elif result is not None and self.closed:
+            result.close()
+        elif result is not None:
+            self._stream, self._events, self._opened_at = result, [], clock()
+            self._poller.watch(result.descriptor, partial(self._loop.post, self._read))
+            self._loop.later(_CONFIRM_SECONDS, partial(self._check_confirmed, self._opened_at))
+
+    def _check_confirmed(self, opened_at: float) -> None:
+        if self._stream is not None and opened_at == self._opened_at:
+            if self._heard_at < opened_at:
+                self._reconnect()
+            else:
+                self._failures = 0
+
+    def _read(self) -> None:
+        if self._stream is None:
+            return
+        try:
+            for answer in self._stream.read():
+                if self.closed:
+                    return
+                self._heard_at = clock()
+                self._take(answer)
+                if self._stream is None:
+                    return
+        except (CoordError, ValueError, TypeError, KeyError) as error:  # the last three for a malformed message
+            self._fail(error)
+
+    def _take(self, answer: Json) -> None:
+        compacted = int(answer.get("compact_revision", 0))
+        if compacted or answer.get("canceled"):
+            self._cancelled(compacted)
+        elif answer.get("events") or self._events:
+            self._events += [kv.pair_of(event["kv"]) for event in answer.get("events", ())]
+            if not answer.get("fragment"):
+                changes, self._events = [pair for pair in self._events if pair.revision > self._revision], []
+                if changes:
+                    self._record(changes, changes[-1].revision)
+                    self._failures = 0
+                    self._changed(changes, self._revision)
+        elif not answer.get("created"):
+            # A periodic progress notification, which every etcd sends after the events that it covers. The response to
+            # a progress request can overtake them in older versions (etcd issue 15220), so this never sends one.
+            self._revision = max(self._revision, kv.revision_of(answer))
+
+    def _cancelled(self, compacted: int) -> None:
+        if compacted and not self._jumps:
+            raise Compacted(
+                f"etcd has compacted its history up to revision {compacted}, and this watch is at {self._revision}; "
+                "read the present state, then watch from its revision",
+                revision=compacted + 1,
+            )
+        # etcd reports an expired login and a lost permission alike. A read renews the first, and raises the second.
+        self._prepare = self._catch_up if compacted else partial(self._probe, 0)
+        self._reconnect()
+
+    def _fail(self, error: Exception) -> None:
+        if isinstance(error, Unavailable | OutcomeUnknown):
+            self._reconnect()
+        else:
+            self.end(error if isinstance(error, CoordError) else CoordError(f"a watch of etcd failed: {error!r}"))
+
+    def _reconnect(self) -> None:
+        self._disconnect()
+        if not self.closed:
+            self._failures += 1
+            self._loop.later(backoff(self._failures, *_RETRY_SECONDS), self.start)
+
+    def _disconnect(self) -> None:
+        stream, self._stream = self._stream, None
+        if stream is not None:
+            self._poller.forget(stream.descriptor)
+            stream.close()

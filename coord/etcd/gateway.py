@@ -15,8 +15,9 @@ import random
 import socket
 import ssl
 from collections import deque
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from http.client import HTTPException
 from typing import Any
 
@@ -36,6 +37,7 @@ from coord.errors import (
 )
 from coord.etcd.address import Address
 from coord.etcd.retry import Retries, backoff
+from coord.etcd.stream import Stream
 from coord.system.clock import clock
 from coord.system.threads import Event
 
@@ -177,40 +179,21 @@ class Gateway:
                 self._check_open()
         return answer
 
-    def stream(
-        self, request: Json, silence: float | None, opened: Callable[[Callable[[], None]], None]
-    ) -> Generator[Json, None, None]:
-        """The answers to a watch. Unavailable or OutcomeUnknown when it breaks, after `silence` seconds without a byte,
-        and when this gateway leaves the server. `opened` is given a function with which any thread can break it."""
-        server = self._server
-        token = self._log_in(server, math.inf)
-        connection = self._connect(server, clock() + self._patience)
+    def watch(self, request: Json) -> Stream:
+        """Send a watch request, without waiting for the response. The stream ends when this gateway leaves the server.
+        Raises Unavailable if the request cannot be sent."""
+        token = self._log_in(self._server, math.inf)
+        server, until = self._server, clock() + self._patience
+        connection = self._connect(server, until)
         self._streams.add(connection)
         try:
-            opened(lambda: self._interrupt(connection))
             if server != self._server:
-                self._interrupt(connection)
-            wire, until = connection.sock, clock() + _PATIENCE_TIMES * self._patience
-            with self._post(connection, "watch", request, token, until) as response:
-                wire.settimeout(silence)
-                rest = bytearray()
-                for piece in response.stream(_PIECE_BYTES):
-                    _gather(rest, piece)
-                    if b"\n" in piece:
-                        *lines, rest = rest.split(b"\n")
-                        yield from map(self._read, lines)
-                self._read(rest)
-            raise Unavailable("the watch has ended")
-        except CoordError:
-            raise
+                raise ConnectionAbortedError("the client has moved to another server")
+            self._request(connection, "watch", request, token, until)
+            return Stream(connection.sock, self._read, partial(self._drop, connection))
         except _BROKEN as error:
-            raise Unavailable(f"the watch has broken: {error}") from error
-        finally:
             self._drop(connection)
-
-    def pause(self) -> None:
-        """Wait a moment before another attempt. ClosedError after `close`."""
-        self.sleep(random.SystemRandom().uniform(0.1, 0.3))
+            raise Unavailable(f"the watch request failed: {error}") from error
 
     def sleep(self, seconds: float) -> None:
         """Wait for `seconds`. Raises ClosedError as soon as the gateway is closed."""
@@ -330,14 +313,17 @@ class Gateway:
         return connection
 
     def _post(self, connection: HTTPConnection, path: str, request: Json, token: str, until: float) -> HTTPResponse:
+        self._request(connection, path, request, token, until)
+        connection.timeout = _left(until)
+        return connection.getresponse()
+
+    def _request(self, connection: HTTPConnection, path: str, request: Json, token: str, until: float) -> None:
         # With this header, a server without a leader refuses requests and ends watches instead of keeping silent.
         headers = {"Content-Type": "application/json", "Grpc-Metadata-Hasleader": "true"}
         if token:
             headers["Authorization"] = token
         connection.timeout = _left(until)
         connection.request("POST", f"/v3/{path}", json.dumps(request).encode(), headers, preload_content=False)
-        connection.timeout = _left(until)
-        return connection.getresponse()
 
     def _read(self, line: bytearray) -> Json:
         try:

@@ -1,4 +1,7 @@
-"""What a client asks etcd once in each `keepalive`, on a thread of its own: are its session and its holds there?"""
+"""The requests of one renewal, which also check that the session and its holds still exist. On a worker.
+
+What must not live here: when to renew, and how thoroughly (`coord.etcd.pace`).
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,7 @@ from coord.etcd import kv
 from coord.etcd.epoch import raise_epoch
 from coord.etcd.gateway import Gateway
 from coord.etcd.locks import Standing
+from coord.etcd.pace import Plan
 from coord.etcd.session import EtcdSession
 from coord.system.clock import clock
 
@@ -21,17 +25,22 @@ class Pulse(NamedTuple):
     ended: bool
     #: Requests whose holds have no key.
     missing: list[int]
+    #: The session's own key is the only one on its lease. False if that was not checked.
+    unused: bool = False
 
 
-def take_pulse(session: EtcdSession, holds: Sequence[Standing], *, renews: bool) -> Pulse:
-    """Unavailable: nothing is known. After any other error the client cannot go on."""
+def take_pulse(session: EtcdSession, holds: Sequence[Standing], plan: Plan | None) -> Pulse:
+    """Renew the session, or only read its key if `plan` is None. Unavailable means that nothing is known. After any
+    other error the client cannot continue."""
     gateway, layout = session.gateway, session.layout
     deadline = clock() + max(1.0, session.options.jeopardy)
     try:
-        if not renews:
+        if plan is None:
             was_open = bool(session.revision)
             (found,) = kv.read(gateway, [kv.one(layout.session(session.id))], deadline)[1]
             return Pulse(was_open and not found, [])
+        if not plan.verifies and _extend(session, deadline):
+            return Pulse(False, [])
         if not session.renew(deadline):
             return Pulse(True, [])
         missing = []
@@ -40,10 +49,27 @@ def take_pulse(session: EtcdSession, holds: Sequence[Standing], *, renews: bool)
             spans = [{**kv.one(hold.claim.held_key(layout.lock(hold.name))), "keys_only": True} for hold in some]
             there = kv.read(gateway, spans, deadline)[1]
             missing += [hold.claim.request for hold, pairs in zip(some, there, strict=True) if not pairs]
-        return Pulse(False, missing)
+        return Pulse(False, missing, plan.checks_use and _is_unused(session))
     except IdentityError:
         if gateway.went_back:
             # Restored under its old cluster id, which no new client can tell.
             with closing(Gateway(gateway.address)) as other, suppress(CoordError):
                 raise_epoch(other, layout, session.epoch.number + 1, clock() + session.options.default_timeout)
         raise
+
+
+def _extend(session: EtcdSession, deadline: float) -> bool:
+    """Renew the session's lease with one request. Returns False if the lease is gone, or if the server's revision is
+    behind: only a linearizable read can distinguish a lagging server from a restored backup."""
+    reached = session.gateway.revision
+    answer = session.gateway.ask("lease/keepalive", {"ID": str(session.id)}, deadline)
+    return int(answer.get("TTL", 0)) > 0 and kv.revision_of(answer) >= reached
+
+
+def _is_unused(session: EtcdSession) -> bool:
+    request = {"ID": str(session.id), "keys": True}
+    try:
+        answer = session.gateway.ask("lease/timetolive", request, clock() + session.options.keepalive)
+    except CoordError:
+        return False  # the renewal counts all the same
+    return len(answer.get("keys", ())) == 1

@@ -33,7 +33,7 @@ class GivenUp(Exception):
 
 
 class EtcdSession:
-    """For the thread that writes, except for `renew`. All calls block."""
+    """For the task that writes, except for `renew` and `drop_delay_leases`. Calls that need etcd block."""
 
     def __init__(self, gateway: Gateway, layout: Layout, options: Options, owner: str, id: int) -> None:
         self.gateway, self.layout, self.options, self.owner = gateway, layout, options, owner
@@ -57,6 +57,7 @@ class EtcdSession:
     def open(self) -> None:
         """Unavailable while a move into the group is under way."""
         moving = kv.one(self.layout.moving)
+        retries = self.gateway.retries("open a session")
         while not self._version:
             if self.read(moving)[1][0]:
                 raise Unavailable(
@@ -65,7 +66,8 @@ class EtcdSession:
                 )
             self.read_epoch()
             kv.grant(self.gateway, self.id, math.ceil(self.options.session_ttl), NEVER)
-            self.commit([kv.compare(moving, "VERSION", 0)], ())
+            if not self.commit([kv.compare(moving, "VERSION", 0)], ()):
+                retries.failed()
 
     def read_epoch(self) -> None:
         self.epoch = raise_epoch(self.gateway, self.layout, self.epoch.number, NEVER)
@@ -73,6 +75,10 @@ class EtcdSession:
     def renew(self, deadline: float) -> bool:
         """Whether it lives, and for `session_ttl` from the beginning of this call. Unavailable: not known."""
         return kv.keep_alive(self.gateway, [self.id, *self._delays.copy().values()], self._key, deadline) is not None
+
+    def drop_delay_leases(self) -> None:
+        """Let the leases for lock-delays expire. No hold may exist or be requested."""
+        self._delays = {}
 
     def close(self) -> None:
         """End it, and free its locks without a delay."""

@@ -130,7 +130,15 @@ class EtcdView:
             tell = sink.changed
 
         span = kv.under(layout.key(watch.prefix))
-        feed: Feed = Feed(self.gateway, loop, span, changed, sink.end, first=from_revision, jumps=watch.conflates)
+        feed: Feed = Feed(
+            self.engine.feeds.context,
+            span,
+            changed,
+            sink.end,
+            first=from_revision,
+            jumps=watch.conflates,
+            initial=initial,
+        )
         self._feeds[watch] = feed
         loop.post(partial(self.engine.start_feed, feed))
         if not waiter.wait(self._caller.default_timeout):

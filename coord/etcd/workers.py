@@ -1,81 +1,171 @@
-"""Threads that wait for etcd, so that the loop's thread never does; and what that one sleeps on meanwhile."""
+"""Threads that make blocking requests to etcd for the loop's thread, and what that thread sleeps on meanwhile."""
 
 from __future__ import annotations
 
 import threading
+from collections import deque
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from functools import partial
-from queue import Empty, SimpleQueue
+from queue import SimpleQueue
 from typing import Any
 
 from coord.engine.loop import Loop
 from coord.etcd.gateway import Gateway
-from coord.system.clock import clock
-from coord.system.threads import awaited, start_thread
+from coord.etcd.retry import backoff
+from coord.system.logs import Log
+from coord.system.threads import awaited
+from coord.transports.poller import Poller
+
+_log = Log("coord.net")
+
+Task = Callable[[], Any]
+#: Called on the loop's thread with what the task returned or raised.
+Done = Callable[[Any], None]
 
 
-class Worker:
-    """Does one task at a time for the loop's thread."""
+class Workers:
+    """The worker threads of one client: one for each running task. Only the loop's thread calls these methods."""
 
-    def __init__(self, loop: Loop, job: str) -> None:
-        self.busy = False
+    def __init__(self, loop: Loop) -> None:
         self._loop = loop
-        self._tasks: SimpleQueue[tuple[Callable[[], Any], Callable[[Any], None]] | None] = SimpleQueue()
+        #: None ends the thread that takes it.
+        self._queue: SimpleQueue[tuple[Task, Done] | None] = SimpleQueue()
+        self._threads: list[threading.Thread] = []
+        #: Tasks that have not finished, and threads that were not asked to end.
+        self._tasks = self._size = 0
+        self._failed_starts = 0
         self._closed = False
-        self.thread = threading.Thread(target=self._run, name=f"coord-etcd-{job}-{loop.name}", daemon=True)
 
-    def begin(self, task: Callable[[], Any], done: Callable[[Any], None]) -> None:
-        """`done` gets what `task` returned or raised, on the loop's thread, and not after `close`."""
-        if self.thread.ident is None:
-            start_thread(self.thread, clock())
-        self.busy = True
-        self._tasks.put((task, done))
+    def run(self, task: Task, done: Done) -> None:
+        if not self._closed:
+            self._tasks += 1
+            self._queue.put((task, done))
+            if not self._failed_starts:
+                self._grow()
+
+    def shrink(self, keep: int) -> None:
+        """End the threads that have no task, as long as more than `keep` threads exist."""
+        while self._size > max(self._tasks, keep):
+            self._size -= 1
+            self._queue.put(None)
 
     def close(self) -> None:
+        """End each thread after its current task."""
         self._closed = True
-        self._tasks.put(None)
+        for _ in range(self._size):
+            self._queue.put(None)
+        self._size = 0
 
-    def _run(self) -> None:
+    def join(self, deadline: float) -> None:
+        for thread in self._threads:
+            thread.join(max(0.0, deadline - self._loop.clock()))
+
+    def _grow(self) -> None:
+        while self._size < self._tasks and not self._closed:
+            thread = threading.Thread(target=self._work, name=f"coord-etcd-{self._loop.name}", daemon=True)
+            try:
+                thread.start()
+            except RuntimeError as error:
+                self._start_failed(error)
+                return
+            self._size += 1
+            self._threads = [*filter(threading.Thread.is_alive, self._threads), thread]
+        self._failed_starts = 0
+
+    def _start_failed(self, error: RuntimeError) -> None:
+        if not self._size and not threading.main_thread().is_alive():
+            # Python 3.12 starts no threads during its shutdown, when `atexit` handlers still write and stop clients.
+            self._failed_starts = 0
+            self._run_in_place()
+            return
+        if not self._failed_starts:
+            _log.warning(
+                "%s: cannot start a thread for a request to etcd: %s. The request waits for a free thread. Raise the "
+                "limit on threads (ulimit -u, or pids.max of the container).",
+                self._loop.name,
+                error,
+            )
+        self._failed_starts += 1
+        self._loop.later(backoff(self._failed_starts), self._grow)
+
+    def _run_in_place(self) -> None:
+        for thread in self._threads:
+            thread.join()  # each has finished its tasks, and must still take its None from the queue
+        while not self._queue.empty():
+            self._run_next()
+
+    def _work(self) -> None:
         with awaited():
-            while self._work():
+            while self._run_next():
                 pass
 
-    def _work(self) -> bool:
-        found = self._tasks.get()
-        if found is None:
+    def _run_next(self) -> bool:
+        entry = self._queue.get()
+        if entry is None:
             return False
         try:
-            result = found[0]()
+            result = entry[0]()
         except Exception as error:
             result = error
-        self._loop.post(partial(self._finish, found[1], result))
+        self._loop.post(partial(self._finish, entry[1], result))
         return True
 
-    def _finish(self, done: Callable[[Any], None], result: Any) -> None:
-        self.busy = False
+    def _finish(self, done: Done, result: Any) -> None:
+        self._tasks -= 1
+        done(result)
+
+
+class Lane:
+    """Runs one kind of task on `Workers`, in order and at most `width` at a time. Lanes do not wait for each other."""
+
+    def __init__(self, workers: Workers, width: int = 1) -> None:
+        self._workers, self._free = workers, width
+        self._waiting: deque[tuple[Task, Done]] = deque()
+        self._closed = False
+
+    @property
+    def busy(self) -> bool:
+        return not self._free
+
+    def begin(self, task: Task, done: Done) -> None:
+        self._waiting.append((task, done))
+        self._start_next()
+
+    def close(self) -> None:
+        """Discard the results of running tasks."""
+        self._closed = True
+
+    def _start_next(self) -> None:
+        if self._free and self._waiting:
+            task, done = self._waiting.popleft()
+            self._free -= 1
+            self._workers.run(task, partial(self._finish, done))
+
+    def _finish(self, done: Done, result: Any) -> None:
+        self._free += 1
         if not self._closed:
             done(result)
+            self._start_next()
 
 
 class Wakeups:
-    """The part of a `Transport` that a `Loop` uses. No frame ever arrives: workers post their results."""
+    """The part of a `Transport` that a `Loop` uses. No frame ever arrives: workers post their results, and feeds
+    register their sockets with `poller`."""
 
     def __init__(self, gateway: Gateway) -> None:
-        self.close, self.abandon = gateway.close, gateway.abandon
-        #: Unlike an event, it may be used by a signal handler that has interrupted another use.
-        self._wakes: SimpleQueue[None] = SimpleQueue()
+        self._gateway, self.poller = gateway, Poller()
+        self.wake, self.poll = self.poller.wake, self.poller.poll
 
     def start(self) -> None:
         """Connections are made when they are needed."""
 
-    def wake(self) -> None:
-        if self._wakes.empty():
-            self._wakes.put(None)
+    def close(self) -> None:
+        self._gateway.close()
+        self.poller.close()
 
-    def poll(self, timeout: float) -> None:
-        with suppress(Empty):
-            self._wakes.get(timeout > 0, timeout)
+    def abandon(self) -> None:
+        self._gateway.abandon()
+        self.poller.abandon()
 
     def receive(self, limit: int) -> list[Any]:
         return []

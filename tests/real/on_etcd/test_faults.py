@@ -16,7 +16,7 @@ from urllib3.connection import HTTPConnection
 import coord
 from coord.api.job_records import NEWEST
 from coord.api.once import records
-from coord.etcd import feed, kv
+from coord.etcd import feeds, kv
 from coord.etcd.epoch import raise_epoch
 from coord.etcd.layout import Layout
 from coord.machine.lock_table import EPOCH_SHIFT
@@ -297,7 +297,7 @@ def test_a_delete_at_the_revision_of_a_compaction_is_not_missed(etcd):
 
 
 def test_a_watch_that_falls_silent_is_made_anew(etcd, monkeypatch):
-    monkeypatch.setattr(feed, "SILENCE", 0.5)
+    monkeypatch.setattr(feeds, "CHECK_SECONDS", 0.5)
     relay, swallowed = etcd.relay(), []
     config = etcd.connect(relay.address).config
     watch = config.watch(timeout=PATIENCE)
@@ -312,7 +312,6 @@ def test_a_watch_that_falls_silent_is_made_anew(etcd, monkeypatch):
 
 @pytest.mark.parametrize("end", ["close", "stop"])
 def test_a_watch_ends_behind_a_proxy_that_will_close_its_connection(etcd, monkeypatch, end):
-    """After an answer with "Connection: close", the connection no longer knows the socket that is still being read."""
     request = HTTPConnection.request
 
     def closing(self, method, url, body, headers, **more):
@@ -323,9 +322,10 @@ def test_a_watch_ends_behind_a_proxy_that_will_close_its_connection(etcd, monkey
     watch = client.config.watch(conflate=False, timeout=PATIENCE)
     client.config["k"] = 1
     next(watch)
-    (following,) = client._caller.loop.engine.watches
+    (connection,) = client._backend._gateway._streams
+    wire = connection.sock
     watch.close() if end == "close" else client.stop()
-    until(lambda: not following.thread.is_alive(), "the end of the watch's thread")
+    until(lambda: wire.fileno() < 0, "the end of the watch's connection")
 
 
 # -- servers

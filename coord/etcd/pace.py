@@ -1,0 +1,74 @@
+"""Decides how often a session is renewed, and how thoroughly. On the loop's thread.
+
+A session is idle while no hold, waiter or ephemeral key depends on its lease. An idle session is renewed less often,
+and mostly without the read that verifies a renewal (see `coord.etcd.kv.keep_alive`). So before a command makes anything
+depend on the lease again, it waits for a verified renewal.
+
+What must not live here: requests (`coord.etcd.pulse`).
+"""
+
+from __future__ import annotations
+
+import math
+from typing import NamedTuple
+
+from coord.engine.proposals import Proposal
+from coord.machine import commands
+from coord.options import Options
+
+#: Seconds between two verified renewals of an idle session, at most. Only they notice a revoked permission.
+_VERIFY_SECONDS = 30.0
+
+
+class Plan(NamedTuple):
+    """What one renewal does besides extending the session's lease."""
+
+    verifies: bool
+    #: Ask etcd whether any key other than the session's own is on the lease. Anybody may delete an ephemeral key.
+    checks_use: bool
+
+
+class Pace:
+    """The pace of one session."""
+
+    def __init__(self, options: Options) -> None:
+        self._options = options
+        # This leaves time to replace one server that hangs before the session is in jeopardy.
+        self._idle_interval = options.session_ttl / 3
+        self.idle = False
+        #: The session was idle, and a command waits for a verified renewal.
+        self.waking = False
+        self._verify_at = self._check_at = -math.inf
+
+    @property
+    def interval(self) -> float:
+        """Seconds between two renewals."""
+        return self._idle_interval if self.idle else self._options.keepalive
+
+    def use(self, now: float) -> bool:
+        """Record that something depends on the lease, or is about to. Returns whether the lease is verified."""
+        self.waking, self.idle = self.waking or self.idle, False
+        # The delay spares a client that takes locks in quick succession the extra renewal before each.
+        self._check_at = now + self._idle_interval
+        return not self.waking
+
+    def plan(self, now: float) -> Plan:
+        if self.idle:
+            return Plan(verifies=now + self._idle_interval > self._verify_at, checks_use=False)
+        return Plan(verifies=True, checks_use=not self.waking and now >= self._check_at)
+
+    def renewed(self, plan: Plan, began: float, unused: bool) -> None:
+        """Record a successful renewal. `unused`: the result of its check."""
+        if plan.verifies:
+            self.waking, self._verify_at = False, began + _VERIFY_SECONDS
+        if plan.checks_use and self._check_at <= began:  # otherwise a command has used the lease since
+            self.idle, self._check_at = unused, began + self._options.session_ttl
+
+
+def uses_lease(proposal: Proposal) -> bool:
+    """Return whether the command may create a hold, a waiter or an ephemeral key."""
+    if proposal.kind == commands.PUT:
+        return any(proposal.arguments[2:3])
+    if proposal.kind == commands.TRANSACTION:
+        return any(operation[0] == commands.PUT and operation[3] for operation in proposal.arguments[1])
+    return proposal.kind in (commands.ACQUIRE, commands.ACQUIRE_FOR)

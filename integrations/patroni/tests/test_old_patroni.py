@@ -12,7 +12,9 @@ import sys
 from patroni.dcs import get_dcs
 
 section = {"seeds": sys.argv[1], "bind": sys.argv[1], "data_dir": "member"}
-store = get_dcs({"name": "a", "scope": "orders", "ttl": 600, "retry_timeout": 60, "coord": section})
+config = {"name": "a", "scope": "orders", "ttl": 600, "retry_timeout": 60, "postgresql": {"data_dir": "pg"}}
+store = get_dcs({**config, "coord": section})
+assert store.handle.config["/service/orders/startup/a"] == "empty"
 assert store.attempt_to_acquire_leader() and store.get_cluster().leader.name == "a"
 assert store.update_leader(99, {"slot": 7}) and store.set_config_value("{}")
 assert store.write_sync_state("a", ["b"]) is True and store.manual_failover("a", "b")

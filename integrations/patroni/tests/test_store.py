@@ -1,5 +1,6 @@
 """What Patroni relies on in a store."""
 
+import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -150,3 +151,29 @@ def test_patronictl_runs_no_member_and_does_not_wait_for_ever(group, tmp_path):
     with pytest.raises(PatroniFatalException, match="coord: "):
         group.client("a", own, patronictl=True, retry_timeout=1)
     assert not (tmp_path / "a").exists()
+
+
+@pytest.mark.parametrize(("promotions", "kept"), [(500, 500), (1000, 250), (100_000, 250)])
+def test_a_long_history_keeps_its_newest_lines(one, promotions, kept):
+    line = [2**44, "no recovery target specified", "2026-12-27T00:00:00.000000+00:00", "db1.example.org"]
+    lines = [[timeline, *line] for timeline in range(1, promotions + 1)]
+    assert one.set_history_value(json.dumps(lines, separators=(",", ":")))
+    cluster = one.get_cluster()
+    assert cluster.timeline == promotions + 1 and cluster.history.lines[-kept:] == lines[-kept:]
+
+
+def test_the_documented_numbers_of_slots_and_members_fit(one):
+    names = [f"{number:063}" for number in range(600)]  # as long as PostgreSQL allows for a slot
+    members, slots = names[:100], dict.fromkeys(names, 2**63)
+    failsafe = dict.fromkeys(members, f"https://{'h' * 253}:8008/patroni")
+    one.write_status({"optime": 2**63, "slots": slots, "retain_slots": members})
+    one.write_failsafe(failsafe)
+    assert one.write_sync_state(members[0], members[1:], 0)
+    cluster = one.get_cluster()
+    assert (cluster.status.slots, cluster.failsafe, cluster.sync.voters) == (slots, failsafe, members[1:])
+
+
+def test_an_oversized_configuration_is_refused_and_the_log_names_the_limit(one, caplog):
+    assert one.set_config_value('{"ttl": 20}')
+    assert not one.set_config_value(json.dumps({"postgresql": {"pg_hba": ["host all all 10.0.0.1/32 md5"] * 3000}}))
+    assert "max_value_bytes=65536" in caplog.text and one.get_cluster().config.data == {"ttl": 20}

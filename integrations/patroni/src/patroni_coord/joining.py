@@ -86,11 +86,14 @@ def _look(settings: Settings, timeout: float) -> coord.Status | None:
 
 
 def _runs_elsewhere(settings: Settings, listed: coord.Member, timeout: float) -> bool:
-    if listed.address == (settings.advertise or settings.bind):
-        return False
+    return listed.address != (settings.advertise or settings.bind) and answers(settings, listed, timeout)
+
+
+def answers(settings: Settings, member: coord.Member, timeout: float) -> bool:
+    """Return whether `member` accepts a client at its address."""
     try:
-        with coord.connect(listed.address, timeout=timeout, **settings.for_client()) as client:
-            return client.home == listed.name
+        with coord.connect(member.address, timeout=timeout, **settings.for_client()) as client:
+            return client.home == member.name
     except (coord.Unavailable, coord.AuthenticationError, coord.IdentityError):
         return False
 

@@ -21,6 +21,7 @@ from patroni.exceptions import DCSError, PatroniFatalException
 import coord
 from patroni_coord import joining, settings
 from patroni_coord.keys import Entries, cluster_fields, value_of
+from patroni_coord.start_order import StartOrder, postgres_directory
 from patroni_coord.steward import Steward
 
 _log = logging.getLogger(__name__)
@@ -51,9 +52,18 @@ def _tried(what: str) -> Iterator[None]:
         yield
 
 
+@contextmanager
+def _fatal() -> Iterator[None]:
+    """For the steps of the start, whose failure ends Patroni."""
+    try:
+        yield
+    except (coord.CoordError, OSError) as error:
+        raise PatroniFatalException(f"coord: {error}") from error
+
+
 class Store(dcs.AbstractDCS):
-    """The store of one Patroni or patronictl. A Patroni waits here until the group answers; PatroniFatalException for
-    wrong settings, and if patronictl gets no answer."""
+    """The store of one Patroni or patronictl. A Patroni waits here until the group answers and `StartOrder` lets it
+    continue. Raises PatroniFatalException for wrong settings, and if patronictl gets no answer."""
 
     def __init__(self, config: dict[str, Any], *mpp: Any) -> None:
         super().__init__(config, *mpp)
@@ -64,15 +74,16 @@ class Store(dcs.AbstractDCS):
         #: Value and revision of the own member key.
         self._touched = ("", 0)
         self._watching, self._closed = threading.Event(), threading.Event()
-        try:
+        with _fatal():
             chosen = settings.read(config)
             self.handle = joining.connect(chosen, self._retry_timeout) if self._ctl else joining.enter(chosen)
-        except (coord.CoordError, OSError) as error:
-            raise PatroniFatalException(f"coord: {error}") from error
         self._map = self.handle.config
         atexit.register(self.close)
         steward = Steward(self.handle, chosen) if chosen.bind and not self._ctl else None
         threading.Thread(target=self._look_after, args=(steward,), name="patroni-coord", daemon=True).start()
+        with _fatal():
+            if not self._ctl and (directory := postgres_directory()):
+                StartOrder(self.handle, chosen, self.client_path(""), directory).wait()
 
     def close(self) -> None:
         """Stop the member; the keys stay. Patroni has no such call, so the interpreter's exit makes it."""
@@ -203,7 +214,18 @@ class Store(dcs.AbstractDCS):
         return bool(self._put(self.failover_path, value, version))
 
     def set_history_value(self, value: str) -> bool:
-        return bool(self._put(self.history_path, value))
+        # The history grows with every promotion, and Patroni takes the cluster's timeline from its last line. If it
+        # is too large, the oldest lines must go.
+        with _tried(f"write {self.history_path}"):
+            while True:
+                try:
+                    self._map.put(self.history_path, value, timeout=self._timeout())
+                    return True
+                except coord.QuotaExceeded:
+                    if len(lines := json.loads(value)) < 2:
+                        raise
+                    value = json.dumps(lines[len(lines) // 2 :], separators=(",", ":"))
+        return False
 
     def set_sync_state_value(self, value: str, version: int | None = None) -> int | bool:
         return self._put(self.sync_path, value, version) or False

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 
-from coord.errors import Compacted, CoordError, Unsupported
+from coord.errors import Compacted, CoordError, QuotaExceeded, Unsupported
 from coord.etcd import kv
 from coord.etcd.gateway import Json
 from coord.etcd.layout import ONE_KEY, from_etcd, new_lease, purpose_of, record_of, session_of, to_etcd
@@ -78,8 +78,8 @@ class Write:
 
     def _read(self) -> Seen:
         layout = self._layout
-        # Of a key that is only written, the value does not matter.
-        spans = {key: {**kv.one(layout.key(key)), "keys_only": True} for _, key, *_ in self._operations}
+        # Not keys_only, although the values do not matter: etcd 3.7 omits the lease from such a read.
+        spans = {key: kv.one(layout.key(key)) for _, key, *_ in self._operations}
         for compare in self._compares:
             if compare[0] == commands.COMPARE_HOLD:
                 spans[compare] = kv.under(layout.lock(compare[1]) + TAKEN)
@@ -87,7 +87,11 @@ class Write:
                 spans[compare] = {**kv.under(layout.key(compare[1])), "limit": 1}
             else:
                 spans[compare[1]] = kv.one(layout.key(compare[1]))
-        return dict(zip(spans, self._session.read(*spans.values())[1], strict=True)) if spans else {}
+        try:
+            return dict(zip(spans, self._session.read(*spans.values())[1], strict=True)) if spans else {}
+        except QuotaExceeded:
+            # Some gateways pass on no more than 4 MiB. The reads need no common revision: the commit checks each.
+            return {name: self._session.read(span)[1][0] for name, span in spans.items()}
 
     def _judge(self, seen: Seen) -> Reply | list[Json]:
         """The reply that refuses the write; or what etcd has to require, one compare for each key."""

@@ -41,6 +41,8 @@ class Relay:
         self.port, self._to = free_port(), to
         self.address = f"etcd://127.0.0.1:{self.port}"
         self.judge = lambda sent, upward: True
+        #: Returns what to pass back for a piece of the response to `sent`. It must keep the length.
+        self.rewrite = lambda sent, piece: piece
         self._listener = socket.create_server(("127.0.0.1", self.port))
         self._sockets, self._threads, self._closed = [], [], False
         self._spawn(self._accept)
@@ -90,7 +92,7 @@ class Relay:
                 if upward:
                     sent[:] = piece if piece.startswith((b"POST ", b"GET ")) else sent + piece
                 if self.judge(bytes(sent), upward):
-                    sink.sendall(piece)
+                    sink.sendall(piece if upward else self.rewrite(sent, piece))
         _shut(source, sink)
 
 

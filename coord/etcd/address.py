@@ -9,8 +9,8 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from coord.errors import ConfigurationError
+from coord.etcd.credentials import Reloading, password_from, tls_from
 from coord.system.paths import expand_path
-from coord.system.texts import decode
 
 _PORT = 2379
 _ADDRESS = re.compile(r"(etcds?)://(?:([^/?]*)@)?([^/?@]+)/?(?:\?(.*))?")
@@ -24,9 +24,14 @@ class Address:
     shown: str
     #: (host, port)
     servers: tuple[tuple[str, int], ...]
-    tls: ssl.SSLContext | None
+    tls: Reloading[ssl.SSLContext] | None
     user: str
-    password: str = field(repr=False)
+    password_file: Reloading[str] | None
+    inline_password: str = field(repr=False)
+
+    @property
+    def password(self) -> str:
+        return self.inline_password if self.password_file is None else self.password_file.current()
 
 
 def parse(text: str) -> Address:
@@ -45,14 +50,15 @@ def parse(text: str) -> Address:
         raise _refused("key= needs cert=")
     user, _, password = map(unquote, login.partition(":"))
     try:
-        if "password_file" in files:
-            password = decode(Path(files["password_file"]).read_bytes()).rstrip("\r\n")
-        tls = _tls(files) if scheme == "etcds" else None
+        # Absolute, because the files are read again later, and a daemon changes its working directory.
+        paths = {name: Path(path).absolute() for name, path in files.items()}
+        password_file = password_from(paths["password_file"]) if "password_file" in paths else None
+        tls = tls_from(paths.get("ca"), paths.get("cert"), paths.get("key")) if scheme == "etcds" else None
     except (OSError, ValueError) as error:
         raise _refused(f"one of the files {sorted(files.values())} cannot be used: {error}") from error
-    if bool(user) != bool(password):
+    if bool(user) != bool(password or password_file):
         raise _refused("a login needs a user and a password, as 'etcd://app@10.0.0.5?password_file=/run/secret'")
-    return Address(f"{scheme}://{servers}", tuple(map(_server, servers.split(","))), tls, user, password)
+    return Address(f"{scheme}://{servers}", tuple(map(_server, servers.split(","))), tls, user, password_file, password)
 
 
 def _server(text: str) -> tuple[str, int]:
@@ -60,14 +66,6 @@ def _server(text: str) -> tuple[str, int]:
     if found is None or not 0 < (port := int(found[2] or _PORT)) < 1 << 16:
         raise _refused("expected servers as HOST or HOST:PORT, with commas between them")
     return found[1].strip("[]"), port
-
-
-def _tls(files: dict[str, str]) -> ssl.SSLContext:
-    context = ssl.create_default_context(cafile=files.get("ca"))
-    if "cert" in files:
-        # With no password at all, OpenSSL would ask the terminal for that of an encrypted key.
-        context.load_cert_chain(files["cert"], files.get("key"), password="")
-    return context
 
 
 def _refused(why: str) -> ConfigurationError:

@@ -29,6 +29,7 @@ from coord.errors import (
     AuthenticationError,
     ClosedError,
     Compacted,
+    ConfigurationError,
     CoordError,
     IdentityError,
     OutcomeUnknown,
@@ -36,6 +37,7 @@ from coord.errors import (
     Unavailable,
 )
 from coord.etcd.address import Address
+from coord.etcd.login import Login, LoginPending
 from coord.etcd.retry import Retries, backoff
 from coord.etcd.stream import Stream
 from coord.system.clock import clock
@@ -49,6 +51,8 @@ _ANSWER_BYTES_MAX = 256 << 20
 _PIECE_BYTES = 64 << 10
 #: A server that is slow gets up to so many times the usual patience.
 _PATIENCE_TIMES = 5
+#: The usual timeout of a login. When a fleet logs in together, each login takes as long as all of them.
+_LOGIN_SECONDS = 20.0
 #: The system finds out within half a minute that a silent connection is dead.
 _SOCKET_OPTIONS: list[tuple[int, int, int | bytes]] = [
     (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
@@ -74,10 +78,18 @@ class FutureRevision(CoordError):
 
 
 class _LoggedOut(Unavailable):
-    """The login has expired; the request had no effect."""
+    """The client has no valid token; the request had no effect, and the server is not at fault."""
+
+
+class _AuthenticationDisabled(AuthenticationError):
+    """etcd has authentication disabled, and so refuses a login."""
 
 
 _LOGIN = "check the user and the password in the address, and that its role may read and write the group's prefix"
+_NO_GATEWAY = (
+    "the server has no JSON gateway (404 page not found). etcd's gRPC proxy and peer port have none. Use the client "
+    "ports of etcd's own servers, and set `enable-grpc-gateway: true` if they are configured by a file"
+)
 _LESS = "nothing was changed; write less at once, or raise etcd's"
 #: By etcd's words, as its codes are too coarse. After any other error a write may still happen.
 _REFUSALS: tuple[tuple[str, type[CoordError], str], ...] = (
@@ -95,7 +107,7 @@ _REFUSALS: tuple[tuple[str, type[CoordError], str], ...] = (
     ("revision in header is old", _LoggedOut, "it had no effect"),
     # Not "authentication handshake failed", which is a gateway that cannot reach its own server.
     ("authentication failed", AuthenticationError, _LOGIN),
-    ("authentication is not enabled", AuthenticationError, _LOGIN),
+    ("authentication is not enabled", _AuthenticationDisabled, "no login is needed"),
     ("user name is empty", AuthenticationError, _LOGIN),
     ("permission denied", AuthenticationError, _LOGIN),
     ("CommonName", AuthenticationError, "use a certificate without a common name, and log in by password"),
@@ -115,7 +127,7 @@ class Gateway:
         self.revision = 0
         self.went_back = False
         self._server = random.SystemRandom().choice(address.servers)
-        self._token = ""
+        self._login = Login(address, self._authenticate, self.sleep, longest_backoff=2 * patience)
         #: Why servers have failed, since the last answer.
         self._failures: dict[tuple[str, int], str] = {}
         self._idle: deque[tuple[tuple[str, int], HTTPConnection]] = deque()
@@ -136,6 +148,8 @@ class Gateway:
     def report(self) -> str:
         """Why there is no answer, as far as is known."""
         failures = "; ".join(f"{host}:{port}: {why}" for (host, port), why in sorted(self._failures.copy().items()))
+        if not failures and self._login.token is None:
+            return f"not logged in to etcd at {self.server} ({self._login.problem})"
         return f"etcd does not answer ({failures or self.server})"
 
     def ask(self, path: str, request: Json, deadline: float) -> Json:
@@ -160,16 +174,8 @@ class Gateway:
         rounds, place = divmod(attempt, len(self.address.servers))
         if rounds and not place:
             self.sleep(min(backoff(rounds), deadline - clock()))
-        until = min(deadline, clock() + self._patience * min(1 + rounds, _PATIENCE_TIMES))
-        server, reached = self._server, self.revision
-        try:
-            token = self._log_in(server, deadline)
-            answer = self._exchange(server, path, request, token, until, leaving)
-        except (Unavailable, OutcomeUnknown) as error:
-            # A caller in a hurry says nothing about the server.
-            if clock() < deadline and not isinstance(error, _LoggedOut):
-                self._leave(server, str(error))
-            raise
+        reached, timeout = self.revision, self._patience * min(1 + rounds, _PATIENCE_TIMES)
+        answer = self._exchange_logged_in(path, request, deadline, timeout, leaving)
         self._failures = {}
         if path in ("kv/range", "kv/txn"):
             revision = int(answer["header"].get("revision", 0))
@@ -182,7 +188,7 @@ class Gateway:
     def watch(self, request: Json) -> Stream:
         """Send a watch request, without waiting for the response. The stream ends when this gateway leaves the server.
         Raises Unavailable if the request cannot be sent."""
-        token = self._log_in(self._server, math.inf)
+        token = self._log_in(math.inf)
         server, until = self._server, clock() + self._patience
         connection = self._connect(server, until)
         self._streams.add(connection)
@@ -240,19 +246,56 @@ class Gateway:
             for connection in self._streams.copy():
                 self._interrupt(connection)
 
-    def _log_in(self, server: tuple[str, int], deadline: float) -> str:
-        """The token for one request. Another thread may find it expired and forget it before that request leaves; and
-        to etcd a request without any is not a login that has expired, but a wrong one."""
-        token = self._token
-        if self.address.user and not token:
-            login = {"name": self.address.user, "password": self.address.password}
-            until = min(deadline, clock() + 2 * self._patience)  # checking a password is slow on purpose
-            try:
-                answer = self._exchange(server, "auth/authenticate", login, "", until, None)
-            except OutcomeUnknown as error:
-                raise Unavailable(f"no login: {error}") from error
-            token = self._token = str(answer.get("token", ""))
+    def _failed(self, server: tuple[str, int], error: CoordError) -> None:
+        """Move on from a server that failed a request. Raises ConfigurationError if no server has a JSON gateway."""
+        self._leave(server, str(error))
+        if not self.cluster_id and self.all_failed and set(self._failures.copy().values()) == {_NO_GATEWAY}:
+            raise ConfigurationError(f"Cannot use {self.address.shown}: {_NO_GATEWAY}.") from None
+
+    def _log_in(self, deadline: float) -> str:
+        """Return the token for one request, after waiting for the client's login if there is none."""
+        if (token := self._login.await_token(deadline)) is None:
+            raise _LoggedOut(self._login.problem)
         return token
+
+    def _authenticate(self, password: str, attempt: int) -> str:
+        """Send one login. Returns the token, which is empty if etcd has authentication disabled."""
+        server, times = self._server, min(1 + attempt, _PATIENCE_TIMES)
+        probe, login = {"key": "AA==", "serializable": True}, {"name": self.address.user, "password": password}
+        try:
+            # A login is waited for a long time, so a cheap request first rules out a hung or overloaded server.
+            with suppress(_LoggedOut):
+                self._exchange(server, "kv/range", probe, "", clock() + times * self._patience, None)
+            answer = self._exchange(server, "auth/authenticate", login, "", clock() + times * _LOGIN_SECONDS, None)
+        except _AuthenticationDisabled:
+            return ""
+        except (Unavailable, OutcomeUnknown) as error:
+            self._failed(server, error)
+            raise LoginPending(str(error)) from error
+        return str(answer.get("token", ""))
+
+    def _exchange_logged_in(
+        self, path: str, request: Json, deadline: float, timeout: float, leaving: Callable[[], None] | None
+    ) -> Json:
+        """Send a request to the current server, which has `timeout` seconds to answer once the client is logged in."""
+        server, token = self._server, None
+        try:
+            if path == "lease/keepalive" and self._login.token is None:
+                # Most versions of etcd renew a lease without a token, so a session can outlast a slow login.
+                with suppress(_LoggedOut):
+                    return self._exchange(server, path, request, "", min(deadline, clock() + timeout), leaving)
+            token = self._log_in(deadline)
+            server = self._server
+            return self._exchange(server, path, request, token, min(deadline, clock() + timeout), leaving)
+        except _LoggedOut:
+            if token is not None:
+                self._login.expire(token)
+            raise
+        except (Unavailable, OutcomeUnknown) as error:
+            # A caller in a hurry says nothing about the server.
+            if clock() < deadline:
+                self._failed(server, error)
+            raise
 
     def _exchange(
         self,
@@ -283,7 +326,13 @@ class Gateway:
                 self._drop(connection)
             if self._closed.is_set():
                 self.close()
-        return self._read(body.partition(b"\n")[0])
+        try:
+            return self._read(body.partition(b"\n")[0])
+        except AuthenticationError as error:
+            # Without a token, etcd reports an empty user name or, with client certificates, a missing permission.
+            if self.address.user and not token and path != "auth/authenticate":
+                raise _LoggedOut("etcd requires a login; the request had no effect") from error
+            raise
 
     def _connect(self, server: tuple[str, int], until: float) -> HTTPConnection:
         self._check_open()
@@ -296,7 +345,8 @@ class Gateway:
         if self.address.tls is None:
             connection = HTTPConnection(*server, socket_options=_SOCKET_OPTIONS)
         else:
-            connection = HTTPSConnection(*server, socket_options=_SOCKET_OPTIONS, ssl_context=self.address.tls)
+            context = self.address.tls.current()
+            connection = HTTPSConnection(*server, socket_options=_SOCKET_OPTIONS, ssl_context=context)
         self._open[connection] = None
         try:
             connection.timeout = _left(until)
@@ -345,10 +395,10 @@ class Gateway:
 
     def _refusal(self, words: str) -> CoordError:
         """The error that etcd means by `words`."""
+        if "404 page not found" in words:
+            return Unavailable(_NO_GATEWAY)
         for sign, kind, advice in _REFUSALS:
             if sign in words:
-                if kind is _LoggedOut:
-                    self._token = ""
                 return kind(f"etcd says: {words:.200}; {advice}")
         return OutcomeUnknown(f"{words:.200}")
 

@@ -25,8 +25,8 @@ _LINE_BYTES_MAX = 256 << 20
 
 _CHUNKED = re.compile(rb"^transfer-encoding:.*chunked", re.IGNORECASE | re.MULTILINE)
 _LENGTH = re.compile(rb"^content-length:[ \t]*(\d+)", re.IGNORECASE | re.MULTILINE)
-#: The size of a chunk, after the line break that ends the previous chunk.
-_CHUNK_SIZE = re.compile(rb"(?:\r\n)?([0-9a-fA-F]{1,16})[^\r\n]*\r\n")
+#: The size of a chunk, after the line break that ends the header or the previous chunk.
+_CHUNK_SIZE = re.compile(rb"\r\n([0-9a-fA-F]{1,16})[^\r\n]*\r\n")
 
 
 class LineDecoder:
@@ -61,7 +61,8 @@ class LineDecoder:
         if not found:
             self._check_framing()
             return False
-        self._has_head, self._chunked, self._input = True, bool(_CHUNKED.search(head)), rest
+        self._has_head, self._chunked = True, bool(_CHUNKED.search(head))
+        self._input = bytearray(b"\r\n") + rest if self._chunked else rest
         if not self._chunked:
             length = _LENGTH.search(head)
             self._remaining = int(length[1]) if length else math.inf

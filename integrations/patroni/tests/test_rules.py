@@ -3,7 +3,7 @@
 import math
 from contextlib import nullcontext
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -26,13 +26,13 @@ from patroni_coord.settings import Settings
 )
 def test_who_is_dismissed(monkeypatch, alive, later, term, last_contact, dismissed):
     members = [coord.Member(name, "", True, name in alive, 0, 0, last_contact, 1) for name in alive + "z"]
-    handle, clock = Mock(home="a"), Mock()
+    handle, clock = MagicMock(home="a"), Mock()
     monkeypatch.setattr(steward, "time", clock)
-    looking = steward.Steward(handle, Settings("a", []))
+    looking = steward.Steward(Settings("a", []))
     for now, its_term in ((0, 1), (later, term)):
         clock.monotonic.return_value = now
-        handle.status.return_value = SimpleNamespace(role="leader", term=its_term, members=members)
-        looking.look()
+        handle.status.return_value = SimpleNamespace(leader="a", term=its_term, members=members)
+        looking.check(handle)
     assert [call.args for call in handle.cluster.remove.call_args_list] == [("z",)] * dismissed
 
 

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import argparse
+import logging
 import os
+import signal
 import sys
+import threading
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +19,7 @@ from patroni.config import Config
 from patroni.exceptions import PatroniException
 
 import coord
-from patroni_coord import settings
+from patroni_coord import joining, settings
 from patroni_coord.releases import store_class
 
 
@@ -28,9 +32,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     validate.add_argument("--only-coord", action="store_true", help="leave out Patroni's check of the other sections")
     link = commands.add_parser("link", help="let a Patroni that came from Debian find coord")
     link.add_argument("--remove", action="store_true", help="take the link away again")
+    member = commands.add_parser("member", help="run this machine's member until interrupted, even without Patroni")
+    member.add_argument("file", nargs="?", default="", help="Patroni's configuration, as for validate")
     given = parser.parse_args(arguments)
     try:
-        print(_link(given.remove) if given.command == "link" else _validate(given.file, given.only_coord))
+        if given.command == "member":
+            _run_member(given.file)
+        else:
+            print(_link(given.remove) if given.command == "link" else _validate(given.file, given.only_coord))
     except (coord.CoordError, PatroniException, ImportError, OSError, yaml.YAMLError) as error:
         print(error, file=sys.stderr)
         return 1
@@ -40,8 +49,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _validate(file: str, only_coord: bool) -> str:
     store_class()
     config = _load(file)
-    if not isinstance(config.get("coord"), dict):
-        raise coord.ConfigurationError("there is no section coord: add it, or set PATRONI_COORD_GROUP=patroni")
     stores = {module.rpartition(".")[2] for module in dcs.dcs_modules()}
     others = sorted(stores.intersection(config) - {"coord"})
     mistakes = [f"{name} is configured beside coord, and Patroni uses one store: remove it" for name in others]
@@ -60,6 +67,31 @@ def _validate(file: str, only_coord: bool) -> str:
     return f"ok: {chosen.name} is a {'member' if chosen.bind else 'client'} of group {chosen.group}"
 
 
+def _run_member(file: str) -> None:
+    """Run the member until SIGINT or SIGTERM. It is shared with the Patroni of this machine, if that runs too."""
+    config = _load(file)
+    chosen = settings.read({**config["coord"], "name": config.get("name") or ""})
+    if not chosen.name or not chosen.bind:
+        raise coord.ConfigurationError("This configuration has no member to run. It needs name and coord.bind.")
+    _check_owner(Path(str(chosen.data_dir)))
+    logging.basicConfig(format="%(asctime)s %(levelname)s: %(message)s")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with suppress(KeyboardInterrupt), joining.enter(chosen) as handle:
+        if not joining.runs_member(handle):
+            raise coord.Unavailable(f"Member {chosen.name!r} was not started. Fix the error above, and try again.")
+        print(f"ok: member {chosen.name} is running; stop it with Ctrl-C", flush=True)
+        threading.Event().wait()
+
+
+def _check_owner(directory: Path) -> None:
+    """Reject a user whose files Patroni could not open afterwards."""
+    if not directory.is_dir() or directory.stat().st_uid != os.geteuid():
+        raise coord.ConfigurationError(
+            f"coord.data_dir {directory} is missing or belongs to another user. Run this command as Patroni's user, "
+            "on a machine where Patroni has run."
+        )
+
+
 def _load(file: str) -> dict[str, Any]:
     """The file and the environment, as Patroni hands them to its own check."""
     if file:
@@ -69,6 +101,8 @@ def _load(file: str) -> dict[str, Any]:
         Config(file, validator=config.update)
     except (AttributeError, TypeError, ValueError) as error:
         raise coord.ConfigurationError(f"Patroni cannot read this as sections with settings: {error}") from error
+    if not isinstance(config.get("coord"), dict):
+        raise coord.ConfigurationError("there is no section coord: add it, or set PATRONI_COORD_GROUP=patroni")
     return config
 
 

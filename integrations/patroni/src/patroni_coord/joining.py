@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 import secrets
 import time
@@ -9,6 +10,7 @@ from itertools import chain
 from pathlib import Path
 
 import coord
+from coord.opening import Opened
 from patroni_coord.settings import Settings
 
 _log = logging.getLogger(__name__)
@@ -34,7 +36,7 @@ def enter(settings: Settings) -> coord.Client:
     look, refused = _FIRST_LOOK, False
     while True:
         try:
-            return _as_member(settings, look) if settings.bind else connect(settings, _ATTEMPT)
+            return _as_member_or_client(settings, look) if settings.bind else connect(settings, _ATTEMPT)
         except (coord.Unavailable, coord.OutcomeUnknown) as error:
             _log.warning("waiting on coord: %s", error)
             refused = False
@@ -47,7 +49,51 @@ def enter(settings: Settings) -> coord.Client:
         look = _LATER_LOOK
 
 
-def _as_member(settings: Settings, look: float) -> coord.Client:
+def runs_member(handle: coord.Client) -> bool:
+    """Return whether `handle` runs a member, and restarts it after failures."""
+    return isinstance(handle, Opened)
+
+
+def lacks_member(settings: Settings, handle: coord.Client) -> bool:
+    """Return whether the member of `handle` could not start, or was dismissed. Raises CoordError if unknown."""
+    if not runs_member(handle):
+        return True
+    # The local status needs no request to the leader, but may be stale.
+    return not _lists(handle.status(), settings.name) and not _lists(_current(handle, _LATER_LOOK), settings.name)
+
+
+def rejoin(settings: Settings) -> coord.Client:
+    """Try once to start the member, and return its handle. Raises CoordError or OSError if it cannot start."""
+    if (handle := _as_member(settings, _LATER_LOOK)) is None:
+        raise coord.Unavailable(f"Member {settings.name!r} runs on another machine")
+    return handle
+
+
+def _as_member_or_client(settings: Settings, look: float) -> coord.Client:
+    try:
+        return _as_member(settings, look) or connect(settings, _ATTEMPT)
+    except (coord.CoordError, OSError) as error:
+        if not _is_disk_full(error):
+            raise
+        _log.error("The member cannot start: %s. Patroni continues as a client until the disk has room.", error)
+    # Without a majority of other members, `enter` must try the disk again.
+    if _look(settings, _LATER_LOOK) is None:
+        raise coord.Unavailable("The disk is full, and the other members are not a majority. Free some space.")
+    return connect(settings, _LATER_LOOK)
+
+
+def _is_disk_full(error: BaseException | None) -> bool:
+    if error is None:
+        return False
+    return getattr(error, "errno", None) in (errno.ENOSPC, errno.EDQUOT) or _is_disk_full(error.__cause__)
+
+
+def _lists(group: coord.Status, name: str) -> bool:
+    return any(member.name == name for member in group.members)
+
+
+def _as_member(settings: Settings, look: float) -> coord.Client | None:
+    """Start the member and return its handle. Returns None if a member of this name runs elsewhere."""
     assert settings.data_dir is not None, "bind needs it"
     directory = Path(settings.data_dir).resolve()
     arguments = settings.for_member()
@@ -58,13 +104,14 @@ def _as_member(settings: Settings, look: float) -> coord.Client:
         elif _runs_elsewhere(settings, listed, look):
             # As a client Patroni gets to its own check of the name, which ends a duplicate.
             _log.error("member %r runs at %s already; this Patroni runs no member", listed.name, listed.address)
-            return connect(settings, _ATTEMPT)
+            return None
     handle = coord.open(**arguments, process=settings.name, timeout=_ATTEMPT)
     try:
         group = _current(handle, _ATTEMPT)
-        if all(member.name != settings.name for member in group.members):
+        if not _lists(group, settings.name):
             raise coord.Unavailable(f"the group answers, but has no member {settings.name!r}")
-        (directory / _GROUP_ID).write_text(group.cluster_id)
+        if not _belongs_to(directory, group.cluster_id):  # rewriting the file on a full disk would empty it
+            (directory / _GROUP_ID).write_text(group.cluster_id)
     except BaseException:
         handle.stop()
         raise
@@ -98,10 +145,14 @@ def answers(settings: Settings, member: coord.Member, timeout: float) -> bool:
         return False
 
 
+def _belongs_to(directory: Path, group_id: str) -> bool:
+    mark = directory / _GROUP_ID
+    return mark.exists() and mark.read_text() == group_id
+
+
 def _set_aside(settings: Settings, directory: Path, group_id: str) -> None:
     """Make room for a new member, if `directory` is that of one which this very group has dismissed."""
-    mark = directory / _GROUP_ID
-    if mark.exists() and mark.read_text() == group_id:
+    if _belongs_to(directory, group_id):
         keys = [Path(file).resolve() for file in (settings.key, settings.allowed) if file]
         for needed in chain(keys, (file.parent for file in directory.rglob("PG_VERSION"))):
             if needed.is_relative_to(directory):

@@ -29,6 +29,8 @@ _log = logging.getLogger(__name__)
 _SHORTEST = 0.25
 #: Seconds between two looks at the watch and the group.
 _LOOK_EVERY = 2.0
+#: Seconds between two attempts to start a missing member.
+_REJOIN_EVERY = 10.0
 
 
 class StoreError(DCSError):
@@ -77,19 +79,46 @@ class Store(dcs.AbstractDCS):
         with _fatal():
             chosen = settings.read(config)
             self.handle = joining.connect(chosen, self._retry_timeout) if self._ctl else joining.enter(chosen)
-        self._map = self.handle.config
         atexit.register(self.close)
-        steward = Steward(self.handle, chosen) if chosen.bind and not self._ctl else None
+        steward = Steward(chosen) if chosen.bind and not self._ctl else None
         threading.Thread(target=self._look_after, args=(steward,), name="patroni-coord", daemon=True).start()
         with _fatal():
             if not self._ctl and (directory := postgres_directory()):
                 StartOrder(self.handle, chosen, self.client_path(""), directory).wait()
+        if steward is not None:
+            threading.Thread(target=self._keep_member, args=(chosen,), name="patroni-coord-rejoin", daemon=True).start()
+
+    @property
+    def _map(self) -> coord.ConfigMap:
+        return self.handle.config
 
     def close(self) -> None:
         """Stop the member; the keys stay. Patroni has no such call, so the interpreter's exit makes it."""
         atexit.unregister(self.close)
         self._closed.set()
         self.handle.stop()
+
+    def _keep_member(self, chosen: settings.Settings) -> None:
+        """Replace the handle by one with a member, after a start with a full disk or after a dismissal."""
+        # Remembered: after a failed attempt, the group may list a member that nothing runs.
+        missing, logged = False, ""
+        while not self._closed.wait(_REJOIN_EVERY):
+            try:
+                if missing := missing or joining.lacks_member(chosen, self.handle):
+                    self._replace_handle(joining.rejoin(chosen))
+                    missing, logged = False, ""
+            except (coord.CoordError, OSError) as error:
+                if missing and str(error) != logged:
+                    logged = str(error)
+                    _log.warning("The member cannot rejoin yet: %s. Retrying every %g s.", error, _REJOIN_EVERY)
+
+    def _replace_handle(self, handle: coord.Client) -> None:
+        previous, self.handle = self.handle, handle
+        _log.warning("This Patroni runs its member again.")
+        # Calls in flight must finish: an error from one of them would demote a primary.
+        if self._closed.wait(self._retry_timeout):
+            handle.stop()  # `close` may have stopped only its predecessor
+        previous.stop()
 
     # -- times
 
@@ -282,7 +311,7 @@ class Store(dcs.AbstractDCS):
                 if not self._watching.is_set():
                     self._begin_watch()
                 if steward is not None:
-                    steward.look()
+                    steward.check(self.handle)
             except coord.CoordError as error:
                 _log.debug("will look at the group again: %s", error)
             self._closed.wait(_LOOK_EVERY)

@@ -140,3 +140,19 @@ def test_overhead_compares_this_checkout_with_a_revision() -> None:
     before, after = (int(count) for count in re.findall(r"\| series .* \| (\d+) \|", run.stdout))
     assert 0 < before < after
     assert "CPU time of a scrape, 2 workers" in run.stdout
+
+
+@pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
+def test_etcd_scale_counts_requests_and_serves_every_waiter() -> None:
+    brief = ["--parts", "many", "queue", "--processes", "2", "--many", "4", "--seconds", "0.1", "--session-ttl", "120"]
+    run = subprocess.run(
+        [sys.executable, "-m", "benchmarks.etcd_scale", *brief],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=2 * PATIENCE,
+    )
+    assert run.returncode == 0, run.stdout + run.stderr
+    assert re.search(r"\| 4, idle \| .* \| 0 \|\n", run.stdout)
+    requests = re.search(r"\| 4, each served once \| 4 in \d+ s \| yes \| ([\d.]+) \|", run.stdout)
+    assert requests and float(requests[1]) >= 2, run.stdout

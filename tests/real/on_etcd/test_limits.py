@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import threading
+from contextlib import closing
 from dataclasses import replace
+from http.client import HTTPConnection
 
 import pytest
 
@@ -66,6 +68,40 @@ def test_a_full_etcd_refuses_writes_and_lets_locks_go():
         assert len(client.config) == len(written)
         hold.release()
         assert not client.lock("lock").locked()
+
+
+def set_space_alarm(etcd, action):
+    """Through etcd's gateway, but not through `Gateway`: etcd 3.4 answers without the header that it requires."""
+    request = {"action": action, "alarm": "NOSPACE", "memberID": etcd.servers[0].status()["header"]["member_id"]}
+    with closing(HTTPConnection("127.0.0.1", etcd.servers[0].port, timeout=PATIENCE)) as connection:
+        connection.request("POST", "/v3/maintenance/alarm", json.dumps(request))
+        assert connection.getresponse().status == 200
+
+
+def test_clients_survive_the_space_alarm_and_continue_after_it(etcd, caplog):
+    client, other = etcd.connect(), etcd.connect()
+    client.config.put("k", 1, ttl=1000)
+    kept, leader, successor = take(client, "kept"), client.election("job"), other.election("job")
+    leader.volunteer()
+    until(lambda: leader.is_leader)
+    successor.volunteer()
+    until(lambda: client._caller.view.lock("election:job").queue)
+    set_space_alarm(etcd, "ACTIVATE")
+    for call in (lambda: client.config.put("k", 2), lambda: client.config.delete("k"), lambda: take(client)):
+        with pytest.raises(coord.QuotaExceeded, match="disarm"):
+            call()
+    with pytest.raises(coord.QuotaExceeded, match="disarm"):
+        etcd.connect()
+    client.config.renew("k", 1000)
+    watch = other.config.watch("k", timeout=PATIENCE)
+    assert next(watch).value == 1
+    leader.resign()
+    until(lambda: "space exceeded" in caplog.text)
+    assert not successor.is_leader
+    set_space_alarm(etcd, "DEACTIVATE")
+    client.config["k"] = 3
+    assert next(watch).value == 3
+    until(lambda: successor.is_leader and kept.held())
 
 
 def test_a_watch_cannot_begin_in_what_is_compacted(etcd):

@@ -111,7 +111,7 @@ class EtcdEngine(Turn):
         self._writes_on_lease = False
         self.outbox: _WriteQueue = _WriteQueue()
         self._standing: dict[int, Standing] = {}
-        self._waiters = Waiters(self.follow, self._complain)
+        self._waiters = Waiters(partial(self.follow, eager=True), self._complain)
         self._serves = False
         #: No hold's ttl is over before this.
         self._first_end = math.inf
@@ -201,8 +201,8 @@ class EtcdEngine(Turn):
         else:
             self.feeds.start(feed)
 
-    def follow(self, span: Json, changed: Changed, ended: Callable[[CoordError], None]) -> Feed:
-        feed = Feed(self.feeds.context, span, changed, ended)
+    def follow(self, span: Json, changed: Changed, ended: Callable[[CoordError], None], *, eager: bool = False) -> Feed:
+        feed = Feed(self.feeds.context, span, changed, ended, eager=eager)
         self.start_feed(feed)
         return feed
 

@@ -58,13 +58,17 @@ class Feed:
         first: int | None = None,
         jumps: bool = True,
         initial: bool = True,
+        eager: bool = False,
     ) -> None:
         """first: start with the changes of this revision, not with the existing keys. jumps: if etcd has compacted
         undelivered changes, deliver their net effect instead of ending with Compacted. initial: False if the first call
-        of `changed` does not need the existing keys."""
+        of `changed` does not need the existing keys. eager: send the first watch request before the listing. A watch
+        that starts at a past revision gets its first events up to 100 ms late, from etcd's periodic catch-up."""
         self._gateway, self._loop, self._poller, self._lane = context
         self._span, self._changed, self._ended = span, changed, ended
         self._first, self._jumps, self._initial = first, jumps and first is None, initial
+        #: Applies to the first connection only.
+        self._eager = eager
         #: All changes up to this revision were delivered; -1 before the start.
         self._revision = -1
         #: The revision of each key, if the feed jumps.
@@ -113,14 +117,25 @@ class Feed:
     # -- on a worker
 
     def _open(self) -> Stream | None:
+        if self._eager and not self.closed:
+            stream = self._watch(0)
+            try:
+                self._begin()
+            except BaseException:
+                stream.close()
+                raise
+            self._prepare = None
+            return stream
         if self._prepare is not None and not self.closed:
             self._prepare()
             self._prepare = None
         if self.closed:
             return None
         # One revision early: a compaction at exactly the first one drops its deletes, and etcd would not report that.
-        start = str(max(1, self._revision))
-        request = {**self._span, "start_revision": start, "fragment": True, "progress_notify": True}
+        return self._watch(max(1, self._revision))
+
+    def _watch(self, start: int) -> Stream:
+        request = {**self._span, "start_revision": str(start), "fragment": True, "progress_notify": True}
         return self._gateway.watch({"create_request": request})
 
     def _begin(self) -> None:
@@ -228,6 +243,10 @@ class Feed:
             # A periodic progress notification, which every etcd sends after the events that it covers. The response to
             # a progress request can overtake them in older versions (etcd issue 15220), so this never sends one.
             self._revision = max(self._revision, kv.revision_of(answer))
+        elif self._eager and kv.revision_of(answer) > self._revision:
+            # The listing overtook the watch request, so this watch would miss the changes in between.
+            self._disconnect()
+            self.start()
 
     def _cancelled(self, compacted: int) -> None:
         if compacted and not self._jumps:
@@ -255,5 +274,6 @@ class Feed:
     def _disconnect(self) -> None:
         stream, self._stream = self._stream, None
         if stream is not None:
+            self._eager = False
             self._poller.forget(stream.descriptor)
             stream.close()

@@ -8,6 +8,7 @@ import pytest
 
 import coord
 from coord.etcd import kv
+from coord.etcd.feed import Feed
 from coord.etcd.layout import Layout, to_json
 from coord.etcd.lock_state import WAITING, Claim
 from handles.holds import take
@@ -171,3 +172,25 @@ def test_a_blocking_request_that_loses_races_joins_the_queue(queue, monkeypatch)
 
     monkeypatch.setattr(gateway, "send", racing)
     assert take(client, shared=True).held()
+
+
+def test_a_change_between_the_listing_and_a_late_watch_wakes_the_waiter(queue, monkeypatch):
+    """A waiter sends its watch request before it lists the key, but etcd may handle them in the other order."""
+    client, ahead = queue.connect("waiter"), queue.add_paused()
+    gateway, start = client._backend._gateway, kv.one(ahead[0])["key"]
+    watch, send, listing = gateway.watch, gateway.send, []
+
+    def late_watch(request):
+        if request["create_request"]["key"] == start and not listing:
+            listing.append(send("kv/range", kv.one(ahead[0]), soon()))
+            queue.delete(ahead)
+        return watch(request)
+
+    def early_listing(path, request, *arguments, **more):
+        return listing[0] if listing and request.get("key") == start else send(path, request, *arguments, **more)
+
+    monkeypatch.setattr(gateway, "watch", late_watch)
+    monkeypatch.setattr(gateway, "send", early_listing)
+    # The periodic check of silent watches would hide a missed change.
+    monkeypatch.setattr(Feed, "is_silent", lambda feed, since: False)
+    assert take(client).held()

@@ -27,8 +27,12 @@ def test_leases_are_found_if_keys_only_reads_omit_them(etcd):
     assert len(etcd.ask("lease/leases")["leases"]) == 2  # only the sessions' leases are left
 
 
-def test_a_transaction_deletes_more_than_one_response_can_carry(alone):
-    keys = [f"large/{number}" for number in range(80)]
+def test_a_transaction_deletes_more_than_one_response_can_carry(alone, monkeypatch):
+    def limited(line):
+        return read(line if len(line) < 100_000 else b'{"message": "grpc: received message larger than max"}')
+
+    keys, read = ["a", "b", "c"], alone._backend._gateway._read
+    monkeypatch.setattr(alone._backend._gateway, "_read", limited)
     for key in keys:
         alone.config[key] = "x" * 60_000
     with alone.config.transaction() as transaction:

@@ -13,6 +13,7 @@ import coord
 from coord.etcd import kv
 from coord.etcd.address import parse
 from coord.etcd.gateway import Gateway
+from coord.system.clock import clock
 from handles.holds import take
 from node.group import PATIENCE, until
 from on_etcd.servers import Etcd, Server, program, soon
@@ -160,6 +161,12 @@ def test_threads_share_one_slow_login_and_the_lease_is_renewed_meanwhile(guarded
     def count(text):
         return sum(text in request for request in requests)
 
+    def renews():
+        # etcd 3.5.30 requires a token here. The call then waits for the login, which must not time out meanwhile.
+        with suppress(coord.Unavailable, coord.OutcomeUnknown):
+            client._backend._gateway.send("lease/keepalive", {"ID": "1"}, clock() + 1)
+        return count(b'{"ID": "1"}')
+
     relay, requests, proceed = guarded.relay(), [], threading.Event()
     client = guarded.connect(login(relay.address, "app:secret"))
     watches = [client.config.watch(timeout=PATIENCE) for _ in range(3)]
@@ -172,9 +179,7 @@ def test_threads_share_one_slow_login_and_the_lease_is_renewed_meanwhile(guarded
     for _ in range(3):
         with pytest.raises(coord.Unavailable):
             client.config.get("k", timeout=0.05)
-    with suppress(coord.Unavailable):  # recent versions of etcd require a token here
-        client._backend._gateway.send("lease/keepalive", {"ID": "1"}, soon())
-    assert count(b'{"ID": "1"}') == 1
+    until(renews, "a renewal during the login")
     proceed.set()
     client.config["k"] = 1
     assert [next(watch).value for watch in watches] == [1, 1, 1]
@@ -241,6 +246,7 @@ def test_the_grpc_proxy_is_reported_or_skipped(etcd):
     proxy, port = Server("proxy", etcd.folder, False), etcd.servers[0].port
     flags = f"--endpoints=127.0.0.1:{port}", f"--listen-addr=127.0.0.1:{proxy.port}", f"--data-dir={proxy.data}"
     proxy.command = [program("etcd", "etcd-server"), "grpc-proxy", "start", *flags]
+    proxy.command.append(f"--advertise-client-url=127.0.0.1:{proxy.port}")  # from 3.5 on, it connects to itself there
     etcd.callback(proxy.kill)
     proxy.start()
     for address in (proxy.address, login(proxy.address, "app:secret")):

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks.overhead import export, print_row
-from benchmarks.processes import ANSWER_SECONDS, ROOT, JsonProcess, Ports, Process, temporary_directory, usage_of
+from benchmarks.processes import ANSWER_SECONDS, ROOT, JsonProcess, Ports, Process, temporary_directory
 
 PARTS = ("idle", "many", "hand-over", "queue")
 USAGES = {"idle": "idle", "watch": "one watch", "callback": "one watch with a callback", "hold": "one hold"}
@@ -90,8 +90,8 @@ class Fleet(NamedTuple):
     workers: list[JsonProcess]
 
     def totals(self) -> Totals:
-        client_cpu = sum(usage_of(worker.pid)[0] for worker in self.workers)
-        return Totals(time.monotonic(), self.server.requests(), client_cpu, usage_of(self.server.process.pid)[0])
+        client_cpu = sum(worker.processor() or 0.0 for worker in self.workers)
+        return Totals(time.monotonic(), self.server.requests(), client_cpu, self.server.process.processor() or 0.0)
 
     def fill_queue(self, waiters: int, repeat: bool, deadline: float) -> int:
         """Queue one waiter after another, so that their order is known. Returns how many were queued in time."""

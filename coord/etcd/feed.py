@@ -268,6 +268,9 @@ class Feed:
     def _reconnect(self) -> None:
         self._disconnect()
         if not self.closed:
+            if self._failures and self._prepare is None:
+                # Only a request makes the gateway leave a failed server, and an idle client sends few.
+                self._prepare = partial(self._probe, 0)
             self._failures += 1
             self._loop.later(backoff(self._failures, *_RETRY_SECONDS), self.start)
 

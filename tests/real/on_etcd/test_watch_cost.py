@@ -119,6 +119,21 @@ def test_a_watch_request_without_a_response_is_repeated(shared_etcd, group, monk
     assert next(watch).value == 1
 
 
+def test_a_watch_leaves_a_failed_server_without_waiting_for_a_renewal(shared_etcd, connect, group, monkeypatch):
+    relays = {relay.port: relay for relay in (shared_etcd.relay(), shared_etcd.relay())}
+    address = "etcd://" + ",".join(f"127.0.0.1:{port}" for port in relays)
+    client = shared_etcd.connect(address, group=group)
+    engine = client._caller.loop.engine
+    until(lambda: engine._pace.idle)
+    monkeypatch.setattr(engine, "_take_pulse", lambda: None)
+    watch = client.config.watch(conflate=False, timeout=PATIENCE)
+    failed = relays[client._backend._gateway._server[1]]
+    failed.judge = lambda sent, upward: failed.reset()
+    failed.reset()
+    connect("writer").config["k"] = 1
+    assert next(watch).value == 1
+
+
 def test_reconnects_back_off(shared_etcd, group, monkeypatch):
     failures = SimpleQueue()
     monkeypatch.setattr(feed, "backoff", lambda count, *limits: failures.put(count) or 0.01)

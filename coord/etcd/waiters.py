@@ -36,6 +36,10 @@ class _Watch:
             for pair in self.expected[request]
         )
 
+    def is_behind(self, request: int) -> bool:
+        """Return whether the watch has started, but has not reported a key that the writer read."""
+        return any(0 < self.revision < pair.revision for pair in self.expected[request])
+
 
 class Waiters:
     """Requests that depend on the same prefix share one watch."""
@@ -69,10 +73,12 @@ class Waiters:
             self.remove(request)
 
     def retry(self) -> None:
-        """Restart the watches that have ended, and make requests due again if serving them failed."""
+        """Restart the watches that have ended, and make requests due if serving them failed or a watch is behind."""
         for watch in self._watches.values():
             if watch.feed.closed:
                 self._start(watch)
+            # The check for dead connections compares keys, so it misses one that was created and deleted.
+            self.due.update(dict.fromkeys(filter(watch.is_behind, watch.expected)))
         for request in self._prefixes:
             self._check(request)
 

@@ -236,3 +236,17 @@ def test_a_watch_closes_with_its_last_request(waiters, feeds):
     assert [feed.closed for feed in feeds] == [True, False]
     waiters.clear()
     assert feeds[1].closed
+
+
+def test_a_watch_that_stays_behind_the_read_makes_the_request_due(waiters, feeds):
+    """If the key is created and deleted while a connection is silently dead, the feed finds no difference."""
+    feeds[0].changed([], 4)
+    waiters.retry()
+    assert list(waiters.due) == [1]
+
+
+def test_a_watch_that_is_starting_or_up_to_date_makes_no_request_due(waiters, feeds):
+    waiters.retry()
+    feeds[0].changed([KEY], 5)
+    waiters.retry()
+    assert not waiters.due

@@ -13,12 +13,12 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from coord.errors import AuthenticationError, CoordError
+from coord.errors import AuthenticationError, CoordError, Unavailable
 from coord.etcd.address import Address
 from coord.etcd.retry import backoff
 from coord.system.clock import clock
 from coord.system.logs import Log
-from coord.system.threads import Event, awaited, fresh, start_thread
+from coord.system.threads import Event, awaited, fresh, is_awaited, start_thread
 
 _log = Log("coord.net")
 
@@ -88,18 +88,35 @@ class Login:
         with self._lock:
             if self.token is not None:
                 return None
-            if self._attempt is None or self._attempt.done.is_set():
-                attempt = _Attempt()
-                thread = threading.Thread(target=self._run, args=(attempt,), name="coord-etcd-login", daemon=True)
-                start_thread(thread, clock())
-                self._attempt = attempt
-            return self._attempt
+            if self._attempt is not None and not self._attempt.done.is_set():
+                return self._attempt
+            attempt = _Attempt()
+            has_thread = self._start_thread(attempt)
+            self._attempt = attempt
+        if not has_thread:
+            self._run(attempt)
+        return attempt
+
+    def _start_thread(self, attempt: _Attempt) -> bool:
+        """Return False if the system has no thread and the caller is a worker, which then logs in itself so that holds
+        survive. A user's thread gets Unavailable instead, because a login may outlast its timeout."""
+
+        def run() -> None:
+            with awaited():
+                self._run(attempt)
+
+        try:
+            start_thread(threading.Thread(target=run, name="coord-etcd-login", daemon=True), clock())
+        except Unavailable:
+            if not is_awaited():
+                raise
+            return False
+        return True
 
     def _run(self, attempt: _Attempt) -> None:
         token = None
         try:
-            with awaited():
-                token = self._log_in()
+            token = self._log_in()
         except LoginPending as error:
             self.problem = str(error)
         except CoordError as error:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import math
 import os
+import threading
 
 import pytest
 
-from coord.errors import AuthenticationError
+from coord.errors import AuthenticationError, Unavailable
 from coord.etcd import login as login_module
 from coord.etcd.address import parse
 from coord.etcd.login import RESEND_SECONDS, ROTATION_SECONDS, Login, LoginPending
+from coord.system.threads import awaited, is_awaited
 
 
 class Harness:
@@ -108,3 +110,14 @@ def test_a_password_from_a_pipe_is_read_once():
     with open(source, "rb"):
         address = parse(f"etcd://app@127.0.0.1?password_file=/dev/fd/{source}")
         assert address.password == "secret"
+
+
+def test_a_worker_logs_in_itself_if_no_thread_can_be_started(harness, monkeypatch):
+    def refuse(thread):
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(threading.Thread, "start", refuse)
+    with pytest.raises(Unavailable, match="no thread"):
+        harness.log_in_again()  # a user's call must return within its timeout
+    with awaited():
+        assert harness.log_in_again() == "token-1" and is_awaited()

@@ -152,7 +152,7 @@ def test_a_gateway_that_cannot_reach_its_own_server_is_no_wrong_password(etcd, m
     assert etcd.ask("kv/range", **kv.one(b"k")) and not failures
 
 
-def test_threads_share_one_slow_login_and_the_lease_is_renewed_meanwhile(guarded):
+def test_threads_share_one_slow_login_and_the_lease_is_renewed_meanwhile(guarded, monkeypatch):
     def hold_back_logins(sent, upward):
         if upward and sent.endswith(b"}"):
             requests.append(sent)
@@ -167,13 +167,15 @@ def test_threads_share_one_slow_login_and_the_lease_is_renewed_meanwhile(guarded
             client._backend._gateway.send("lease/keepalive", {"ID": "1"}, clock() + 1)
         return count(b'{"ID": "1"}')
 
+    monkeypatch.setattr("coord.etcd.gateway._LOGIN_SECONDS", 2 * PATIENCE)
     relay, requests, proceed = guarded.relay(), [], threading.Event()
     client = guarded.connect(login(relay.address, "app:secret"))
     watches = [client.config.watch(timeout=PATIENCE) for _ in range(3)]
     hold = take(client)
-    relay.judge = hold_back_logins
     guarded.callback(proceed.set)
+    relay.cut()  # a renewal must not start a login that the reset below would break
     as_root(guarded, "auth/user/changepw", name="app", password="secret")  # invalidates the user's tokens
+    relay.judge = hold_back_logins
     relay.reset()
     until(lambda: count(b"/auth/authenticate"), "a login")
     for _ in range(3):

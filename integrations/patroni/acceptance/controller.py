@@ -36,8 +36,8 @@ def install(store_controller, patroni_controller):
             command = [sys.executable, *node.split(), "--data-dir", self._work_directory]
             witness = psutil.Popen(command, stdout=self._log, stderr=subprocess.STDOUT)
             self.client = coord.connect(WITNESS, group="patroni", timeout=60)
-            # Otherwise each new cluster waits 10 s for this member to report its data.
-            self.client.config.put("/witness/startup/witness", "empty", timeout=60)
+            # Otherwise the first cluster waits 10 s for this member to report its data.
+            self.client.config.put(self.path("startup/witness"), "empty", timeout=60)
             return witness
 
         def query(self, key, scope="batman", group=None):

@@ -4,12 +4,10 @@ import math
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from itertools import permutations
-from unittest.mock import Mock
 
 import pytest
 from patroni.exceptions import PatroniFatalException
 
-import coord
 from patroni_coord import start_order
 from patroni_coord.settings import read
 
@@ -80,13 +78,15 @@ def test_nobody_waits_or_reports_in_a_cluster_that_has_had_a_leader(store, node)
     assert not store.handle.config.keys(store.client_path("startup/"), linearizable=True)
 
 
-def test_a_member_of_another_cluster_is_not_awaited(running, node):
-    other = running.client("c", scope="other")
-    first, second = node("a", "empty"), node("b", "empty")
-    assert first.obstacle() and "member c has not reported" in second.obstacle()
-    assert other.touch_member({})
-    assert second.obstacle() is None
-    other.delete_cluster()
+@pytest.mark.parametrize("leftover", ["startup", "members"])
+def test_a_member_that_was_in_another_cluster_is_awaited(store, node, leftover):
+    key = f"/service/trial/{leftover}/c"
+    store.handle.config.put(key, "empty")
+    try:
+        node("a", "empty").obstacle()
+        assert "member c " in (node("b", "empty").obstacle() or "b continues")
+    finally:
+        store.handle.config.delete(key)
 
 
 def test_a_reachable_member_without_a_report_counts_as_a_witness(node, monkeypatch, until):
@@ -111,11 +111,6 @@ def test_a_member_that_stopped_before_its_report_is_awaited(running, store, node
         assert waiting.obstacle() is None
     finally:
         cluster.remove("d", timeout=60)
-
-
-def test_a_client_that_may_not_read_other_clusters_can_start(node, monkeypatch):
-    monkeypatch.setattr(coord.ConfigMap, "keys", Mock(side_effect=coord.AuthenticationError("not allowed")))
-    assert [node(name, "empty").obstacle() is None for name in "abc"] == [False, False, True]
 
 
 def test_patroni_gets_its_store_only_after_the_primary_leads(running, store, tmp_path, caplog, until, request):

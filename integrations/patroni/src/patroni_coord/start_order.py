@@ -97,8 +97,8 @@ class StartOrder:
 
     def _unknown_member(self, reported: set[str]) -> str | None:
         """Return a description of a member that may still report a database, or None."""
-        known = reported | self._of_other_clusters()
-        unknown = [member for member in self._handle.status().members if member.name not in known]
+        # Its keys in another cluster prove nothing: they remain when a node moves to a new scope.
+        unknown = [member for member in self._handle.status().members if member.name not in reported]
         now = time.monotonic()  # before the probes, during which a report may arrive unnoticed
         for member in unknown:
             if not joining.answers(self._settings, member, _PROBE_TIMEOUT):
@@ -111,14 +111,6 @@ class StartOrder:
                     f"member {member.name} has not reported its data. It counts as a witness in {_WITNESS_AFTER:g} s."
                 )
         return None
-
-    def _of_other_clusters(self) -> set[str]:
-        try:
-            keys = self._handle.config.keys("/")
-        except coord.AuthenticationError:  # a client's key may be limited to its own cluster
-            return set()
-        paths = (key.split("/") for key in keys if not key.startswith(self._prefix))
-        return {path[-1] for path in paths if path[-2] in ("members", "startup")}
 
     def _remedy(self, name: str) -> str:
         return f"Check that it runs. To continue without its data: coord put {self._reports}{name} empty -d DIR"

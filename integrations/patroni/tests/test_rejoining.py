@@ -3,12 +3,14 @@
 import errno
 import os
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 from patroni.exceptions import PatroniFatalException
 
 import coord
 from patroni_coord import joining, store
+from patroni_coord.settings import read
 
 
 @pytest.fixture
@@ -84,3 +86,22 @@ def test_a_member_dismissed_while_it_runs_rejoins_even_if_the_first_attempt_fail
         return a.set_config_value("{}") and c.event.wait(1)
 
     until(watch_wakes_patroni)
+
+
+def test_a_dismissed_member_that_is_the_only_seed_keeps_its_data(monkeypatch, group, tmp_path):
+    """With an empty directory it would found a second group, now or at its next start."""
+    (mark := tmp_path / "a" / "patroni-group").parent.mkdir()
+    mark.write_text("id")
+    own = {"bind": group.seeds[0], "data_dir": str(mark.parent), "mode": "thread"}
+    monkeypatch.setattr(joining, "_look", lambda *_: SimpleNamespace(members=[], cluster_id="id"))
+    with pytest.raises(coord.ConfigurationError, match=r"Add other members to coord\.seeds"):
+        joining.rejoin(read({"name": "a", "seeds": group.seeds[:1], **own})).stop()
+    assert mark.exists()
+
+
+def test_a_rejoining_member_never_founds_a_group(monkeypatch, group, tmp_path):
+    own = {"bind": group.seeds[0], "data_dir": str(tmp_path / "a"), "mode": "thread"}
+    monkeypatch.setattr(joining, "_look", lambda *_: None)
+    monkeypatch.setattr(joining, "_ATTEMPT", 6)  # a founding takes 3 s
+    with pytest.raises(coord.Unavailable):
+        joining.rejoin(read({"name": "a", "seeds": group.seeds[:1], **own})).stop()

@@ -64,7 +64,7 @@ def lacks_member(settings: Settings, handle: coord.Client) -> bool:
 
 def rejoin(settings: Settings) -> coord.Client:
     """Try once to start the member, and return its handle. Raises CoordError or OSError if it cannot start."""
-    if (handle := _as_member(settings, _LATER_LOOK)) is None:
+    if (handle := _as_member(settings, _LATER_LOOK, join=True)) is None:
         raise coord.Unavailable(f"Member {settings.name!r} runs on another machine")
     return handle
 
@@ -92,8 +92,11 @@ def _lists(group: coord.Status, name: str) -> bool:
     return any(member.name == name for member in group.members)
 
 
-def _as_member(settings: Settings, look: float) -> coord.Client | None:
-    """Start the member and return its handle. Returns None if a member of this name runs elsewhere."""
+def _as_member(settings: Settings, look: float, *, join: bool = False) -> coord.Client | None:
+    """Start the member and return its handle. Returns None if a member of this name runs elsewhere.
+
+    With `join`, the member never founds a group.
+    """
     assert settings.data_dir is not None, "bind needs it"
     directory = Path(settings.data_dir).resolve()
     arguments = settings.for_member()
@@ -105,7 +108,7 @@ def _as_member(settings: Settings, look: float) -> coord.Client | None:
             # As a client Patroni gets to its own check of the name, which ends a duplicate.
             _log.error("member %r runs at %s already; this Patroni runs no member", listed.name, listed.address)
             return None
-    handle = coord.open(**arguments, process=settings.name, timeout=_ATTEMPT)
+    handle = coord.open(**arguments, join=join, process=settings.name, timeout=_ATTEMPT)
     try:
         group = _current(handle, _ATTEMPT)
         if not _lists(group, settings.name):
@@ -153,6 +156,11 @@ def _belongs_to(directory: Path, group_id: str) -> bool:
 def _set_aside(settings: Settings, directory: Path, group_id: str) -> None:
     """Make room for a new member, if `directory` is that of one which this very group has dismissed."""
     if _belongs_to(directory, group_id):
+        if settings.seeds == [settings.advertise or settings.bind]:
+            raise coord.ConfigurationError(
+                "This member was dismissed, and is its own only seed, so it would found a second group. "
+                "Add other members to coord.seeds, and restart Patroni."
+            )
         keys = [Path(file).resolve() for file in (settings.key, settings.allowed) if file]
         for needed in chain(keys, (file.parent for file in directory.rglob("PG_VERSION"))):
             if needed.is_relative_to(directory):

@@ -78,7 +78,7 @@ def test_a_member_dismissed_while_it_runs_rejoins_even_if_the_first_attempt_fail
     monkeypatch.setattr(joining, "rejoin", fail_once)
     c.set_retry_timeout(0)
     dismissed = c.handle
-    a.handle.cluster.remove("c")
+    a.handle.cluster.remove("c", timeout=60)
     until(lambda: c.handle is not dismissed and incarnation(a, "c") not in (0, before))
 
     def watch_wakes_patroni():

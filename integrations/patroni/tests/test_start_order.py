@@ -32,7 +32,9 @@ def store(running, request):
 
 
 @pytest.fixture
-def node(running, store, tmp_path):
+def node(running, store, tmp_path, monkeypatch):
+    monkeypatch.setattr(start_order, "_PROBE_TIMEOUT", 60)  # a slow member must not count as unreachable
+
     def start(name, contents):
         settings = read({"name": name, "seeds": running.seeds})
         return start_order.StartOrder(store.handle, settings, store.client_path(""), fill(tmp_path / name, contents))

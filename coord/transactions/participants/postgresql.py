@@ -84,7 +84,8 @@ class PostgresTransaction(ABC):
 
     def tpc_commit(self, xid: Xid | None = None) -> None:
         PostgresTransaction.tpc_prepare(self)
-        self._end(f"SELECT {fail_if(self._checks())}", "COMMIT")
+        # The group has no record of a one-phase commit, so the database's identity does not matter.
+        self._end(f"SELECT {fail_if({_ENDED: self._ended})}", "COMMIT")
 
     def tpc_rollback(self, xid: Xid | None = None) -> None:
         unchecked, self._unchecked = self._unchecked, False
@@ -110,9 +111,14 @@ class PostgresTransaction(ABC):
                 return False
             raise
 
+    @property
+    def _ended(self) -> str:
+        """An SQL condition that holds if the open transaction is not the one that `tpc_begin` started."""
+        return f"{_BRANCH} IS DISTINCT FROM {literal(gid_of(self._xid))}"
+
     def _checks(self) -> dict[str, str]:
         """Return the conditions under which the open transaction must not commit, by their messages."""
-        return {_ENDED: f"{_BRANCH} IS DISTINCT FROM {literal(gid_of(self._xid))}", _MOVED: self._elsewhere}
+        return {_ENDED: self._ended, _MOVED: self._elsewhere}
 
     def _end(self, *statements: str) -> None:
         self._unchecked = False

@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Any
 from coord.api import blocks
 from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import FOR_EVER, check_ttl
-from coord.engine.engine import Submission
 from coord.engine.lease import TTL, HoldLease
 from coord.engine.lock_requests import OVER, Request, refusal
 from coord.errors import (
@@ -215,7 +214,7 @@ class Hold:
             stood = self.held()
             if not self._has_now(RELEASED):
                 raise NotHeld(f"{self._kind} {self.name!r} cannot be released: {self._what_became_of_it()}")
-            self._loop.post(Submission(release, waiter.done))
+            self._loop.post(partial(release, waiter.done))
             waiter.wait(self._caller.default_timeout)
         except NotHeld:
             raise

@@ -11,7 +11,6 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, TypeVar
 
 from coord.api.caller import Caller
-from coord.engine.engine import Submission
 from coord.engine.view import (
     Answered,
     Following,
@@ -260,7 +259,7 @@ class LocalView:
             return answer
 
         try:
-            loop.post(Submission(self._replica.registers.add, call))
+            loop.post(partial(self._replica.registers.add, call))
             return later(deadline) or ((UNSENT, 0, b"", 0) if call.claim() else waiter.answer), later
         except BaseException:
             call.claim()

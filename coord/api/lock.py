@@ -26,7 +26,6 @@ from coord.api.checks import FOR_EVER, check_name, check_number, check_ttl, pati
 from coord.api.hold import GIVEN_UP, check_granted, end_of, give_up, is_released, lease_of, leave, request_of
 from coord.api.hold import Hold as Hold
 from coord.api.steps import Step, W, run
-from coord.engine.engine import Submission
 from coord.engine.lock_requests import GRANTED, REFUSED
 from coord.engine.view import HoldName, LockFacts
 from coord.errors import (
@@ -391,7 +390,7 @@ class Acquisition:
             lock._occupy(hold, self._user, self._in_block)
             if not self._waits and lock._caller.view.lacks_majority():
                 raise lock._caller.view.no_answer(True, 0.0)
-            loop.post(Submission(loop.engine.requests.ask, request))
+            loop.post(partial(loop.engine.requests.ask, request))
             lost = False
             if not (yield Step(told, deadline - loop.clock())) and request.give_up():
                 if (refusal := loop.engine.own.refusal) is not None:

@@ -6,7 +6,6 @@ What must not live here: how it runs (`coord.engine.loop`).
 from __future__ import annotations
 
 from collections.abc import Sequence, Sized
-from functools import partial
 from typing import Protocol
 
 from coord.engine.context import Context
@@ -18,18 +17,11 @@ from coord.errors import CoordError
 from coord.transports.base import Arrival, PeerEvent
 
 
-class Submission(partial[None]):
-    """A call for the loop's thread that does no more than submit commands and answer callers. Unlike other calls it
-    does not set `Engine.asked`, so the next turn may go the short way."""
-
-
 class Engine(Context, Protocol):
     """What a `Loop` drives, turn by turn, and what handles ask of it."""
 
     #: Why it stopped for good.
     failure: CoordError | None
-    #: Something was asked of it since the last turn, by other ways than the arguments of `turn`.
-    asked: bool
 
     @property
     def requests(self) -> Requests: ...

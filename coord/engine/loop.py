@@ -24,7 +24,7 @@ from functools import partial
 from typing import Any
 
 from coord.engine.conditions import RESPONSE_SECONDS, Call, Conditions
-from coord.engine.engine import Engine, Submission
+from coord.engine.engine import Engine
 from coord.engine.proposals import Maker, Proposal
 from coord.engine.reads import Read
 from coord.engine.shared_thread import Guest, Turns, share
@@ -513,15 +513,12 @@ class Loop:
             if self._proposals:
                 engine.enqueue(_drain(self._proposals))
             for _ in range(count):
-                call = self._calls.popleft()
-                if type(call) is not Submission:
-                    engine.asked = True
-                call()
+                self._calls.popleft()()
                 if engine.failure is not None:
                     return None
         timers = self._timers
         while timers and timers[0][0] <= (now := clock()):
-            engine.asked, engine.now = True, now
+            engine.now = now
             heapq.heappop(timers)[2]()
         frames = transport.receive(_FRAMES_PER_TURN)
         proposals = _drain(self._proposals) if self._proposals else ()

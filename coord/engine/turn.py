@@ -37,8 +37,6 @@ class Turn(ABC):
     now: float
     #: Why this member or client stopped for good, or None.
     failure: CoordError | None
-    #: Something was asked of it since the last turn, by other ways than the arguments of `turn`.
-    asked = True
     #: (done, reply): `done(reply)` is called at the end of the turn, after the turn's messages were sent.
     _answers: list[tuple[Callable[[Any], None], Any]]
     #: A command was submitted while callers were answered, so this turn has more to send.

@@ -41,7 +41,6 @@ _KIND_BYTE = bytes([_KIND])
 
 class Member(MemberContext, Protocol):
     failure: CoordError | None
-    asked: bool
     storage: Storage
     snapshots: Snapshots
     send_frame: Callable[[str, bytes], bool]
@@ -143,33 +142,33 @@ class Registers:
             return due
         if member.machine.roster.epoch > paxos.post.roster.epoch:
             paxos.adopt(member.machine.roster)
-        if member.now >= self._look_at:
-            self._look(paxos)
+        # Both may submit commands, which only the next loop iteration sends.
+        submitted = member.now >= self._look_at and self._look(paxos)
         if member.now >= self._expiry.due:
-            member.asked |= self._expiry.run()
+            submitted |= self._expiry.run()
         own = paxos.flush()
         if paxos.acceptor.changed_ttls:
             self._expiry.schedule_changes()
-        if self._storage.failure is not None or member.asked:
-            member.asked = True
+        if self._storage.failure is not None or submitted:
             return member.now
         return min(own, due, self._expiry.due)
 
-    def _look(self, paxos: Paxos) -> None:
-        """About once a heartbeat, in a turn that happens anyway."""
+    def _look(self, paxos: Paxos) -> bool:
+        """Do the periodic work, about once a heartbeat. Returns whether it submitted a command."""
         member = self._member
         self._look_at = member.now + member.options.heartbeat / 2
         if (known := (member.identity, member.core.membership)) != self._known:
             self._known, self._ways, self._heard_as = known, {}, {}
         if not paxos.post.me and member.core.leader not in (None, member.core.name):
             paxos.tell_roster(member.core.leader or "")
-        member.asked |= self.changes.advance(paxos)
+        submitted = self.changes.advance(paxos)
         # Shortening the log takes a snapshot of the config map as well, so its size counts too.
         snapshot_bytes = paxos.acceptor.bytes + member.machine.store.state_bytes
         if member.now >= self._save_at and self._storage.acceptor_backlog > snapshot_bytes:
             paxos.flush()
             self._save_at = math.inf
             self._background(partial(self._save, paxos.post.written, paxos.cut()))
+        return submitted
 
     def _save(self, number: int, pieces: Iterator[bytes]) -> Callable[[], None]:
         """On a thread of its own."""

@@ -28,6 +28,7 @@ from coord.errors import CoordError, IdentityError, StorageError
 from coord.machine.state_machine import Machine
 from coord.member import joining
 from coord.member.absence import Absence
+from coord.member.applying import Applying
 from coord.member.clients.service import Service
 from coord.member.divergence import Comparison
 from coord.member.freshness import Freshness
@@ -42,7 +43,6 @@ from coord.member.refusals import Refusals
 from coord.member.registers import Registers
 from coord.member.schedules import ScheduleIndex
 from coord.member.seeking import Seeds, Seeking
-from coord.member.short_turn import ShortTurn
 from coord.member.snapshots import Background, Snapshots
 from coord.options import Options
 from coord.raft import sender_check
@@ -95,7 +95,9 @@ _LAST = {Send}
 _NO_ROOM = "there is no room for the log on the disk, or no descriptor for it; until there is, nothing is acknowledged"
 
 
-class Replica(ShortTurn):
+class Replica(Applying):
+    outbox: Outbox
+
     def __init__(
         self,
         identity: Identity,
@@ -174,7 +176,7 @@ class Replica(ShortTurn):
         self._epoch = epoch
         self.leader_tasks: LeaderTasks | None = None
         #: When the next turn is due.
-        self._due = self._core_due = self._rest_due = now
+        self._due = self._core_due = now
         self._submitted = False
         self._answers = []
         self.connect()
@@ -201,12 +203,7 @@ class Replica(ShortTurn):
         if registers.paxos is not None:
             frames = registers.take(registers.paxos, frames)
         answered_round = self.core.answered_round
-        if (now < self._due or self._is_only_heartbeat_due(now)) and not events and not reads:
-            taken, until = self.short_turn(now, frames)
-            if until is not None:
-                return until if registers.paxos is None else registers.finish(registers.paxos, until)
-            frames = frames[taken:]
-        self.asked = self._awaits_disk = self._steady = False
+        self._awaits_disk = False
         self._look_at_disk()
         due = now >= self._due
         if now > self._due + LATE_HEARTBEATS * self.options.heartbeat:
@@ -359,8 +356,8 @@ class Replica(ShortTurn):
             deadline = min(deadline, self.outbox.deadline(), self.reads.due(), self.freshness.deadline())
         if self.leader_tasks is not None:
             deadline = min(deadline, self.leader_tasks.deadline())
-        self._rest_due = min(deadline, self.joining.deadline(), self.own.deadline(), self.service.due())
-        return min(self._rest_due, self._core_due, self.peer_news.look())
+        deadline = min(deadline, self.joining.deadline(), self.own.deadline(), self.service.due())
+        return min(deadline, self._core_due, self.peer_news.look())
 
     def _receive(self, route: bytes, frame: bytes) -> None:
         self.counters.frames_received += 1

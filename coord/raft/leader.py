@@ -6,7 +6,6 @@ snapshots (`coord.raft.snapshot_transfer`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from coord.raft import leadership_transfer, membership_changes, snapshot_transfer
@@ -31,8 +30,6 @@ from coord.raft.read_index import PendingReads, Reader, Rounds
 from coord.raft.roles import LEADER
 from coord.raft.state import State
 
-#: As `State.propose`.
-Appender = Callable[[float, Sequence[bytes]], int]
 #: Streams of proposals remembered for each member.
 _STREAMS_KEPT = 4
 
@@ -203,9 +200,8 @@ def on_read_request(core: State, sender: str, message: ReadRequest) -> None:
         core.send(sender, ReadResponse(core.term, message.number, 0))
 
 
-def on_propose(core: State, sender: str, message: Propose, propose: Appender | None = None) -> None:
-    """Take a member's entries in order and without a gap, whatever was lost or repeated on the way. `propose` does what
-    `core.propose` would."""
+def on_propose(core: State, sender: str, message: Propose) -> None:
+    """Take a member's entries in order and without a gap, whatever was lost or repeated on the way."""
     if core.role != LEADER or message.term != core.term:
         core.send(sender, ProposeResponse(core.term, message.stream, 0, False))
         return
@@ -216,7 +212,7 @@ def on_propose(core: State, sender: str, message: Propose, propose: Appender | N
         fresh = message.entries[expected - message.number :]
         # No correct member sends an entry too large for a batch. Once appended, it could never be sent to any follower.
         fitting = [entry for entry in fresh if len(entry) <= core.settings.max_batch_bytes]
-        if not fitting or (propose or core.propose)(core.now, fitting):
+        if not fitting or core.propose(core.now, fitting):
             expected += len(fresh)
             core.notices.asked_for(core.log.last_index)
     streams[message.stream] = expected

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from collections import deque
 
-from coord.raft.settings import Settings
-
 #: The leader sends one append at a time, to find the place up to which the logs agree.
 PROBE = "probe"
 #: The logs agree: appends are sent ahead of their answers, within the window.
@@ -89,15 +87,6 @@ class Progress:
         if self.state == PROBE:
             return not self.paused
         return self.state == REPLICATE and len(self.inflight) < max_messages and self.inflight_bytes < max_bytes
-
-    def has_all_before(self, index: int, settings: Settings) -> bool:
-        """Whether the follower was sent everything before `index`, and may be sent more now."""
-        return (
-            self.next == index
-            and self.state == REPLICATE
-            and len(self.inflight) < settings.max_inflight_messages
-            and self.inflight_bytes < settings.max_inflight_bytes
-        )
 
     def sent(self, last_index: int, size: int, newest_round: int) -> None:
         """An append up to `last_index` was sent."""

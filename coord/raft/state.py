@@ -307,24 +307,6 @@ class State:
             return True
         return bool(self._in_flight) and any(persist.hard_state is not None for persist, _, _, _ in self._in_flight)
 
-    def write(self) -> Persist | None:
-        """The Persist of what was appended, if that is all there is to write; it counts as under way."""
-        if not self._appended:
-            return None
-        self._seq += 1
-        persist = Persist(self._seq, None, None, None, self._appended, self.commit, self._riding)
-        self._in_flight.append((persist, self.now - self.overslept, self.log.epoch, self.log.last_index))
-        self._appended, self._riding = [], []
-        return persist
-
-    def written(self, persist: Persist) -> bool:
-        """`persist`, from `write`, is on disk. False: so are others, which `persisted` must see to."""
-        if len(self._in_flight) > 1:
-            return False
-        self._in_flight.clear()
-        self.log.persisted = self.log.last_index
-        return True
-
     def _persist(self) -> None:
         changed = HardState(self.term, self.vote) if self._unsaved else None
         if changed is None and self._reset is None and self._truncate is None and not self._appended:

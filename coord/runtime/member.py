@@ -336,12 +336,8 @@ class MemberBackend:
         def session() -> int:
             return replica.lease.session if replica.session_open else 0
 
-        def bury(process: Any) -> None:
-            replica.asked = True
-            owners.bury(process)
-
         owners = replica.service.dead_owners
-        deaths = Deaths(loop.transport.watch, loop.transport.forget, bury)
+        deaths = Deaths(loop.transport.watch, loop.transport.forget, owners.bury)
         loop.at_end.append(deaths.close)
         path = os.path.abspath(directory.path) if directory is not None else None
         owners.watch(deaths, loop.background, path, session)

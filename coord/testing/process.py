@@ -8,19 +8,15 @@ What must not live here: what other members and the network do (`coord.testing.s
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
-from coord.engine.engine import Submission
 from coord.engine.proposals import Maker, Proposal
 from coord.engine.reads import Read
 from coord.errors import ClosedError, CoordError
 from coord.member.replica import Replica
-from coord.member.short_turn import Take
 from coord.options import Options
 from coord.raft.batch import Batch
-from coord.raft.core import Core
 from coord.raft.messages import (
     AnyMessage,
     Command,
@@ -33,14 +29,10 @@ from coord.testing.hardware import Hardware, Start
 from coord.testing.network import Network
 from coord.testing.timeline import Timeline
 from coord.transports.base import Arrival, PeerEvent
-from coord.wire.frame import BadFrame, Identity, fingerprint, read_header
-from coord.wire.peer_codec import decode
-from coord.wire.ways import Way
+from coord.wire.frame import Identity, fingerprint
 
 #: While the process stops, its next turn comes within this time.
 _LEAVING_SECONDS = 0.05
-#: One in so many members never takes the short way of a turn (`coord.member.short_turn`).
-_LONG_WAY = 4
 
 
 class Crash(BaseException):
@@ -118,47 +110,6 @@ class WatchedReplica(Replica):
     def settle(self, sequence: int, reply: Any) -> None:
         self.process.watcher.settling(self.process, sequence, reply)
         super().settle(sequence, reply)
-
-    # The short way.
-
-    def short_turn(self, now: float, frames: Sequence[Arrival]) -> tuple[int, float | None]:
-        # Both ways lead to the same, so some members take the short one where they can, and others never.
-        return (0, None) if self.identity.incarnation % _LONG_WAY == 0 else super().short_turn(now, frames)
-
-    def take_append(self, frame: bytes, name: str, way: Way) -> bool:
-        return self._watched(super().take_append, frame, name, way)
-
-    def take_response(self, frame: bytes, name: str, way: Way) -> bool:
-        return self._watched(super().take_response, frame, name, way)
-
-    def take_heartbeat(self, frame: bytes, name: str, way: Way) -> bool:
-        return self._watched(super().take_heartbeat, frame, name, way)
-
-    def take_heartbeat_response(self, frame: bytes, name: str, way: Way) -> bool:
-        return self._watched(super().take_heartbeat_response, frame, name, way)
-
-    def take(self, handle: Callable[[Core, str, Any], None], frame: bytes, name: str, way: Way) -> bool:
-        return self._watched(partial(super().take, handle), frame, name, way)
-
-    def _watched(self, take: Take, frame: bytes, name: str, way: Way) -> bool:
-        process, watcher = self.process, self.process.watcher
-        try:
-            process.hears, message = decode(frame, self.identity)
-        except BadFrame:
-            assert not take(frame, name, way), f"a damaged frame is believed: {frame!r}"
-            return False
-        watcher.before_step(process, name, message)
-        if not take(frame, name, way):
-            return False
-        watcher.after_step(process, name, message)
-        return True
-
-    def say(self, to: str, frame: bytes) -> None:
-        self.process.check_alive()
-        meant = read_header(frame, self.identity.speaks).recipient_incarnation
-        message = decode(frame, self.identity._replace(name=to, incarnation=meant)).message
-        self.process.watcher.sending(self.process, to, message)
-        super().say(to, frame)
 
 
 class Surroundings(Protocol):
@@ -357,7 +308,6 @@ class Process:
     def turn(self) -> None:
         """As `Loop._turn`. Raises Crash when the fuse has burned down."""
         if self.calls:
-            self.replica.asked |= any(type(call) is not Submission for call in self.calls)
             self.replica.enqueue(self.proposals)
             self.proposals = []
         calls, self.calls = self.calls, deque()

@@ -224,7 +224,6 @@ class VirtualLoop(Loop):
         if not self.world.wait(lambda: process.dead or process.paused_until <= simulation.timeline.now, timeout):
             raise Unavailable(f"member {self.name!r} did not answer within {timeout:g} s: it is paused")
         self.check()
-        self.engine.asked = True
         result = function()
         self._want_turn()
         return result

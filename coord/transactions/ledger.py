@@ -13,7 +13,6 @@ from functools import partial
 from typing import Any
 
 from coord.api.caller import Caller
-from coord.engine.engine import Submission
 from coord.engine.loop import Loop
 from coord.engine.proposals import Maker
 from coord.errors import CoordError, Unavailable
@@ -83,7 +82,7 @@ class Ledger:
             self.count(outcome)
         self._over.append((id, finished, known))
         if at_once:
-            self.loop.post(Submission(self._flush))
+            self.loop.post(self._flush)
         elif not self._planned:
             self._planned = True
             self.loop.later(_GATHER_SECONDS, self._flush)

@@ -7,7 +7,6 @@ from coord.machine.overwrites import Overwrites
 from coord.testing import Group
 
 HEARTBEAT = Options().heartbeat
-#: Some simulated members never take the short way.
 SEEDS = range(4)
 
 

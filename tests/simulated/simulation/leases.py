@@ -12,7 +12,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from coord.engine.engine import Submission
 from coord.engine.lease import EXPIRED, JEOPARDY, LAPSED, SUSPENDED, VALID, Lease
 from coord.engine.lock_requests import GRANTED, Request
 from coord.machine import replies
@@ -74,7 +73,7 @@ class Asked:
     # -- what a user does, in any thread
 
     def ask(self) -> None:
-        self._post(Submission(self.process.replica.requests.ask, self.request))
+        self._post(partial(self.process.replica.requests.ask, self.request))
 
     def give_up(self) -> bool:
         """The caller's time is up. False: it was told meanwhile."""
@@ -105,7 +104,7 @@ class Asked:
             self._leaves = True
             self.process.replica.requests.release(self.request, answered, successor)
 
-        self._post(Submission(release))
+        self._post(release)
 
     def downgrade(self, done: Callable[[Any], None] = lambda reply: None) -> None:
         self._post(lambda: self.process.replica.requests.downgrade(self.request, done))

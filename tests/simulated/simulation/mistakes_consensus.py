@@ -7,7 +7,6 @@
 from __future__ import annotations
 
 from coord.member.replica import Replica
-from coord.member.short_turn import ShortTurn
 from coord.raft import election, follower, leader, leadership_transfer, quorum, snapshot_transfer
 from coord.raft.core import Core
 from coord.raft.progress import Progress
@@ -368,6 +367,12 @@ THE_LOG = [
 
 READS_AND_LEASES = [
     mutant(
+        "lease reads continue while a commit is not applied",
+        "coord's own",
+        (Replica, "_work", "-math.inf if Apply in kinds else ", ""),
+        world=leases,
+    ),
+    mutant(
         "reads before the first commit of the term",
         "trap 30, etcd #7331",
         (leader, "add_read", "parked=not core.leads_surely", "parked=False"),
@@ -481,29 +486,4 @@ PROPOSALS = [
     ),
 ]
 
-#: Where the short way of a turn and the general one meet.
-SHORT_TURNS = [
-    mutant(
-        "the short way: a follower answers before its disk has the entries",
-        "trap 2",
-        (
-            ShortTurn,
-            "_write_down",
-            "or not core.written(persist):\n        return",
-            "or not core.written(persist):\n        pass",
-        ),
-    ),
-    mutant(
-        "the short way: reads by the lease go on while a commit is not applied",
-        "coord's own",
-        (ShortTurn, "take_response", "self.reads_until = -math.inf", "pass"),
-        world=leases,
-    ),
-    mutant(
-        "the short way: a group that was steady once is steady for ever",
-        "coord's own",
-        (Replica, "turn", "self._awaits_disk = self._steady = False", "self._awaits_disk = False"),
-    ),
-]
-
-CONSENSUS = [*TERMS_AND_VOTES, *THE_LOG, *READS_AND_LEASES, *MEMBERSHIP, *PROPOSALS, *SHORT_TURNS]
+CONSENSUS = [*TERMS_AND_VOTES, *THE_LOG, *READS_AND_LEASES, *MEMBERSHIP, *PROPOSALS]

@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 from itertools import count
 
-from coord.engine.engine import Submission
 from coord.machine.roster import Roster, is_majority
 from coord.machine.values import pack
 from coord.paxos.operations import ANY, COLLECT, GET, INCREMENT, OK, SET, Call
@@ -50,7 +49,7 @@ class RegisterClients:
         process, noted = self._rng.choice(self._world.alive()), Noted(key, kind, value, number, next(self._ticks))
         self.history.setdefault(key, []).append(noted)
         call = Call(kind, key, partial(self._answered, noted), value, number, process.local() + 1.0)
-        process.calls.append(Submission(process.replica.registers.add, call))
+        process.calls.append(partial(process.replica.registers.add, call))
         process.wake()
         return noted
 

@@ -35,12 +35,14 @@ CRC = struct.Struct("<I")
 CRC_START = len(MAGIC) + 1
 CRC_END = CRC_START + CRC.size
 _LENGTH = struct.Struct("<I")
+#: The start of a frame: magic and version, length, and the lengths of both names.
+_START = struct.Struct("<4s4xIxBB")
 #: What follows the length: the part of the header that all messages of one kind, way and term have in common.
 _COMMON = struct.Struct("<BBBBIQQQQQ")
 #: Offsets in a frame.
 KIND_AT = CRC_END + _LENGTH.size
 HEADER_BYTES = KIND_AT + _COMMON.size
-_SENDER_LENGTH_AT, _RECIPIENT_LENGTH_AT, _RECIPIENT_AT = KIND_AT + 1, KIND_AT + 2, KIND_AT + 32
+_SENDER_LENGTH_AT, _RECIPIENT_AT = KIND_AT + 1, KIND_AT + 32
 #: Headers remembered, since the same few come again and again: a group of twenty members has some two hundred.
 HEADERS_KEPT = 1024
 #: Longer frames are refused.
@@ -176,19 +178,21 @@ def common_header(kind: int, sender: Identity, recipient: str, recipient_incarna
 
 def read_header(frame: bytes, speaks: int) -> Header:
     """Read the header. BadFrame unless `frame` is whole and of a version up to `speaks`. The caller checks the crc."""
-    if not HEADER_BYTES <= len(frame) <= FRAME_BYTES_MAX:
-        raise BadFrame("length", f"{len(frame)} bytes")
-    version = frame[len(MAGIC)]
-    if not OLDEST <= version <= speaks or frame[:CRC_START] != PREAMBLES[version]:
-        _refuse_preamble(frame, speaks)
-    (length,) = _LENGTH.unpack_from(frame, CRC_END)
-    if length != len(frame):
-        raise BadFrame("length", f"{len(frame)} bytes that say they are {length}")
-    return _read_common(version, frame[KIND_AT : HEADER_BYTES + frame[_SENDER_LENGTH_AT] + frame[_RECIPIENT_LENGTH_AT]])
+    size = len(frame)
+    if not HEADER_BYTES <= size <= FRAME_BYTES_MAX:
+        raise BadFrame("length", f"{size} bytes")
+    preamble, length, sender_length, recipient_length = _START.unpack_from(frame)
+    header = _read_common(preamble, frame[KIND_AT : HEADER_BYTES + sender_length + recipient_length], speaks)
+    if length != size:
+        raise BadFrame("length", f"{size} bytes that say they are {length}")
+    return header
 
 
 @lru_cache(HEADERS_KEPT)
-def _read_common(version: int, common: bytes) -> Header:
+def _read_common(preamble: bytes, common: bytes, speaks: int) -> Header:
+    version = preamble[len(MAGIC)]
+    if not OLDEST <= version <= speaks or preamble != PREAMBLES[version]:
+        _refuse_preamble(preamble, speaks)
     (
         kind,
         sender_length,

@@ -63,18 +63,17 @@ from coord.wire.frame import (
     CRC_START,
     HEADER_BYTES,
     HEADERS_KEPT,
-    MAGIC,
     NUMBER_LIMIT,
     PREAMBLE_CRCS,
-    PREAMBLES,
     BadFrame,
     Header,
     Identity,
+    common_header,
     read_header,
     same_cluster,
-    write_header,
 )
 from coord.wire.version import OLDEST
+from coord.wire.ways import Way
 
 #: What a frame adds, at most, to the batches, entries or snapshot bytes it carries.
 FRAME_OVERHEAD_BYTES = HEADER_BYTES + 2 * NAME_BYTES_MAX + 64
@@ -242,7 +241,7 @@ def _read_membership(encoded: bytes) -> Membership:
 # Kinds. A message's fields are, in order: term (in the header), the fixed ones, and the tail if there is one.
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, eq=False)
 class _Kind:
     number: int
     build: Callable[..., AnyMessage]
@@ -335,18 +334,20 @@ def encode(
     caller raise struct.error (a field out of range) or ValueError (a message or a version that may not be used yet).
     """
     kind = _KIND_OF[type(message)]
+    way, tail = _way(kind, sender, recipient, recipient_incarnation, message.term, version), kind.tail
+    if tail is None:
+        return way.write(kind.fixed.pack(*kind.values(message)[1:]))
+    _, *fixed, last = kind.values(message)
+    if tail.own_crc:
+        return way.write(kind.fixed.pack(*fixed), b"".join(tail.write(last)))
+    return way.write(b"".join((kind.fixed.pack(*fixed), *tail.write(last))))
+
+
+@lru_cache(HEADERS_KEPT)
+def _way(kind: _Kind, sender: Identity, recipient: str, recipient_incarnation: int, term: int, version: int) -> Way:
     if not kind.since <= version <= sender.speaks:
-        raise ValueError(f"{type(message).__name__}, since {kind.since}, in version {version} from {sender!r}")
-    term, *values = kind.values(message)
-    tail = kind.tail.write(values.pop()) if kind.tail else []
-    fixed = kind.fixed.pack(*values)
-    length = len(fixed) + sum(map(len, tail))
-    summed = write_header(kind.number, sender, recipient, recipient_incarnation, term, length) + fixed
-    crc = zlib.crc32(summed, PREAMBLE_CRCS[version])
-    if kind.tail and not kind.tail.own_crc:
-        tail = [b"".join(tail)]
-        crc = zlib.crc32(tail[0], crc)
-    return b"".join((PREAMBLES[version], CRC.pack(crc), summed, *tail))
+        raise ValueError(f"{kind.build.__name__}, since {kind.since}, in version {version} from {sender!r}")
+    return Way(version, common_header(kind.number, sender, recipient, recipient_incarnation, term))
 
 
 def decode(frame: bytes, receiver: Identity) -> Envelope:
@@ -356,12 +357,13 @@ def decode(frame: bytes, receiver: Identity) -> Envelope:
     nothing with `frame`.
     """
     header = read_header(frame, receiver.speaks)
-    kind = _KINDS.get(header.kind)
-    _check_crc(frame, kind, header.body)
-    if kind is None or kind.since > header.version:
-        raise BadFrame("kind", f"no message {header.kind} in version {header.version}")
+    version, number, sender, _, _, term, body = header
+    kind = _KINDS.get(number)
+    _check_crc(frame, kind, version, body)
+    if kind is None or kind.since > version:
+        raise BadFrame("kind", f"no message {number} in version {version}")
     _check_header(header, receiver)
-    return Envelope(header.sender, _read_message(frame, kind, header.body, header.term))
+    return Envelope(sender, _read_message(frame, kind, body, term))
 
 
 @lru_cache(HEADERS_KEPT)
@@ -372,8 +374,7 @@ def _check_header(header: Header, receiver: Identity) -> None:
         raise BadFrame("field", f"term {term}, version {version} from one who speaks up to {sender.speaks}")
 
 
-def _check_crc(frame: bytes, kind: _Kind | None, body: int) -> None:
-    (crc,) = CRC.unpack_from(frame, CRC_START)
+def _check_crc(frame: bytes, kind: _Kind | None, version: int, body: int) -> None:
     end = len(frame)
     if kind is not None:
         fixed_end = body + kind.fixed.size
@@ -381,7 +382,7 @@ def _check_crc(frame: bytes, kind: _Kind | None, body: int) -> None:
             raise BadFrame("length", f"{end} bytes for message {kind.number}")
         if kind.tail is not None and kind.tail.own_crc:
             end = fixed_end
-    if zlib.crc32(memoryview(frame)[CRC_END:end], PREAMBLE_CRCS[frame[len(MAGIC)]]) != crc:
+    if zlib.crc32(memoryview(frame)[CRC_END:end], PREAMBLE_CRCS[version]) != CRC.unpack_from(frame, CRC_START)[0]:
         raise BadFrame("checksum", "does not match")
 
 

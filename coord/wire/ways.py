@@ -1,7 +1,6 @@
 """Frames between two members that send each other the same kind of message over and over: all but a few bytes is ready.
 
-`coord.wire.peer_codec` defines the frames, and judges who may send them. A frame that is written here is the one it
-writes; and one is read here only if it begins with the very bytes that it writes for that sender.
+`coord.wire.peer_codec` defines the frames, and checks who may send them. It writes every frame with a `Way`.
 What must not live here: kinds of messages, or what they mean.
 """
 

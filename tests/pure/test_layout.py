@@ -46,7 +46,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "coord.paxos": ("coord.paxos", "coord.machine"),
     "coord.wire.version": ("coord.errors",),
     "coord.wire.frame": ("coord.wire.version",),
-    "coord.wire.peer_codec": ("coord.raft", "coord.wire.frame", "coord.wire.version"),
+    "coord.wire.peer_codec": ("coord.raft", "coord.wire.frame", "coord.wire.ways", "coord.wire.version"),
     "coord.engine.counters": ("coord.wire.frame", "coord.raft.roles"),
     "coord.storage": (
         *("coord.storage", "coord.raft", "coord.errors"),

@@ -37,7 +37,7 @@ class Reads:
     """Each read is in one of three places: gathered, asked about, or known to need an index not yet applied."""
 
     def __init__(self) -> None:
-        self._gathered: list[Read] = []
+        self.gathered: list[Read] = []
         self._asked: dict[int, list[Read]] = {}
         #: (log index, reads). Indexes never fall, because a later question gets no lower index.
         self.ready: deque[tuple[int, list[Read]]] = deque()
@@ -46,25 +46,25 @@ class Reads:
 
     def __len__(self) -> int:
         """How many callers wait."""
-        waiting = [self._gathered, *self._asked.values(), *(reads for _, reads in self.ready)]
+        waiting = [self.gathered, *self._asked.values(), *(reads for _, reads in self.ready)]
         return sum(type(read) is not Confirmation for reads in waiting for read in reads)
 
     def add(self, reads: Sequence[Read]) -> None:
-        self._gathered += reads
+        self.gathered += reads
 
     def ask(self, now: float) -> int | None:
         """Begin a question to the core for all gathered reads, and return its number. None: there are no reads, or the
         last question was refused too recently."""
-        if not self._gathered or now < self._not_before:
+        if not self.gathered or now < self._not_before:
             return None
         self._number += 1
-        self._asked[self._number] = [read for read in self._gathered if not read.abandoned]
-        self._gathered = []
+        self._asked[self._number] = [read for read in self.gathered if not read.abandoned]
+        self.gathered = []
         return self._number
 
     def due(self) -> float:
         """When there is something to ask; infinite when there is not."""
-        return self._not_before if self._gathered else float("inf")
+        return self._not_before if self.gathered else float("inf")
 
     def answered(self, numbers: Sequence[int], index: int) -> None:
         """The core has answered these questions: their reads need a state that includes log index `index`."""
@@ -80,7 +80,7 @@ class Reads:
                 if isinstance(read, Confirmation):
                     confirmations.append(read)
                 else:
-                    self._gathered.append(read)
+                    self.gathered.append(read)
         self._not_before = again_at
         return confirmations
 
@@ -93,12 +93,12 @@ class Reads:
 
     def prune(self) -> None:
         """Forget the reads whose callers gave up. Needed while there is no leader to ask."""
-        self._gathered = [read for read in self._gathered if not read.abandoned]
+        self.gathered = [read for read in self.gathered if not read.abandoned]
 
     def drop(self) -> list[Read]:
         """Remove and return all reads."""
-        taken = [*self._gathered, *(read for asked in self._asked.values() for read in asked)]
+        taken = [*self.gathered, *(read for asked in self._asked.values() for read in asked)]
         taken += [read for _, ready in self.ready for read in ready]
-        self._gathered, self._asked = [], {}
+        self.gathered, self._asked = [], {}
         self.ready.clear()
         return taken

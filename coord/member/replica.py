@@ -60,7 +60,6 @@ from coord.raft.messages import (
     Keepalive,
     KeepaliveResponse,
     MembershipChange,
-    Message,
     PaxosMessages,
     Persist,
     ProposalsTaken,
@@ -193,37 +192,42 @@ class Replica(Applying):
         reads: Sequence[Read] = (),
     ) -> float:
         """Do all that follows from what arrived by `now`. Returns when the next turn is due at the latest."""
+        core, own, registers = self.core, self.own, self.registers
         # Also if nothing arrived for the core: cluster time, and what is due by it, depend on its clock.
         self.now = self.core.now = now
         self.counters.turns += 1
         # Before the lease may be given up, which cancels requests: first in, first out.
         if proposals:
             self.enqueue(proposals)
-        registers = self.registers
         if registers.paxos is not None:
             frames = registers.take(registers.paxos, frames)
-        answered_round = self.core.answered_round
         self._awaits_disk = False
         self._look_at_disk()
         due = now >= self._due
-        if now > self._due + LATE_HEARTBEATS * self.options.heartbeat:
-            self.own.lease.late = True
         if due:
-            self.own.give_up_if_lapsed()
-            self.own.tell()  # before a waiting answer can renew the lease: watchers must hear that it was over
+            if now > self._due + LATE_HEARTBEATS * self.options.heartbeat:
+                self.own.lease.late = True
+            own.give_up_if_lapsed()
+            own.tell()  # before a waiting answer can renew the lease: watchers must hear that it was over
+        answered_round = core.answered_round
         for route, frame in frames:
             if not self.service.receive(route, frame):
                 self._receive(route, frame)
-        self.service.catch_up()
-        self.peer_news.take(events)
-        self.reads.add(reads)
-        self._run_timers(now, due, now >= self.core.heartbeat_due or answered_round != self.core.answered_round)
+        if events:
+            self.peer_news.take(events)
+        if reads:
+            self.reads.add(reads)
+        heartbeat = now >= core.heartbeat_due or answered_round != core.answered_round
+        if due or heartbeat:
+            self._run_timers(now, due, heartbeat)
         self._work()
-        self.freshness.note_quorum()
-        self.own.tell()
-        self._answer_and_send(self._work)
+        if self.leader_tasks is not None:
+            self.freshness.note_quorum()
+        own.tell()
+        if self._answers:
+            self._answer_and_send(self._work)
         self._due = max(now, self._deadline())
-        self._awaits_disk = self.core.awaits_disk()
+        self._awaits_disk = core.awaits_disk()
         if self._awaits_disk and self.storage.durable() != self._durable:
             self._due = now  # the disk finished while `_awaits_disk` was False, so no turn was called
         return self._due if registers.paxos is None else registers.finish(registers.paxos, self._due)
@@ -288,6 +292,7 @@ class Replica(Applying):
             self.own.renew_now()
             due = True
         if due:  # each of these says in `_deadline` when it has something to do again
+            self.service.catch_up()
             if now >= self._core_due:
                 self.core.tick(now)
             if self.leader_tasks is not None:
@@ -310,7 +315,8 @@ class Replica(Applying):
             self._flush()
             batch = self.core.take()
             kinds = set(map(type, batch))
-            self.reads_until = -math.inf if Apply in kinds else self.core.lease_until()
+            if self.options.lease_reads:
+                self.reads_until = -math.inf if Apply in kinds else self.core.lease_until()
             for command in batch:
                 self._perform(command)
             if Persist in kinds:
@@ -335,29 +341,41 @@ class Replica(Applying):
             return
         if self._outbox_term != core.term:
             self.restart_outbox()
-        self.service.renewals.flush()
-        if self.outbox and core.role == LEADER:
-            if core.accepting:
-                self.outbox.local(lambda entries: core.propose(self.now, entries))
-        elif self.outbox and (found := self.outbox.remote(self.now)) is not None:
-            self.send(core.leader, Propose(core.term, *found))
-        if (number := self.reads.ask(self.now)) is not None:
+        if self.service.renewals.waiting:
+            self.service.renewals.flush()
+        if self.outbox:
+            if core.role != LEADER:
+                if (found := self.outbox.remote(self.now)) is not None:
+                    self.send(core.leader, Propose(core.term, *found))
+            elif core.accepting:
+                self.outbox.local(partial(core.propose, self.now))
+        if self.reads.gathered and (number := self.reads.ask(self.now)) is not None:
             core.read(self.now, number)
 
     def _deadline(self) -> float:
-        self._core_due = self.core.deadline()
-        deadline = min(self.snapshots.due(), self.seeking.deadline())
-        if len(self.numbering) or len(self.membership_requests) or self.service.is_busy():
-            deadline = min(deadline, self._housekeeping_due)
-        elif self.core.role == LEADER or self.service.clients:
-            deadline = min(deadline, self._housekeeping_due + self.options.keepalive)
-        if self.core.leader is not None:
+        core, service = self.core, self.service
+        self._core_due = core.deadline()
+        deadline = min(
+            self._core_due,
+            self.peer_news.look(),
+            self.own.deadline(),
+            self.snapshots.due(),
+            self.seeking.deadline(),
+            service.due(),
+            self.freshness.deadline() if self.leader_tasks is None else self.leader_tasks.deadline(),
+        )
+        if core.leader is None:
+            deadline = min(deadline, self.joining.deadline())
+        else:
             # Without a leader nothing can be sent again: a retry that is overdue would make every turn due at once.
-            deadline = min(deadline, self.outbox.deadline(), self.reads.due(), self.freshness.deadline())
-        if self.leader_tasks is not None:
-            deadline = min(deadline, self.leader_tasks.deadline())
-        deadline = min(deadline, self.joining.deadline(), self.own.deadline(), self.service.due())
-        return min(deadline, self._core_due, self.peer_news.look())
+            deadline = min(deadline, self.outbox.deadline(), self.reads.due())
+        if deadline <= self._housekeeping_due:
+            return deadline
+        if len(self.numbering) or len(self.membership_requests) or service.is_busy():
+            return self._housekeeping_due
+        if core.role == LEADER or service.clients:
+            return min(deadline, self._housekeeping_due + self.options.keepalive)
+        return deadline
 
     def _receive(self, route: bytes, frame: bytes) -> None:
         self.counters.frames_received += 1
@@ -376,14 +394,20 @@ class Replica(Applying):
         self._step(sender, message)
 
     def _step(self, sender: Identity, message: AnyMessage) -> None:
+        membership = self.core.membership
         if type(message) is Unknown and not same_cluster(sender, self.identity):
             self.refusals.heard_elsewhere(sender, message.reason)
-        elif sender.speaks < self.core.membership.protocol:
-            reason = protocol.objection(self.core.membership.protocol, sender.speaks)
+        elif sender.speaks < membership.protocol:
+            reason = protocol.objection(membership.protocol, sender.speaks)
             self.refusals.spoke(sender)
             self.send(sender.name, Unknown(self.core.term, reason))
         elif type(message) in CORE_MESSAGES:
-            self._step_core(sender, message)  # type: ignore[arg-type]
+            if membership.has(sender.name, sender.incarnation):
+                self._heard[sender.name] = self.now
+                self.core.speaks[sender.name] = sender.speaks
+            else:
+                self.refusals.spoke(sender)
+            self.joining.step(sender, message)  # type: ignore[arg-type]
         elif isinstance(message, Keepalive):
             if message.term == self.core.term and self.leader_tasks is not None:
                 self.leader_tasks.renew(message.session, partial(self.freshness.answer_renewal, sender.name, message))
@@ -403,23 +427,17 @@ class Replica(Applying):
         else:
             self.service.step(sender, message)
 
-    def _step_core(self, sender: Identity, message: Message) -> None:
-        if self.core.membership.has(sender.name, sender.incarnation):
-            self._heard[sender.name] = self.now
-            self.core.speaks[sender.name] = sender.speaks
-        else:
-            self.refusals.spoke(sender)
-        self.joining.step(sender, message)
-
     def send(self, to: str, message: AnyMessage) -> None:
         self.counters.frames_sent += 1
         # A member that lost its disk must not take us for its leader: we ignore what it says (trap 46). So a frame
         # names the incarnation that it is for, and all that such a member hears is an `Unknown`.
-        meant = self.refusals.meant(to) if type(message) is Unknown else sender_check.incarnation_of(self.core, to)
-        version = protocol.OLDEST if type(message) is Unknown else self.core.membership.protocol
-        frame = encode(self.identity, to, message, recipient_incarnation=meant, version=version)
-        send = self.refusals.send if type(message) is Unknown else self.send_frame
-        self.counters.frames_unsent += not send(to, frame)
+        core, send = self.core, self.send_frame
+        if type(message) is Unknown:
+            meant, version, send = self.refusals.meant(to), protocol.OLDEST, self.refusals.send
+        else:
+            meant, version = sender_check.incarnation_of(core, to), core.membership.protocol
+        if not send(to, encode(self.identity, to, message, recipient_incarnation=meant, version=version)):
+            self.counters.frames_unsent += 1
 
     # ----------------------------------------------------------------------------------------------------------------
     # The core's commands.

@@ -178,7 +178,12 @@ TERMS_AND_VOTES = [
     mutant(
         "without a leader a member looks for one without pause",
         "found here",
-        (Replica, "_deadline", "if self.core.leader is not None:", "if True:"),
+        (
+            Replica,
+            "_deadline",
+            "deadline, self.joining.deadline()",
+            "deadline, self.joining.deadline(), self.outbox.deadline(), self.reads.due()",
+        ),
         story=rests_without_a_leader,
     ),
     mutant(

@@ -191,7 +191,7 @@ OUTCOMES = [
     mutant(
         "reads that nobody could confirm are forgotten",
         "trap 54, etcd #5214",
-        (Reads, "refused", "self._gathered.append(read)", "pass"),
+        (Reads, "refused", "self.gathered.append(read)", "pass"),
     ),
 ]
 
@@ -361,8 +361,6 @@ FRAMES_AND_IDENTITIES = [
     mutant(
         "checksums of frames cover their headers only",
         "Amazon S3 in 2008",
-        (peer_codec, "encode", "zlib.crc32(summed, PREAMBLE_CRCS", "zlib.crc32(summed[: -len(fixed)], PREAMBLE_CRCS"),
-        (peer_codec, "encode", "crc = zlib.crc32(tail[0], crc)", "pass"),
         (peer_codec, "_check_crc", "memoryview(frame)[CRC_END:end]", "memoryview(frame)[CRC_END:body]"),
         (Way, "write", "zlib.crc32(summed,", "zlib.crc32(summed[: -len(fixed)],"),
         (Way, "is_whole", "frame[CRC_END:end]", "frame[CRC_END : self.body]"),
@@ -391,7 +389,7 @@ FRAMES_AND_IDENTITIES = [
         "trap 46, CockroachDB #10266",
         (sender_check, "known", "core.membership.has(sender, incarnation)", "sender in core.membership.members"),
         (sender_check, "known", "if expected == incarnation:", "if True:"),
-        (Replica, "send", "else sender_check.incarnation_of(self.core, to)", "else 0"),
+        (Replica, "send", "sender_check.incarnation_of(core, to)", "0"),
         world=wiped_disks,
     ),
     mutant(

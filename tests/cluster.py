@@ -174,7 +174,7 @@ class Member:
 
     def time_out(self) -> list[Send]:
         """Let the election timeout pass."""
-        self.now = max(self.now, self.core.election_due)
+        self.now = max(self.now, self.core.election.due)
         self.core.tick(self.now)
         return self.work()
 
@@ -201,7 +201,7 @@ class Member:
         """These followers hold this leader's whole log, and answer its newest round."""
         for peer in peers:
             core = self.core
-            self.receive(peer, AppendResponse(core.term, True, core.log.last_index, core.rounds.newest))
+            self.receive(peer, AppendResponse(core.term, True, core.log.last_index, core.leading.rounds.newest))
 
     def propose(self, *payloads: str) -> int:
         """The first one's index, or 0 when refused."""
@@ -419,7 +419,7 @@ class Cluster:
     def elect(self, name: str) -> Member:
         """Have `name` campaign now, and let everybody answer."""
         member = self.members[name]
-        self.now = member.now = max(self.now, member.core.election_due)
+        self.now = member.now = max(self.now, member.core.election.due)
         for other in self.members.values():
             other.now = self.now
         member.core.tick(self.now)
@@ -447,7 +447,7 @@ def pull_all(member: Member, leader: Member) -> None:
     """Offer `leader`'s snapshot to `member`, and carry its pieces over."""
     meta = leader.core.snapshot
     assert meta is not None
-    leader.core.progress[member.name].become_snapshot(meta.index, leader.now)
+    leader.core.leading.progress[member.name].become_snapshot(meta.index, leader.now)
     sent = member.receive(leader.name, SnapshotOffer(leader.core.term, 1, meta))
     while pulls := messages(sent, SnapshotPull):
         chunks = [chunk for pull in pulls for chunk in messages(leader.receive(member.name, pull), SnapshotChunk)]

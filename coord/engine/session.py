@@ -17,10 +17,10 @@ from coord.errors import ClosedError, CoordError, OutcomeUnknown, QuotaExceeded
 from coord.machine import commands, replies, sessions
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.raft.batch import encode_entry
-from coord.raft.messages import KeepaliveResponse
 from coord.raft.roles import LEADER
 from coord.system.logs import Log
 from coord.wire.owner_names import shown
+from coord.wire.peer_messages import KeepaliveResponse
 
 if TYPE_CHECKING:
     from coord.engine.context import Context

@@ -16,10 +16,10 @@ from coord.errors import ConfigurationError
 from coord.member.joining import Joinable, Joining
 from coord.raft.membership import ADD, REPLACE, Change
 from coord.raft.membership_changes import note_address
-from coord.raft.messages import Introduction, Seek, Standing
 from coord.system.logs import Log
 from coord.transports.address import parse_peer
 from coord.wire.frame import Identity
+from coord.wire.peer_messages import Introduction, Seek, Standing
 
 _log = Log("coord.raft")
 
@@ -73,7 +73,8 @@ def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Stand
         return _change(replica, ADD, name, seek.address)
     address = replica.joining.address_of(name, record)
     patience = _SILENCE * replica.options.election_timeout[1]
-    silent = name != core.name and replica.now - core.progress[name].contact > patience
+    progress = core.progress_of(name)
+    silent = progress is not None and replica.now - progress.contact > patience
     if not record.incarnation and not record.has_vote and silent and address != seek.address:
         return _change(replica, REPLACE, name, seek.address)  # nobody has ever taken that place
     if address != seek.address:

@@ -13,8 +13,8 @@ from coord.engine.proposals import Outbox
 from coord.machine.state_machine import Machine
 from coord.options import Options
 from coord.raft.core import Core
-from coord.raft.messages import AnyMessage
 from coord.wire.frame import Identity
+from coord.wire.peer_messages import AnyMessage
 
 
 class MemberContext(Protocol):

@@ -62,7 +62,7 @@ def figures_of(loop: Loop) -> dict[str, float]:
 def _can_acknowledge(core: Core, name: str, patience: float) -> bool:
     """Leader: whether the voter `name` has answered within `patience` seconds, and its disk takes what it is sent. A
     voter with a full disk still answers, for the sake of its clients."""
-    progress = core.progress.get(name)
+    progress = core.progress_of(name)
     if progress is None:
         return name == core.name
     return core.now - progress.contact <= patience and not progress.disk_slow
@@ -70,5 +70,7 @@ def _can_acknowledge(core: Core, name: str, patience: float) -> bool:
 
 def round_trips_of(loop: Loop) -> dict[str, float]:
     """Leader: by member, the seconds that its newest answer took."""
-    core = member_of(loop).core
-    return {name: progress.round_trip for name, progress in list(core.progress.items()) if progress.round_trip}
+    leading = member_of(loop).core.leading
+    if leading is None:
+        return {}
+    return {name: progress.round_trip for name, progress in list(leading.progress.items()) if progress.round_trip}

@@ -17,8 +17,8 @@ from typing import Any, Protocol
 from coord.engine.age import Age
 from coord.engine.reads import Confirmation, Reads
 from coord.member.context import MemberContext
-from coord.raft.messages import IndexedKeepaliveResponse, Keepalive, KeepaliveResponse
 from coord.raft.roles import FOLLOWER
+from coord.wire.peer_messages import IndexedKeepaliveResponse, Keepalive, KeepaliveResponse
 from coord.wire.version import active
 
 #: Heartbeats between two round trips. The answer takes one more, so by default a follower's age stays below 1 s.

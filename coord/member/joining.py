@@ -21,12 +21,13 @@ from coord.member.membership_requests import MembershipRequests, Wish
 from coord.member.refusals import Refusals
 from coord.raft import sender_check
 from coord.raft.membership import REPLACE, MemberRecord, is_long, membership_of
-from coord.raft.messages import Introduction, Message, Unknown
+from coord.raft.messages import Message, Unknown
 from coord.raft.roles import LEADER
 from coord.raft.start import Start
 from coord.storage.base import Recovered
 from coord.system.logs import Log
 from coord.wire.frame import Identity, group_hash, same_cluster
+from coord.wire.peer_messages import Introduction
 from coord.wire.version import features
 
 _log = Log("coord.raft")
@@ -186,7 +187,8 @@ class Joining:
         replica = self._replica
         core, name = replica.core, sender.name
         patience = replica.options.election_timeout[0]
-        silent = core.role == LEADER and name in core.progress and replica.now - core.progress[name].contact > patience
+        progress = core.progress_of(name)
+        silent = progress is not None and replica.now - progress.contact > patience
         if silent and not len(replica.membership_requests):
             _log.info("%s: %s keeps nothing on disk and has started anew; it is to be replaced", core.name, name)
             replica.membership_requests.begin(Wish(REPLACE, name, message.address, False, False, lambda error: None))

@@ -28,9 +28,9 @@ from coord.raft.membership import (
     is_name,
 )
 from coord.raft.membership_changes import Verdict, changed_by, objection, too_new
-from coord.raft.messages import ChangeRequest, ChangeResponse
 from coord.raft.roles import LEADER
 from coord.transports.address import parse_peer
+from coord.wire.peer_messages import ChangeRequest, ChangeResponse
 
 if TYPE_CHECKING:
     from coord.wire.frame import Identity

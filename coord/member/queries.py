@@ -84,7 +84,7 @@ def members(replica: QueriedMember) -> list[MemberRow]:
         if name == core.name:
             match, silence = core.log.persisted if leads else 0, 0.0
         else:
-            progress = core.progress.get(name)
+            progress = core.progress_of(name)
             match, silence = progress.match if progress is not None else 0, replica.silence(name)
         rows.append(
             MemberRow(

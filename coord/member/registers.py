@@ -22,13 +22,13 @@ from coord.paxos.operations import SET, SET_EXPIRING, UNSENT, Call
 from coord.paxos.sites import Resources
 from coord.raft.batch import encode_entry
 from coord.raft.membership import ANY
-from coord.raft.messages import PaxosMessages
 from coord.storage.base import Recovered, Storage
 from coord.system.interpreter import breathe
 from coord.system.logs import Log
 from coord.transports.base import Arrival
 from coord.wire.frame import KIND_AT, Identity, common_header
 from coord.wire.peer_codec import number_of
+from coord.wire.peer_messages import PaxosMessages
 from coord.wire.version import active
 from coord.wire.ways import Way, beginning_of
 

@@ -48,19 +48,12 @@ from coord.options import Options
 from coord.raft import sender_check
 from coord.raft.core import CORE_MESSAGES, Core
 from coord.raft.messages import (
-    AnyMessage,
     Apply,
-    ChangeRequest,
-    ChangeResponse,
     Command,
     Halt,
     InstallSnapshot,
     Introduce,
-    Introduction,
-    Keepalive,
-    KeepaliveResponse,
     MembershipChange,
-    PaxosMessages,
     Persist,
     ProposalsTaken,
     Propose,
@@ -69,7 +62,6 @@ from coord.raft.messages import (
     Refused,
     RenewSnapshot,
     RoleChange,
-    SeedMessage,
     Send,
     SendSnapshot,
     SnapshotChunk,
@@ -85,6 +77,16 @@ from coord.transports.base import Arrival, PeerEvent
 from coord.wire import version as protocol
 from coord.wire.frame import BadFrame, Identity, is_for_one, same_cluster
 from coord.wire.peer_codec import decode, encode
+from coord.wire.peer_messages import (
+    AnyMessage,
+    ChangeRequest,
+    ChangeResponse,
+    Introduction,
+    Keepalive,
+    KeepaliveResponse,
+    PaxosMessages,
+    SeedMessage,
+)
 
 _raft_log, _net_log, _wal_log = Log("coord.raft"), Log("coord.net"), Log("coord.wal")
 
@@ -217,7 +219,8 @@ class Replica(Applying):
             self.peer_news.take(events)
         if reads:
             self.reads.add(reads)
-        heartbeat = now >= core.heartbeat_due or answered_round != core.answered_round
+        heartbeat_due = core.leading is not None and now >= core.leading.heartbeat_due
+        heartbeat = heartbeat_due or answered_round != core.answered_round
         if due or heartbeat:
             self._run_timers(now, due, heartbeat)
         self._work()

@@ -21,11 +21,11 @@ from coord.engine.reads import Confirmation, Reads
 from coord.errors import CoordError, IdentityError
 from coord.member.admission import Admitting
 from coord.raft.membership import ANY, Membership
-from coord.raft.messages import Seek, SeekResponse, Standing
 from coord.raft.quorum import majority
 from coord.transports.base import NAMELESS
 from coord.wire.frame import Identity, group_hash, same_cluster
 from coord.wire.peer_codec import encode
+from coord.wire.peer_messages import Seek, SeekResponse, Standing
 from coord.wire.version import features
 
 #: Probes are numbered from here, so that their responses differ from those of seeds.
@@ -77,10 +77,10 @@ class Rivals:
         #: The end of the startup check; None after it. A sole voter would elect itself before any answer could arrive,
         #: so its election waits for the check.
         self._checking_until: float | None = replica.now + replica.options.election_timeout[0]
-        self._election_due = replica.core.election_due
+        self._election_due = replica.core.election.due
         self._holds_election = replica.core.lone and bool(self._current_outsiders())
         if self._holds_election:
-            replica.core.election_due = math.inf
+            replica.core.election.due = math.inf
 
     def remember(self, previous: str, record: Callable[[str], None]) -> None:
         """Keep conflicts across restarts; call this before the first loop iteration. `previous` is the conflict that
@@ -111,7 +111,7 @@ class Rivals:
             self._checking_until, self._stopped_before = None, False
             self._record("")
             if self._holds_election:
-                core.election_due = self._election_due
+                core.election.due = self._election_due
 
     def hurry(self) -> None:
         """Probe at every heartbeat for a while: another group may be about to elect a leader."""

@@ -70,9 +70,10 @@ class RosterChanges:
     def _is_settled(self) -> bool:
         """Whether this member leads, and has applied all changes of the members and of the roster in its log."""
         core, applied = self._member.core, self._member.machine.applied_index
-        caught_up = (
-            applied >= max(core.term_start, core.history.latest_index) and (core.term, applied) >= self._proposed
-        )
+        if core.leading is None:
+            return False
+        start = max(core.leading.term_start, core.history.latest_index)
+        caught_up = applied >= start and (core.term, applied) >= self._proposed
         return core.leads_surely and caught_up and not core.membership.outgoing
 
     def _step(self, leaving: str, rescanned: bool = False) -> Roster:

@@ -21,13 +21,13 @@ from coord.raft import election, founding, sender_check
 from coord.raft.founding import FOUNDERS_MAX, NO_BALLOT, Pledge
 from coord.raft.membership import ANY, MemberRecord, Membership
 from coord.raft.membership_changes import note_address
-from coord.raft.messages import AnyMessage, Founding, Introduction, Seek, SeekResponse, Standing
 from coord.storage.directory import DataDirectory
 from coord.storage.pledge import keep_pledge, load_pledge
 from coord.system.logs import Log
 from coord.transports.base import NAMELESS
 from coord.wire.frame import BadFrame, Identity, fingerprint, group_hash, read_header, same_cluster
 from coord.wire.peer_codec import decode, encode
+from coord.wire.peer_messages import AnyMessage, Founding, Introduction, Seek, SeekResponse, Standing
 from coord.wire.version import features
 
 _log = Log("coord.raft")

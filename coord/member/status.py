@@ -34,10 +34,10 @@ class ReplicaStatus(Turn):
 
     def handed_over(self) -> str | None:
         """How the transfer ended: "" it worked, else why not; None while it is under way."""
-        core = self.core
-        if core.role != LEADER:
-            return "" if core.leader is not None else None
-        return None if core.transfer_state is not None else core.transfer_failure or "it was given up"
+        leading = self.core.leading
+        if leading is None:
+            return "" if self.core.leader is not None else None
+        return None if leading.transfer_state is not None else leading.transfer_failure or "it was given up"
 
     def age(self, now: float) -> float:
         """Return an upper bound on the staleness of the local state, in seconds. From any thread."""

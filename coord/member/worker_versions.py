@@ -16,12 +16,12 @@ from collections.abc import Callable
 from coord.member.clients.dead_owners import CLIENTS
 from coord.member.replica import Replica
 from coord.raft.core import CORE_MESSAGES
-from coord.raft.messages import Introduction
 from coord.storage import lives
 from coord.system.logs import Log
 from coord.system.processes import Process, attached, may_be_alive
 from coord.wire.frame import BadFrame, version_of
 from coord.wire.peer_codec import decode
+from coord.wire.peer_messages import Introduction
 from coord.wire.version import NEWEST
 
 _log = Log("coord.host")

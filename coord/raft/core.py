@@ -50,7 +50,7 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.raft.roles import CANDIDATE, LEADER
+from coord.raft.roles import CANDIDATE
 from coord.raft.start import Start as Start
 from coord.raft.state import State
 
@@ -60,9 +60,13 @@ class Core(State):
 
     def deadline(self) -> float:
         """When `tick` is next needed."""
-        due = min(self.heartbeat_due, self.notices.deadline()) if self.role == LEADER else self.election_due
-        if self.transfer_state is not None:
-            due = min(due, self.transfer_state.deadline)
+        leading = self.leading
+        if leading is None:
+            due = self.election.due
+        else:
+            due = min(leading.heartbeat_due, leading.notices.deadline())
+            if leading.transfer_state is not None:
+                due = min(due, leading.transfer_state.deadline)
         return min(due, snapshot_transfer.due(self), self.forwarded.retry_at(self.read_retry))
 
     def tick(self, now: float) -> None:
@@ -71,10 +75,10 @@ class Core(State):
         self.begin(now)
         if self.halted:
             return
-        if self.role == LEADER:
-            leader.tick_leader(self)
+        if self.leading is not None:
+            leader.tick_leader(self, self.leading)
             leadership_transfer.tick(self)
-        elif now >= self.election_due:
+        elif now >= self.election.due:
             election.timed_out(self)
         snapshot_transfer.tick(self)
 
@@ -94,20 +98,20 @@ class Core(State):
         self.begin(now)
         if self.halted:
             self._out.append(ReadFailed([read_id]))
-        elif self.role == LEADER:
-            leader.add_read(self, read_id)
+        elif self.leading is not None:
+            leader.add_read(self, self.leading, read_id)
         else:
             self.forwarded.add(read_id)
 
     def tell_commit(self, now: float) -> None:
         """What has committed concerns a caller on another member: if this one leads, it tells the others at once."""
-        if self.role == LEADER and self.notices.due > now:
+        if self.leading is not None and self.leading.notices.due > now:
             self.begin(now)
-            self.notices.hurry()
+            self.leading.notices.hurry()
 
     def transfer_leadership(self, now: float, to: str | None = None) -> str:
         """Hand leadership to `to`, or to the best follower. "" when begun, else why not. The transfer has worked when
-        this member is no longer leader; it has failed when this member still leads and `transfer_state` is None."""
+        this member is no longer leader; it has failed when `leading.transfer_state` is None."""
         self.begin(now)
         return leadership_transfer.begin(self, to) if not self.halted else f"stopped: {self.halted}"
 
@@ -122,8 +126,8 @@ class Core(State):
         self.now = now
         if self.halted:
             return
-        while self._in_flight and self._in_flight[0][0].seq <= seq:
-            persist, _, epoch, last_index = self._in_flight.popleft()
+        while self.writes.in_flight and self.writes.in_flight[0][0].seq <= seq:
+            persist, _, epoch, last_index = self.writes.in_flight.popleft()
             if epoch == self.log.epoch:
                 self.log.persisted = max(self.log.persisted, min(last_index, self.log.last_index))
             # An acknowledgement from an older term may name entries truncated since, and is of no use any more.
@@ -137,7 +141,7 @@ class Core(State):
                 # A candidate's own vote counts only once it is on disk (trap 2).
                 election.count_vote(self, self.name, True)
                 self.looked = False
-        if self.role == LEADER and leader.advance_commit(self):
+        if self.leading is not None and leader.advance_commit(self, self.leading):
             self.looked = False
 
     def applied_to(self, index: int) -> None:
@@ -206,8 +210,8 @@ class Core(State):
 
     def _look(self) -> None:
         """Add what follows from all inputs since the last `take` together."""
-        if self.role == LEADER:
-            leader.replicate_all(self)
+        if self.leading is not None:
+            leader.replicate_all(self, self.leading)
         elif self.leader is not None:
             follower.forward_reads(self)
         else:

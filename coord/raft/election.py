@@ -46,7 +46,7 @@ _LEADERS_WORD = (Append, Heartbeat, ProposeResponse, ReadResponse, SnapshotChunk
 def found(core: State) -> None:
     """This member has never heard of a leader, so most likely there is none to wait for: campaign as soon as the others
     may have started. If there is one, a pre-vote does it no harm."""
-    core.election_due = core.now + core.settings.heartbeat * core.rng.uniform(1, 3)
+    core.election.due = core.now + core.settings.heartbeat * core.rng.uniform(1, 3)
 
 
 def hurry(core: State) -> None:
@@ -54,7 +54,7 @@ def hurry(core: State) -> None:
     survivors = [name for name in core.membership.electorate() if name not in core.gone]
     rank = survivors.index(core.name) if core.name in survivors else len(survivors)
     step = core.settings.heartbeat / 2
-    core.election_due = min(core.election_due, core.now + step * rank + core.rng.uniform(0, step / 2))
+    core.election.due = min(core.election.due, core.now + step * rank + core.rng.uniform(0, step / 2))
 
 
 def may_campaign(core: State) -> bool:
@@ -63,7 +63,7 @@ def may_campaign(core: State) -> bool:
     return (
         _is_voter(core)
         and not core.damage
-        and (core.settings.priority >= 0 or core.needed)
+        and (core.settings.priority >= 0 or core.election.needed)
         and core.pull is None
         and not core.disk_stalled()
     )
@@ -91,8 +91,10 @@ def timed_out(core: State) -> None:
     if core.leader is not None:
         core.become_pre_candidate(f"heard nothing from {core.leader} in time")
     else:
-        core.become_pre_candidate(f"the leader's process {core.fate}" if core.haste else "heard no leader in time")
-    core.attempts += 1
+        core.become_pre_candidate(
+            f"the leader's process {core.election.fate}" if core.election.haste else "heard no leader in time"
+        )
+    core.election.attempts += 1
     _retry_soon(core)
     if _result(core) == WON:
         campaign(core, "alone", transfer=False)
@@ -117,11 +119,11 @@ def leader_gone(core: State, peer: str, fate: str) -> None:
     if core.role == LEADER or peer != core.leader:
         return
     core.become_follower(core.term, None, f"the process of leader {peer} {fate}")
-    core.haste = HURRIED_ROUNDS
-    core.fate = fate
+    core.election.haste = HURRIED_ROUNDS
+    core.election.fate = fate
     hurry(core)
     if core.settings.lease_reads:
-        core.election_due = max(core.election_due, core.leader_contact + core.settings.election_timeout[0])
+        core.election.due = max(core.election.due, core.leader_contact + core.settings.election_timeout[0])
 
 
 def on_vote_request(core: State, sender: str, message: VoteRequest) -> None:
@@ -145,13 +147,13 @@ def on_vote_request(core: State, sender: str, message: VoteRequest) -> None:
     if granted or not message.pre:
         return
     if _prefers_itself(core, message):
-        core.vetoes += 1
-        core.election_due = core.now
+        core.election.vetoes += 1
+        core.election.due = core.now
     elif core.settings.priority < 0 and not _up_to_date(core, message):
         # Only this member and the lost leader may have some entries, and then nobody else can win. The wait lets any
         # other member that has them ask first.
-        core.needed = True
-        core.election_due = min(core.election_due, core.now + core.settings.heartbeat)
+        core.election.needed = True
+        core.election.due = min(core.election.due, core.now + core.settings.heartbeat)
 
 
 def on_vote_response(core: State, sender: str, message: VoteResponse) -> None:
@@ -170,7 +172,7 @@ def on_vote_response(core: State, sender: str, message: VoteResponse) -> None:
 
 def count_vote(core: State, voter: str, granted: bool) -> None:
     """A set, not a counter: a repeated answer counts once."""
-    (core.granted if granted else core.refused).add(voter)
+    (core.election.granted if granted else core.election.refused).add(voter)
     result = _result(core)
     if result == WON:
         if core.role == PRE_CANDIDATE:
@@ -186,19 +188,19 @@ def count_vote(core: State, voter: str, granted: bool) -> None:
 def _result(core: State) -> str:
     """The result of the election. A group's first leader needs as many pre-votes as `Start.expect` says; otherwise some
     members could found a second group while the others have one (trap 50)."""
-    result = joint_result(core.quorums, core.granted, core.refused)
+    result = joint_result(core.quorums, core.election.granted, core.election.refused)
     if result != WON or core.role != PRE_CANDIDATE or core.log.last_index > 0:
         return result
-    patient = core.now < core.patient_until
-    wanted = min(core.expect or (len(core.voters) if patient else 0), len(core.voters))
-    return WON if len(core.granted) >= wanted else PENDING
+    patient = core.now < core.election.patient_until
+    wanted = min(core.election.expect or (len(core.voters) if patient else 0), len(core.voters))
+    return WON if len(core.election.granted) >= wanted else PENDING
 
 
 def _ask(core: State, term: int, *, pre: bool, transfer: bool) -> None:
     request = VoteRequest(term, core.log.last_index, core.log.last_term, pre, transfer, core.settings.priority)
     for name in core.membership.electorate():
         if name != core.name:
-            if core.attempts > 1:
+            if core.election.attempts > 1:
                 # Too few answers so far: a voter may lack the entry that names this member and its address.
                 core.command(Introduce(name))
             core.send(name, request)
@@ -208,10 +210,10 @@ def _retry_soon(core: State) -> None:
     """With proof that the leader is gone, an attempt that failed or was not answered need not cost a whole election
     timeout: most likely it came before the others had their proof. Each wait is twice as long as the last, and there
     are only a few: if answers take longer than the wait, members that hurried for ever would never elect anybody."""
-    if core.haste > 0:
-        wait = core.settings.heartbeat / 8 * 2 ** (HURRIED_ROUNDS - core.haste)
-        core.haste -= 1
-        core.election_due = min(core.election_due, core.now + core.rng.uniform(wait, 2 * wait))
+    if core.election.haste > 0:
+        wait = core.settings.heartbeat / 8 * 2 ** (HURRIED_ROUNDS - core.election.haste)
+        core.election.haste -= 1
+        core.election.due = min(core.election.due, core.now + core.rng.uniform(wait, 2 * wait))
 
 
 def could_win(core: State, message: VoteRequest) -> bool:
@@ -260,7 +262,7 @@ def _prefers_itself(core: State, message: VoteRequest) -> bool:
     Only a few times until there is a leader, so that a preference cannot leave the group without one."""
     return (
         message.priority < core.settings.priority
-        and core.vetoes < VETOES_MAX
+        and core.election.vetoes < VETOES_MAX
         and core.role == FOLLOWER
         and may_campaign(core)
         and (core.log.last_term, core.log.last_index) >= (message.last_term, message.last_index)

@@ -36,7 +36,7 @@ def follow(core: State, sender: str, term: int) -> bool:
         core.become_follower(term, sender, f"{sender} leads")
         # The new leader's cluster time may be behind what an older leader said, and already be stamped into entries.
         core.clock_base = 0
-        core.vetoes, core.attempts, core.needed = 0, 0, False
+        core.election.leader_elected()
         core.refusing.clear()
     core.leader_contact = core.now
     state.reset_timer(core)

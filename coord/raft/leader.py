@@ -11,6 +11,7 @@ from dataclasses import replace
 from coord.raft import leadership_transfer, membership_changes, snapshot_transfer
 from coord.raft.batch import NOOP, encode_entry
 from coord.raft.commit_notices import Notices
+from coord.raft.leader_state import LeaderState
 from coord.raft.membership import MemberRecord, Membership
 from coord.raft.messages import (
     Append,
@@ -26,7 +27,7 @@ from coord.raft.messages import (
 )
 from coord.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from coord.raft.quorum import held_by_all
-from coord.raft.read_index import PendingReads, Reader, Rounds
+from coord.raft.read_index import Reader
 from coord.raft.roles import LEADER
 from coord.raft.state import State
 
@@ -38,73 +39,73 @@ def lead(core: State) -> None:
     """Become the leader of this term. Its first entry lets older ones commit (5.4.2), and says why there was an
     election. If the log is empty, the first entry is the membership instead."""
     core.change_role(LEADER, core.name, core.reason)
-    core.vetoes, core.attempts, core.needed = 0, 0, False
-    core.rounds = Rounds()
-    core.rounds.begin(core.now)
-    core.reads, core.notices = PendingReads(), Notices(core.settings.commit_pause)
-    for read_id in core.forwarded.drop():
-        core.reads.add(read_id, parked=True)
-    core.proposed = {}
-    core.transfer_state, core.transfer_failure, core.stall_handled = None, "", False
-    core.asked_for, core.awaited, core.woke_at = {}, {}, float("-inf")
-    core.lease_not_before = core.now
-    core.progress = {name: Progress(core.log.last_index + 1, core.now) for name in core.others}
+    core.election.leader_elected()
     core.clock_base, core.led_since = max(core.clock_base, core.log.last_time), core.now
-    core.heartbeat_due = core.now + core.settings.heartbeat
-    core.term_start = core.log.last_index + 1
-    founding = membership_to_pin(core) if core.log.last_index == 0 else None
+    core.leading = leading = LeaderState(
+        term_start=core.log.last_index + 1,
+        heartbeat_due=core.now + core.settings.heartbeat,
+        progress={name: Progress(core.log.last_index + 1, core.now) for name in core.others},
+        notices=Notices(core.settings.commit_pause),
+        lease_not_before=core.now,
+    )
+    leading.rounds.begin(core.now)
+    for read_id in core.forwarded.drop():
+        leading.reads.add(read_id, parked=True)
+    founding = membership_to_pin(core, leading) if core.log.last_index == 0 else None
     if founding is not None:
         core.append_membership(founding)
     else:
         core.append_entries(NOOP, [encode_entry(f"{core.name} {core.reason}".encode())])
 
 
-def tick_leader(core: State) -> None:
-    if core.now >= core.heartbeat_due:
-        leadership_transfer.repeat(core)
-        _mind_the_host(core, core.now - core.heartbeat_due)
-        core.rounds.begin(core.now)
-        core.heartbeat_due = core.now + core.settings.heartbeat
-        membership_changes.drop_departed(core)
-        _settle_members(core)
-        _introduce(core)
+def tick_leader(core: State, leading: LeaderState) -> None:
+    if core.now >= leading.heartbeat_due:
+        leadership_transfer.repeat(core, leading)
+        _mind_the_host(core, leading, core.now - leading.heartbeat_due)
+        leading.rounds.begin(core.now)
+        leading.heartbeat_due = core.now + core.settings.heartbeat
+        membership_changes.drop_departed(core, leading)
+        _settle_members(core, leading)
+        if core.leading is None:
+            return  # It was removed or demoted, and has stepped down.
+        _introduce(core, leading)
     if core.now - core.quorum_contact() > core.settings.election_timeout[1]:
         # Check-quorum: without it, a leader that is heard but hears nobody would lead for ever (trap 8).
         core.become_follower(core.term, None, "heard from no quorum for an election timeout")
     elif not core.disk_stalled():
-        core.stall_handled = False
-    elif core.voters != (core.name,) and core.transfer_state is None:
+        leading.stall_handled = False
+    elif core.voters != (core.name,) and leading.transfer_state is None:
         # Heartbeats go on while a disk hangs, so only the leader itself can end this (trap 45).
-        if core.stall_handled or leadership_transfer.begin(core, None):
+        if leading.stall_handled or leadership_transfer.begin(core, None):
             core.become_follower(core.term, None, "its disk has stalled")
-        core.stall_handled = True
+        leading.stall_handled = True
 
 
-def _mind_the_host(core: State, late: float) -> None:
+def _mind_the_host(core: State, leading: LeaderState, late: float) -> None:
     """A host that paused this leader for long will do so again. So once awake, the leader hands over to a voter that
     answers promptly; if none does, the other hosts are no better."""
     core.overslept += late
     if late > core.settings.election_timeout[0]:
-        core.woke_at = core.now
-    elif core.woke_at > float("-inf"):
-        target, core.woke_at = leadership_transfer.best_target(core, core.woke_at), float("-inf")
+        leading.woke_at = core.now
+    elif leading.woke_at > float("-inf"):
+        target, leading.woke_at = leadership_transfer.best_target(core, leading, leading.woke_at), float("-inf")
         if target is not None:
             leadership_transfer.begin(core, target)
 
 
-def replicate_all(core: State) -> None:
+def replicate_all(core: State, leading: LeaderState) -> None:
     """Send every follower the entries that it lacks, and a heartbeat if no append tells it of the newest round or
     commit index."""
-    if core.reads.gathering:
-        core.reads.ride(core.rounds.begin(core.now), core.commit)
+    if leading.reads.gathering:
+        leading.reads.ride(leading.rounds.begin(core.now), core.commit)
     if core.quorums == ((core.name,),):
-        confirm_reads(core)
+        confirm_reads(core, leading)
     built: dict[tuple[int, int], Append] = {}
-    notices, newest, last = core.notices, core.rounds.newest, core.log.last_index
+    notices, newest, last = leading.notices, leading.rounds.newest, core.log.last_index
     told, notices.waiting = core.now >= notices.due, False
-    for name, progress in core.progress.items():
+    for name, progress in leading.progress.items():
         if progress.next <= last or progress.state != REPLICATE:
-            _replicate(core, name, progress, built)
+            _replicate(core, leading, name, progress, built)
         if progress.sent_round == newest and progress.sent_commit >= core.commit:
             continue
         commit = progress.match if progress.match < core.commit else core.commit
@@ -116,7 +117,9 @@ def replicate_all(core: State) -> None:
             notices.waiting = True
 
 
-def _replicate(core: State, name: str, progress: Progress, built: dict[tuple[int, int], Append]) -> None:
+def _replicate(
+    core: State, leading: LeaderState, name: str, progress: Progress, built: dict[tuple[int, int], Append]
+) -> None:
     log, settings = core.log, core.settings
     while progress.may_send(settings.max_inflight_messages, settings.max_inflight_bytes):
         previous = progress.next - 1
@@ -124,33 +127,33 @@ def _replicate(core: State, name: str, progress: Progress, built: dict[tuple[int
             return
         term = log.term_at(previous)
         if term is None:
-            snapshot_transfer.offer(core, name, progress)
+            snapshot_transfer.offer(core, leading, name, progress)
             return
         batches = log.from_index(progress.next, settings.max_append_bytes) if previous < log.last_index else []
         last = batches[-1].last if batches else previous
         message = built.get((previous, last))
         if message is None:
             # The same object for every follower at the same place, so that it is encoded once.
-            message = Append(core.term, previous, term, core.commit, core.rounds.newest, batches)
+            message = Append(core.term, previous, term, core.commit, leading.rounds.newest, batches)
             built[previous, last] = message
         core.send(name, message)
-        progress.sent(last, sum(len(batch.data) for batch in batches), core.rounds.newest)
-        progress.sent_round = core.rounds.newest
+        progress.sent(last, sum(len(batch.data) for batch in batches), leading.rounds.newest)
+        progress.sent_round = leading.rounds.newest
         progress.sent_commit = max(progress.sent_commit, min(core.commit, last))
 
 
 def on_append_response(core: State, sender: str, message: AppendResponse) -> None:
-    progress = _answered(core, sender, message.term)
-    if progress is None:
+    leading = _leading_in(core, sender, message.term)
+    if leading is None or (progress := leading.progress.get(sender)) is None:
         return
     progress.disk_slow = message.disk_slow
-    note_round(core, progress, message.round)
+    note_round(core, leading, progress, message.round)
     if not message.success:
-        _refused(core, sender, progress, message)
+        _refused(core, leading, sender, progress, message)
     elif _ends_a_batch(core, message.index):
         if progress.acked(message.index):
             if message.index > core.commit:
-                advance_commit(core)
+                advance_commit(core, leading)
             leadership_transfer.proceed(core)
         # A probe ends with its own answer, not with a late one to an earlier append.
         probed = progress.state == PROBE and message.round >= progress.probe_round
@@ -161,25 +164,25 @@ def on_append_response(core: State, sender: str, message: AppendResponse) -> Non
 
 
 def on_heartbeat_response(core: State, sender: str, message: HeartbeatResponse) -> None:
-    progress = _answered(core, sender, message.term)
-    if progress is None:
+    leading = _leading_in(core, sender, message.term)
+    if leading is None or (progress := leading.progress.get(sender)) is None:
         return
     progress.disk_slow = message.disk_slow
-    note_round(core, progress, message.round)
+    note_round(core, leading, progress, message.round)
     if progress.state == PROBE and progress.probe_sent < message.round:
         progress.paused = False
     elif progress.state == REPLICATE and progress.lost_since(message.round, message.verified):
         progress.become_probe(progress.match + 1)
     elif progress.state == REPLICATE and progress.inflight:
-        _ask_again(core, sender, progress, message)
+        _ask_again(core, leading, sender, progress, message)
 
 
-def _ask_again(core: State, name: str, progress: Progress, message: HeartbeatResponse) -> None:
+def _ask_again(core: State, leading: LeaderState, name: str, progress: Progress, message: HeartbeatResponse) -> None:
     """The follower has received an append and not acknowledged it. Either the answer waits for the disk, or it was
     lost, and then nothing else would ever bring it (trap 20). So ask for it with an empty append, at most once a
     heartbeat."""
     last, size, round_number = progress.inflight[0]
-    sent_at = core.rounds.sent_at(round_number)
+    sent_at = leading.rounds.sent_at(round_number)
     if message.disk_slow or message.verified < last or sent_at is None:
         return
     if core.now - sent_at < core.settings.heartbeat:
@@ -188,25 +191,26 @@ def _ask_again(core: State, name: str, progress: Progress, message: HeartbeatRes
     if term is None:
         progress.become_probe(progress.match + 1)
         return
-    newest = core.rounds.newest
+    newest = leading.rounds.newest
     progress.inflight[0] = (last, size, newest)
     core.send(name, Append(core.term, last, term, core.commit, newest))
 
 
 def on_read_request(core: State, sender: str, message: ReadRequest) -> None:
-    if core.role == LEADER and message.term == core.term:
-        add_read(core, (sender, message.number))
+    if core.leading is not None and message.term == core.term:
+        add_read(core, core.leading, (sender, message.number))
     else:
         core.send(sender, ReadResponse(core.term, message.number, 0))
 
 
 def on_propose(core: State, sender: str, message: Propose) -> None:
     """Take a member's entries in order and without a gap, whatever was lost or repeated on the way."""
-    if core.role != LEADER or message.term != core.term:
+    leading = core.leading
+    if leading is None or message.term != core.term:
         core.send(sender, ProposeResponse(core.term, message.stream, 0, False))
         return
     # Several streams are remembered: a late message of an older one must not make the leader forget the newest.
-    streams = core.proposed.setdefault(sender, {})
+    streams = leading.proposed.setdefault(sender, {})
     expected = streams.get(message.stream, 0)
     if message.number <= expected < message.number + len(message.entries):
         fresh = message.entries[expected - message.number :]
@@ -214,22 +218,22 @@ def on_propose(core: State, sender: str, message: Propose) -> None:
         fitting = [entry for entry in fresh if len(entry) <= core.settings.max_batch_bytes]
         if not fitting or core.propose(core.now, fitting):
             expected += len(fresh)
-            core.notices.asked_for(core.log.last_index)
+            leading.notices.asked_for(core.log.last_index)
     streams[message.stream] = expected
     if len(streams) > _STREAMS_KEPT:
         del streams[next(iter(streams))]
     core.send(sender, ProposeResponse(core.term, message.stream, expected, core.accepting))
 
 
-def add_read(core: State, reader: Reader) -> None:
+def add_read(core: State, leading: LeaderState, reader: Reader) -> None:
     if core.now < core.lease_until():
-        _answer_read(core, core.commit, [reader])
+        _answer_read(core, leading, core.commit, [reader])
     else:
-        core.reads.add(reader, parked=not core.leads_surely)
+        leading.reads.add(reader, parked=not core.leads_surely)
 
 
-def confirm_reads(core: State) -> None:
-    newest, progress = core.rounds.newest, core.progress
+def confirm_reads(core: State, leading: LeaderState) -> None:
+    newest, progress = leading.rounds.newest, leading.progress
 
     def answered(name: str) -> int:
         if name == core.name:
@@ -237,40 +241,40 @@ def confirm_reads(core: State) -> None:
         return progress[name].acked_round if name in progress else 0
 
     confirmed = held_by_all(core.quorums, answered)
-    for index, readers in core.reads.confirmed(confirmed):
-        _answer_read(core, index, readers)
+    for index, readers in leading.reads.confirmed(confirmed):
+        _answer_read(core, leading, index, readers)
 
 
-def advance_commit(core: State) -> bool:
+def advance_commit(core: State, leading: LeaderState) -> bool:
     """Commit what a quorum has on disk, if the last entry of it is of this term (5.4.2, trap 1). The leader's own copy,
     too, counts only once it is durable, even if it is the whole quorum (trap 36). False: there is nothing new."""
     before, index = core.commit, held_by_all(core.quorums, core.match)
     if index <= before or core.log.term_at(index) != core.term:
         return False
-    core.notices.committed(core.now, before)
+    leading.notices.committed(core.now, before)
     core.commit = index
-    core.reads.unpark()
-    if core.term_start > before or core.history.latest_index > before:
+    leading.reads.unpark()
+    if leading.term_start > before or core.history.latest_index > before:
         # Only these commits let the members be changed; with each heartbeat the leader looks anyway.
-        _settle_members(core)
+        _settle_members(core, leading)
     return True
 
 
-def _settle_members(core: State) -> None:
+def _settle_members(core: State, leading: LeaderState) -> None:
     """Append a membership with what was learned about the members; if nothing was, go on with the change under way."""
-    pin = membership_to_pin(core) if core.leads_surely else None
+    pin = membership_to_pin(core, leading) if core.leads_surely else None
     if pin is not None:
         core.append_membership(pin)
     else:
-        membership_changes.advance(core)
+        membership_changes.advance(core, leading)
 
 
-def membership_to_pin(core: State) -> Membership | None:
+def membership_to_pin(core: State, leading: LeaderState) -> Membership | None:
     """The membership in force, with what this leader has learned since: the group number, each member's incarnation,
     the protocol version that it speaks, and so the version in force. None when nothing is new, while a change is under
     way, or while handing over, since one more entry would make the target's log too short."""
     index, membership = core.history.latest_index, core.membership
-    if index > core.commit or core.transfer_state is not None or membership.outgoing:
+    if index > core.commit or leading.transfer_state is not None or membership.outgoing:
         return None
     pinned = membership
     if not pinned.group_number:
@@ -298,22 +302,22 @@ def _as_heard(core: State, name: str, record: MemberRecord) -> MemberRecord:
     return replace(record, protocol=speaks) if news else record
 
 
-def _introduce(core: State) -> None:
+def _introduce(core: State, leading: LeaderState) -> None:
     """Introduce this leader to members that have not answered it yet, or not for a while: they may not know it, or its
     address, or even which group they belong to."""
-    for name, progress in core.progress.items():
+    for name, progress in leading.progress.items():
         if progress.acked_round == 0 or core.now - progress.contact > core.settings.election_timeout[0]:
             core.command(Introduce(name))
 
 
-def _answered(core: State, sender: str, term: int) -> Progress | None:
-    """The leader's view of `sender`, or None if the answer is not for this term. A newer term ends the leadership."""
+def _leading_in(core: State, sender: str, term: int) -> LeaderState | None:
+    """Return the leader's state if this member leads in a response's `term`. A newer term ends the leadership."""
     if term > core.term:
         core.become_follower(term, None, f"{sender} is in a newer term")
         return None
-    if core.role != LEADER or term < core.term:
+    if term < core.term:
         return None
-    return core.progress.get(sender)
+    return core.leading
 
 
 def _ends_a_batch(core: State, index: int) -> bool:
@@ -321,14 +325,14 @@ def _ends_a_batch(core: State, index: int) -> bool:
     return index < core.log.base or core.log.ends_batch(index)
 
 
-def _refused(core: State, sender: str, progress: Progress, message: AppendResponse) -> None:
+def _refused(core: State, leading: LeaderState, sender: str, progress: Progress, message: AppendResponse) -> None:
     """The logs differ at `message.index`. Find an earlier place in one step with the follower's hint (5.3)."""
     if progress.state == REPLICATE:
         # Ignore refusals of appends sent before the present attempt began: when messages overtake each other, a whole
         # window is refused, and each of these answers would cost another window.
         if message.index >= progress.match and message.round >= progress.probe_round:
             progress.become_probe(progress.match + 1)
-            progress.probe_round = core.rounds.begin(core.now)
+            progress.probe_round = leading.rounds.begin(core.now)
         return
     if progress.state != PROBE or message.index != progress.next - 1:
         return
@@ -338,7 +342,7 @@ def _refused(core: State, sender: str, progress: Progress, message: AppendRespon
         progress.match = 0
     log = core.log
     if message.index <= log.base or message.hint_index < log.base:
-        snapshot_transfer.offer(core, sender, progress)
+        snapshot_transfer.offer(core, leading, sender, progress)
         return
     index, _ = log.newest_not_above(message.hint_index, message.hint_term)
     if index >= message.index:
@@ -346,25 +350,25 @@ def _refused(core: State, sender: str, progress: Progress, message: AppendRespon
     progress.next = max(progress.match, index) + 1
 
 
-def note_round(core: State, progress: Progress, number: int) -> None:
-    if progress.acked_round < number <= core.rounds.newest:
+def note_round(core: State, leading: LeaderState, progress: Progress, number: int) -> None:
+    if progress.acked_round < number <= leading.rounds.newest:
         progress.acked_round = number
-        sent_at = core.rounds.sent_at(number)
+        sent_at = leading.rounds.sent_at(number)
         if sent_at is not None:
             progress.contact = max(progress.contact, sent_at)
             progress.round_trip = core.now - sent_at
-        if core.reads.confirming:
-            confirm_reads(core)
+        if leading.reads.confirming:
+            confirm_reads(core, leading)
 
 
-def _answer_read(core: State, index: int, readers: list[Reader]) -> None:
+def _answer_read(core: State, leading: LeaderState, index: int, readers: list[Reader]) -> None:
     local = []
     for reader in readers:
         if isinstance(reader, int):
             local.append(reader)
         else:
             follower, number = reader
-            core.notices.hurry()
+            leading.notices.hurry()
             core.send(follower, ReadResponse(core.term, number, index))
     if local:
         core.command(ReadOk(local, index))

@@ -7,9 +7,9 @@ to campaign at once. The message names the last index, so one entry appended aft
 from __future__ import annotations
 
 from coord.raft.batch import NOOP, encode_entry
+from coord.raft.leader_state import LeaderState
 from coord.raft.messages import TimeoutNow, TransferRefused
 from coord.raft.progress import PROBE, REPLICATE
-from coord.raft.roles import LEADER
 from coord.raft.state import State
 from coord.raft.transfers import Transfer
 
@@ -19,11 +19,12 @@ _TRIES_MAX = 3
 
 def begin(core: State, to: str | None) -> str:
     """Start handing over. "" when begun, else why not."""
-    if core.role != LEADER:
+    leading = core.leading
+    if leading is None:
         return "not the leader"
-    if core.transfer_state is not None:
-        return f"already handing over to {core.transfer_state.target}"
-    target = to if to is not None else best_target(core, core.now - core.settings.election_timeout[0])
+    if leading.transfer_state is not None:
+        return f"already handing over to {leading.transfer_state.target}"
+    target = to if to is not None else best_target(core, leading, core.now - core.settings.election_timeout[0])
     if target is None:
         return "no follower could lead"
     if target == core.name:
@@ -31,13 +32,13 @@ def begin(core: State, to: str | None) -> str:
     voters = [name for name, member in core.membership.members.items() if member.voter]
     if target not in voters:
         return f"{target!r} is not a voter; voters are {', '.join(voters)}"
-    core.transfer_failure = ""
-    core.transfer_state = Transfer(target, core.now + core.settings.election_timeout[0])
+    leading.transfer_failure = ""
+    leading.transfer_state = Transfer(target, core.now + core.settings.election_timeout[0])
     proceed(core)
     return ""
 
 
-def best_target(core: State, since: float) -> str | None:
+def best_target(core: State, leading: LeaderState, since: float) -> str | None:
     """Of the voters that answered a message sent after `since` and whose disk is not slow, the one with most of the
     log. One that did not take over when asked comes last: it may prefer never to lead, and would be asked for ever."""
     fit = [
@@ -46,17 +47,17 @@ def best_target(core: State, since: float) -> str | None:
         if member.voter
         and name != core.name
         and name not in core.gone
-        and not core.progress[name].disk_slow
-        and core.progress[name].state in (PROBE, REPLICATE)
-        and core.progress[name].match > 0
-        and core.progress[name].contact >= since
+        and not leading.progress[name].disk_slow
+        and leading.progress[name].state in (PROBE, REPLICATE)
+        and leading.progress[name].match > 0
+        and leading.progress[name].contact >= since
     ]
-    return max(fit, key=lambda name: (-core.progress[name].declined, core.progress[name].match), default=None)
+    return max(fit, key=lambda name: (-leading.progress[name].declined, leading.progress[name].match), default=None)
 
 
 def proceed(core: State) -> None:
     """Tell the target to campaign once it has the whole log."""
-    state = core.transfer_state
+    state = core.leading.transfer_state if core.leading is not None else None
     if state is None or state.told or core.match(state.target) < core.log.last_index:
         return
     state.told = True
@@ -64,42 +65,45 @@ def proceed(core: State) -> None:
 
 
 def tick(core: State) -> None:
-    if core.transfer_state is not None and core.now >= core.transfer_state.deadline:
-        abort(core, f"{core.transfer_state.target} did not take over in time")
+    leading = core.leading
+    if leading is not None and leading.transfer_state is not None and core.now >= leading.transfer_state.deadline:
+        abort(core, leading, f"{leading.transfer_state.target} did not take over in time")
 
 
-def repeat(core: State) -> None:
+def repeat(core: State, leading: LeaderState) -> None:
     """With each heartbeat: tell the target again, since the message may have been lost. Without a transfer under way, a
     leader of negative priority looks for a successor."""
-    if core.transfer_state is not None:
-        if core.transfer_state.told:
-            _tell(core, core.transfer_state)
+    if leading.transfer_state is not None:
+        if leading.transfer_state.told:
+            _tell(core, leading.transfer_state)
     elif core.settings.priority < 0:
-        target = best_target(core, core.now - core.settings.election_timeout[0])
+        target = best_target(core, leading, core.now - core.settings.election_timeout[0])
         # No entries are taken while a target catches up, so choose only one that has all committed entries already.
-        if target is not None and core.progress[target].declined < _TRIES_MAX and core.match(target) >= core.commit:
+        if target is not None and leading.progress[target].declined < _TRIES_MAX and core.match(target) >= core.commit:
             begin(core, target)
 
 
-def abort(core: State, reason: str) -> None:
+def abort(core: State, leading: LeaderState, reason: str) -> None:
     """Go on leading. The new entry makes a late TimeoutNow void; the read lease waits until no election started by one
     can succeed."""
-    assert core.transfer_state is not None
-    target, told = core.transfer_state.target, core.transfer_state.told
-    core.transfer_state, core.transfer_failure = None, reason
-    if target in core.progress:
-        core.progress[target].declined += 1
+    assert leading.transfer_state is not None
+    target, told = leading.transfer_state.target, leading.transfer_state.told
+    leading.transfer_state, leading.transfer_failure = None, reason
+    if target in leading.progress:
+        leading.progress[target].declined += 1
     if told:
-        core.lease_not_before = core.now + core.settings.election_timeout[1]
+        leading.lease_not_before = core.now + core.settings.election_timeout[1]
         core.append_entries(NOOP, [encode_entry(b"")])
         # Until a quorum has this entry, a late TimeoutNow can still lead to a new leader in spite of the lease.
-        core.lease_after_index = core.log.last_index
+        leading.lease_after_index = core.log.last_index
 
 
 def on_transfer_refused(core: State, sender: str, message: TransferRefused) -> None:
-    state = core.transfer_state
-    if core.role == LEADER and message.term == core.term and state is not None and state.target == sender:
-        abort(core, f"{sender} refused: {message.reason}")
+    leading = core.leading
+    if leading is None or message.term != core.term:
+        return
+    if leading.transfer_state is not None and leading.transfer_state.target == sender:
+        abort(core, leading, f"{sender} refused: {message.reason}")
 
 
 def _tell(core: State, state: Transfer) -> None:

@@ -14,6 +14,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from coord.raft import leadership_transfer
+from coord.raft.leader_state import LeaderState
 from coord.raft.membership import (
     ADD,
     DEMOTE,
@@ -30,7 +31,6 @@ from coord.raft.membership import (
 )
 from coord.raft.progress import REPLICATE, Progress
 from coord.raft.quorum import majority
-from coord.raft.roles import LEADER
 from coord.raft.state import State
 
 #: Every membership is one entry, read and written whole, so its size is limited.
@@ -54,10 +54,11 @@ class Verdict:
 
 def begin(core: State, change: Change) -> Verdict:
     """Leader: append the first entry of the change, or say why not."""
-    if core.role != LEADER:
+    leading = core.leading
+    if leading is None:
         return Verdict(0, "not the leader", again=True)
     membership, index = core.membership, core.history.latest_index
-    if not core.leads_surely or core.transfer_state is not None:
+    if not core.leads_surely or leading.transfer_state is not None:
         # Before an entry of its own term has committed, others may have another membership in their logs (trap 22).
         return Verdict(0, "leadership is changing hands", again=True)
     if index > core.commit or membership.outgoing:
@@ -71,21 +72,21 @@ def begin(core: State, change: Change) -> Verdict:
     if changed.quorums != membership.quorums and not change.force:
         # A voter that was heard a moment ago may be dead by now, and without a quorum nothing would ever be decided
         # again. So enough voters must first answer a message that was sent after the change was asked for.
-        asked_at, patience = core.asked_for.get(change, float("-inf")), core.settings.election_timeout[1]
+        asked_at, patience = leading.asked_for.get(change, float("-inf")), core.settings.election_timeout[1]
         if core.now - asked_at > patience:
-            core.asked_for = dict(list(core.asked_for.items())[-_ASKED_MAX:])
-            asked_at = core.asked_for[change] = core.heartbeat_due = core.now
+            leading.asked_for = dict(list(leading.asked_for.items())[-_ASKED_MAX:])
+            asked_at = leading.asked_for[change] = leading.heartbeat_due = core.now
         if not _can_decide(core, changed, asked_at):
             patient = core.now - asked_at <= patience / 2
             return Verdict(0, _too_few(core, changed, change, asked_at), again=patient)
-    core.asked_for = {}
+    leading.asked_for = {}
     if change.kind == REPLACE and change.name == core.name:
         # The followers would send their answers to the leader's successor.
         problem = leadership_transfer.begin(core, None)
         return Verdict(0, problem or "leadership is handed over first", again=True)
     if change.kind == REPLACE:
         # The successor begins anew: what the leader knows is about another data directory.
-        core.progress.pop(change.name, None)
+        leading.progress.pop(change.name, None)
     core.append_membership(changed)
     return Verdict(core.history.latest_index)
 
@@ -209,11 +210,11 @@ def under_way(membership: Membership) -> str:
 # What a leader does by itself.
 
 
-def advance(core: State) -> None:
+def advance(core: State, leading: LeaderState) -> None:
     """Leader, after each commit and with each heartbeat: take the next step of the change under way. Each step waits
     until the one before has committed."""
     membership, index = core.membership, core.history.latest_index
-    if not core.leads_surely or index > core.commit or core.transfer_state is not None:
+    if not core.leads_surely or index > core.commit or leading.transfer_state is not None:
         return
     if membership.outgoing:
         core.append_membership(settled(membership))
@@ -239,15 +240,15 @@ def note_address(core: State, now: float, name: str, incarnation: int, address: 
         core.append_membership(moved)
 
 
-def drop_departed(core: State) -> None:
+def drop_departed(core: State, leading: LeaderState) -> None:
     """Leader: send nothing more to removed members that know of their removal, or had enough time to hear of it."""
     index = core.history.latest_index
-    for name, progress in list(core.progress.items()):
+    for name, progress in list(leading.progress.items()):
         if name not in core.membership.members:
             told = progress.match >= index and progress.sent_commit >= index
             if told or core.now >= progress.leave_by:
-                del core.progress[name]
-                core.removed_members.pop(name, None)
+                del leading.progress[name]
+                leading.removed_members.pop(name, None)
 
 
 def note_catch_up(core: State, progress: Progress) -> None:
@@ -265,7 +266,7 @@ def _caught_up(core: State) -> list[str]:
     """The learners that may become voters now. Their data directories are known and committed by then."""
     found = []
     for name, record in core.membership.members.items():
-        progress = core.progress.get(name)
+        progress = core.progress_of(name)
         if not record.promote or progress is None:
             continue
         note_catch_up(core, progress)
@@ -288,7 +289,7 @@ def _answers(core: State, name: str, since: float) -> bool:
     """Has `name` answered a message that was sent after `since`? A ghost never does."""
     if name == core.name:
         return True
-    progress = core.progress.get(name)
+    progress = core.progress_of(name)
     # `contact` begins with an assumed time, before the member has answered.
     return progress is not None and progress.acked_round > 0 and progress.contact >= since
 

@@ -1,17 +1,16 @@
-"""The messages between members, and the commands that the core gives its driver: plain typed values, nothing else.
+"""Raft's messages, and the commands that the core gives its driver: plain typed values, nothing else.
 
 They are made per batch or per round, never per entry, so clarity wins over speed here. `coord.wire.peer_codec` turns
-them into bytes; `coord.raft.core` decides when and why a message is sent.
+them into bytes; `coord.raft.core` decides when and why a message is sent. Other messages between members are in
+`coord.wire.peer_messages`.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from enum import IntEnum
 
 from coord.raft.batch import Batch
-from coord.raft.founding import Pledge
-from coord.raft.membership import Change, Membership
+from coord.raft.membership import Membership
 
 # ---------------------------------------------------------------------------------------------------------------------
 # Between members. Every message carries the sender's term.
@@ -193,174 +192,6 @@ Message = (
     | Unknown
 )
 
-
-# ---------------------------------------------------------------------------------------------------------------------
-# Between members too, but never given to the core.
-
-
-@dataclass(slots=True)
-class Keepalive:
-    """The owner of `session` is alive: renew it. Not in the log; answered once a quorum has confirmed the leader."""
-
-    term: int
-    session: int
-    #: Counts the owner's keepalives. The answer repeats it, and the lease then runs from when that keepalive was sent.
-    number: int
-
-
-@dataclass(slots=True)
-class KeepaliveResponse:
-    term: int
-    session: int
-    number: int
-    #: Cluster time, nanoseconds. If the receiver leads next, its clock goes on from there: if only entries carried the
-    #: time, it would stand still while elections are more frequent than entries (etcd #9888).
-    time: int
-    #: False: the session is over.
-    alive: bool
-
-
-@dataclass(slots=True)
-class IndexedKeepaliveResponse(KeepaliveResponse):
-    """A KeepaliveResponse that also bounds the staleness of the receiver's state. Since version 3."""
-
-    #: Every entry that was committed when the Keepalive was sent has at most this log index.
-    index: int
-
-
-@dataclass(slots=True)
-class Introduction:
-    """Tells a member whose log may not name the sender yet where to answer it. A member without a log also learns from
-    it which group it was taken into."""
-
-    #: Always 0: it belongs to no term.
-    term: int
-    #: A hash of the group's name: see `coord.wire.frame.group_hash`. The frame's header says which group it is.
-    group: int
-    #: The sender keeps nothing on disk, so any earlier process of its name has forgotten everything.
-    volatile: bool
-    address: str
-
-
-@dataclass(slots=True)
-class Seek:
-    """To whichever member listens at a seed's address: is there a group, and has it a place for the sender?"""
-
-    #: Always 0, as in the two answers: they belong to no term.
-    term: int
-    #: As in Introduction.
-    group: int
-    #: The sender's number for that address. The response repeats it.
-    seed: int
-    #: Frames for this other incarnation of its name arrive at the sender; 0: none do.
-    succeeds: int
-    #: The log index of a committed membership that names the sender's data directory; 0: it knows of none.
-    belonged: int
-    address: str
-
-
-class Standing(IntEnum):
-    """What a seed says of itself."""
-
-    #: It has no data, and would found a group. The text is its address.
-    EMPTY = 1
-    #: It belongs to the group. The text is the address of the leader, if it knows of one other than itself.
-    MEMBER = 2
-    #: It leads the group, which has no place for the one that asked. The text says why, as with those below.
-    REFUSES = 3
-    #: It knows that the one that asked has lost its place.
-    REMOVED = 4
-    #: It neither belongs to the group nor would found it.
-    APART = 5
-
-
-@dataclass(slots=True)
-class SeekResponse:
-    term: int
-    seed: int
-    #: A `Standing`; any other number is ignored.
-    standing: int
-    text: str
-
-
-@dataclass(slots=True)
-class Founding:
-    """Follows the SeekResponse of a seed that has promised anything: see `coord.raft.founding`."""
-
-    term: int
-    pledge: Pledge
-
-
-@dataclass(slots=True)
-class PaxosMessages:
-    """For the registers: see `coord.paxos.messages`."""
-
-    #: Always 0: it belongs to no term.
-    term: int
-    body: bytes
-
-
-@dataclass(slots=True)
-class MemberAlive:
-    """Tells the other members in which process the sender runs: those on its host can see it die."""
-
-    #: Always 0: it belongs to no term.
-    term: int
-    #: The sender's own session, which ends with that process.
-    session: int
-    #: As in `coord.system.processes.Process`.
-    pid: int
-    started: int
-    #: The host as there, a space, and the sender's data directory.
-    place: str
-
-
-@dataclass(slots=True)
-class ChangeRequest:
-    """A member asks its leader to change the membership. The answer repeats `number`."""
-
-    term: int
-    number: int
-    change: Change
-
-
-@dataclass(slots=True)
-class ChangeResponse:
-    """`index`: the log index of the entry that makes the change; 0: refused, with `again` only for now."""
-
-    term: int
-    number: int
-    index: int
-    again: bool
-    reason: str
-
-
-@dataclass(slots=True)
-class Keepalives:
-    """A home renews the sessions of its clients, all those of one turn together. As Keepalive."""
-
-    term: int
-    #: (session, number)
-    renewals: list[tuple[int, int]]
-
-
-@dataclass(slots=True)
-class KeepaliveResponses:
-    """The answer, for those sessions whose state the leader knows; as KeepaliveResponse."""
-
-    term: int
-    #: Cluster time, nanoseconds.
-    time: int
-    #: (session, number, alive)
-    renewals: list[tuple[int, int, bool]]
-
-
-SessionMessage = Keepalive | KeepaliveResponse | IndexedKeepaliveResponse | Keepalives | KeepaliveResponses
-SeedMessage = Seek | SeekResponse | Founding
-#: Every message between members.
-AnyMessage = (
-    Message | SessionMessage | SeedMessage | Introduction | MemberAlive | PaxosMessages | ChangeRequest | ChangeResponse
-)
 
 # ---------------------------------------------------------------------------------------------------------------------
 # What a member keeps on disk.

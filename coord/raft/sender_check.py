@@ -6,6 +6,7 @@ What must not live here: whether a frame is of this group at all (`coord.wire.pe
 from __future__ import annotations
 
 from coord.raft import election, state
+from coord.raft.leader_state import LeaderState
 from coord.raft.membership import ANY, Membership, ghost_of
 from coord.raft.messages import (
     AppendResponse,
@@ -40,7 +41,7 @@ def known(core: State, sender: str, incarnation: int, message: Message) -> bool:
             return True
     # Only a committed replacement counts: a leader without that entry must be answered, or it could never truncate it.
     replaced = ghost_of(sender, incarnation) in core.history.at(core.commit)[1].ghosts
-    if election.is_ahead(core, message) or core.removed_members.get(sender) == incarnation:
+    if election.is_ahead(core, message) or _removed_as(core, sender) == incarnation:
         if not replaced:
             core.heard_as[sender] = incarnation
         return True
@@ -51,6 +52,11 @@ def known(core: State, sender: str, incarnation: int, message: Message) -> bool:
     if not isinstance(message, Unknown):
         core.send(sender, Unknown(core.term, why_not(core, sender, incarnation)))
     return False
+
+
+def _removed_as(core: State, name: str) -> int:
+    """Return the incarnation of a removed member that this leader has yet to notify, or ANY."""
+    return core.leading.removed_members.get(name, ANY) if core.leading is not None else ANY
 
 
 def _follows_for_another(core: State, sender: str, message: Message) -> bool:
@@ -70,17 +76,17 @@ def _expected(core: State, sender: str, incarnation: int, message: Message) -> i
     if record.has_vote:
         # A founder is the first data directory heard under its name: no other had the name before.
         core.seen[sender] = incarnation
-    elif is_awaited(core, sender, incarnation, message):
+    elif (leading := core.leading) is not None and is_awaited(core, leading, sender, incarnation, message):
         core.seen[sender] = incarnation
         # Record it in the log at once: a member removed before that would not know that it belonged, and go on.
-        core.heartbeat_due = core.now
-        if core.progress[sender].match:
+        leading.heartbeat_due = core.now
+        if leading.progress[sender].match:
             # `match` may be what another data directory has.
-            core.progress[sender] = Progress(core.log.last_index + 1, core.now)
+            leading.progress[sender] = Progress(core.log.last_index + 1, core.now)
     return core.seen.get(sender, ANY)
 
 
-def is_awaited(core: State, sender: str, incarnation: int, message: Message) -> bool:
+def is_awaited(core: State, leading: LeaderState, sender: str, incarnation: int, message: Message) -> bool:
     """Leader: is this the data directory for which `sender` was added or replaced? Once the log has it, that is final;
     and others may use the name: old ones that still run or come back, and may not have heard that they lost their
     place. So the sender must answer a message sent since the change, and have no entries yet.
@@ -90,11 +96,11 @@ def is_awaited(core: State, sender: str, incarnation: int, message: Message) -> 
     answer. This shows that it holds the newest membership (1), was told that this has committed (2), and still runs
     after that (3).
     """
-    if core.role != LEADER or message.term != core.term or core.history.names(sender, incarnation):
+    if message.term != core.term or core.history.names(sender, incarnation):
         return False
     if not isinstance(message, AppendResponse | HeartbeatResponse):
         return False
-    who, newest, answers = core.awaited.get(sender, (ANY, 0, 0))
+    who, newest, answers = leading.awaited.get(sender, (ANY, 0, 0))
     if message.round <= newest:
         return False
     if isinstance(message, HeartbeatResponse):
@@ -106,7 +112,7 @@ def is_awaited(core: State, sender: str, incarnation: int, message: Message) -> 
     if held < core.history.latest_index or core.commit < core.history.latest_index:
         return False
     answers = answers + 1 if who == incarnation else 1
-    core.awaited[sender] = (incarnation, core.rounds.newest, answers)
+    leading.awaited[sender] = (incarnation, leading.rounds.newest, answers)
     return answers == _ANSWERS
 
 
@@ -156,7 +162,7 @@ def incarnation_of(core: State, name: str) -> int:
     if heard is not None:
         return heard
     record = core.membership.members.get(name)
-    return record.incarnation if record is not None else core.removed_members.get(name, ANY)
+    return record.incarnation if record is not None else _removed_as(core, name)
 
 
 def stand_in(core: State, name: str) -> int | None:

@@ -9,6 +9,7 @@ reads and writes the files.
 from __future__ import annotations
 
 from coord.raft import follower
+from coord.raft.leader_state import LeaderState
 from coord.raft.messages import (
     AppendResponse,
     InstallSnapshot,
@@ -21,7 +22,6 @@ from coord.raft.messages import (
     StoreSnapshot,
 )
 from coord.raft.progress import SNAPSHOT, Progress
-from coord.raft.roles import LEADER
 from coord.raft.state import State
 from coord.raft.transfers import Pull
 
@@ -35,7 +35,7 @@ _NEXT_TURN = 0.001
 _LOG_PER_SNAPSHOT = 4
 
 
-def offer(core: State, name: str, progress: Progress) -> None:
+def offer(core: State, leading: LeaderState, name: str, progress: Progress) -> None:
     """Leader: offer a snapshot to `name`, which needs entries that the log no longer has. If it is already pulling one
     that is still kept, it goes on with that: a slow member that began again with each newer one might never end."""
     meta = _kept(core, progress.snapshot_index) or core.snapshot
@@ -45,7 +45,7 @@ def offer(core: State, name: str, progress: Progress) -> None:
         progress.paused = True
         return
     progress.become_snapshot(meta.index, core.now)
-    core.send(name, SnapshotOffer(core.term, core.rounds.newest, meta))
+    core.send(name, SnapshotOffer(core.term, leading.rounds.newest, meta))
 
 
 def on_offer(core: State, sender: str, message: SnapshotOffer) -> None:
@@ -79,7 +79,8 @@ def on_pull(core: State, sender: str, message: SnapshotPull) -> None:
     """Any member answers, whatever the terms of the two are: a snapshot is of committed state, which is the same in
     every term, and the receiver only keeps the bytes until it has checked all of them. `sender_check` has already seen
     that the sender is a member."""
-    progress = core.progress.get(sender) if core.role == LEADER and message.term == core.term else None
+    leading = core.leading
+    progress = core.progress_of(sender) if message.term == core.term else None
     if progress is not None and progress.state != SNAPSHOT:
         progress = None
     meta = _kept(core, message.index)
@@ -88,9 +89,9 @@ def on_pull(core: State, sender: str, message: SnapshotPull) -> None:
         if meta is not None:
             # The follower goes on with the snapshot that it has begun, even if it was offered a newer one.
             progress.snapshot_index = meta.index
-    if meta is None and progress is not None:
+    if meta is None and leading is not None and progress is not None:
         # Newer snapshots have taken the place of the one asked for.
-        offer(core, sender, progress)
+        offer(core, leading, sender, progress)
     elif meta is None:
         _not_here(core, sender, message.index, message.offset)
     elif 0 <= message.offset < meta.size:
@@ -144,7 +145,7 @@ def progressed(core: State, index: int, held: int) -> None:
 
 def unreadable(core: State, name: str, index: int) -> None:
     """The snapshot that `name` pulls is gone or cannot be read here: make sure that nobody is offered it again."""
-    progress = core.progress.get(name) if core.role == LEADER else None
+    progress = core.progress_of(name)
     if progress is not None and progress.snapshot_index == index:
         progress.snapshot_index = 0
     else:
@@ -180,7 +181,7 @@ def install(core: State, meta: SnapshotMeta) -> None:
     """The snapshot is durable: it takes the place of the log, unless the log has caught up meanwhile."""
     if core.pull is not None and core.pull.meta.index <= meta.index:
         core.pull = None
-    if meta.index <= core.commit or core.role == LEADER:
+    if meta.index <= core.commit or core.leading is not None:
         return
     core.snapshot, core.older_snapshot = meta, None
     if core.log.term_at(meta.index) != meta.term or not core.log.ends_batch(meta.index):
@@ -200,11 +201,11 @@ def tick(core: State) -> None:
             pull.without.add(pull.source)
         _ask(core)
     _serve_waiting(core)
-    if core.role == LEADER:
+    if (leading := core.leading) is not None:
         patience = 2 * core.settings.heartbeat
-        for name, progress in core.progress.items():
+        for name, progress in leading.progress.items():
             if progress.state == SNAPSHOT and core.now - progress.offered_at > patience:
-                offer(core, name, progress)
+                offer(core, leading, name, progress)
 
 
 def due(core: State) -> float:
@@ -217,11 +218,11 @@ def due(core: State) -> float:
 
 def wanted(core: State) -> bool:
     """Leader: is the newest snapshot being pulled, so that a newer one had better wait?"""
-    meta = core.snapshot
-    if core.role != LEADER or meta is None:
+    leading, meta = core.leading, core.snapshot
+    if leading is None or meta is None:
         return False
     since = core.now - core.settings.election_timeout[1]
-    pulled = any(one.state == SNAPSHOT and one.contact > since for one in core.progress.values())
+    pulled = any(one.state == SNAPSHOT and one.contact > since for one in leading.progress.values())
     return pulled and core.log.bytes_after(meta.index) < _LOG_PER_SNAPSHOT * meta.size
 
 

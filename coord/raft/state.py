@@ -7,13 +7,13 @@ live here: rules of Raft that concern more than one of these parts.
 from __future__ import annotations
 
 import math
-from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from coord.raft.batch import COMMANDS, MEMBERSHIP, Batch, encode_entry, make_batch
-from coord.raft.commit_notices import Notices
-from coord.raft.membership import ANY, Change, MemberRecord, Membership, membership_in
+from coord.raft.election_state import ElectionState
+from coord.raft.leader_state import LeaderState
+from coord.raft.membership import ANY, MemberRecord, Membership, membership_in
 from coord.raft.messages import (
     AppendResponse,
     Apply,
@@ -29,14 +29,15 @@ from coord.raft.messages import (
     Send,
     SnapshotMeta,
 )
+from coord.raft.pending_writes import PendingWrites
 from coord.raft.progress import Progress
 from coord.raft.quorum import held_by_all
-from coord.raft.read_index import ForwardedReads, PendingReads, Rounds
+from coord.raft.read_index import ForwardedReads
 from coord.raft.roles import ALLOWED, CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 from coord.raft.settings import Settings
 from coord.raft.start import Start as Start
 from coord.raft.start import history_of, log_of
-from coord.raft.transfers import Handouts, Pull, Transfer
+from coord.raft.transfers import Handouts, Pull
 
 if TYPE_CHECKING:
     import random
@@ -48,7 +49,7 @@ _NANOSECONDS = 1_000_000_000
 def reset_timer(core: State) -> None:
     """Wait a whole election timeout from now, drawn anew (5.2)."""
     low, high = core.settings.election_timeout
-    core.election_due = core.now + core.rng.uniform(low, high)
+    core.election.due = core.now + core.rng.uniform(low, high)
 
 
 def may_have_promised(core: State) -> bool:
@@ -64,9 +65,6 @@ class State:
     commit never falls and never passes last_index; handed <= commit; applied <= handed.
     """
 
-    #: What became of the process of the last leader that was given up, in words.
-    fate = "is gone"
-
     def __init__(
         self, name: str, incarnation: int, settings: Settings, rng: random.Random, start: Start, now: float
     ) -> None:
@@ -74,93 +72,93 @@ class State:
         self.incarnation = incarnation
         self.settings = settings
         self.rng = rng
+        #: The time of the latest input, in seconds.
         self.now = now
-        self.damage = start.damage
-        self.term = start.hard_state.term
-        self.vote = start.hard_state.vote
+        self._restore(start)
+        self._init_peers()
+
         self.role = FOLLOWER
         self.leader: str | None = None
-
-        #: The newest durable snapshot, and the one before it while that is kept too.
-        self.snapshot = start.snapshot
-        self.older_snapshot: SnapshotMeta | None = None
-        self.log = log_of(start)
-        index = start.snapshot.index if start.snapshot else 0
-        self.commit = max(index, self.log.newest_not_above(start.commit, self.log.last_term)[0])
-        #: Log indexes up to which entries were given to the driver to apply, and are known to be applied.
-        self.handed = self.applied = index
-        self.history = history_of(start, self.log)
-        #: Log index of the newest membership known to be committed; the one a group starts with needs no commit.
-        self.membership_committed = start.membership_index
-
-        #: Incarnations: as heard, until the log has them (trap 46); of senders accepted although the membership does
-        #: not name them; of the present message's sender. Leader: of removed members that are still to be told; of
-        #: added or replaced members that have yet to prove who they are (`sender_check.is_awaited`).
-        self.seen: dict[str, int] = {}
-        self.heard_as: dict[str, int] = {}
-        self.speaker, self.removed_members = 0, dict[str, int]()
-        self.awaited: dict[str, tuple[int, int, int]] = {}
-        #: The newest version of the protocol each member is heard to speak.
-        self.speaks: dict[str, int] = {}
-        #: Whether a committed membership has named this very data directory; why it is a member no more, or "".
-        self.belonged, self.removed = False, ""
-        self.expect = start.expect
-        #: Without `expect`, the group's first leader needs the consent of all members until this moment.
-        self.patient_until = now + settings.election_timeout[0]
-        #: Members whose process is gone, until heard again; when others refused this data directory, without a leader.
-        self.gone, self.refusing = set[str](), dict[str, float]()
-        self.granted, self.refused = set[str](), set[str]()
-        #: Since the last leader: campaigns begun; campaigns still to be hurried; vetoes for priority, which are limited
-        #: so that somebody can win; whether a candidate lacked entries that this member has.
-        self.attempts, self.haste, self.vetoes, self.needed = 0, 0, 0, False
-
-        self.progress: dict[str, Progress] = {}
-        self.rounds = Rounds()
-        self.reads, self.notices = PendingReads(), Notices(self.settings.commit_pause)
-        self.forwarded = ForwardedReads(rng.getrandbits(62))
-        #: For each member's streams of `Propose`s in this term: the number of the entry expected next.
-        self.proposed: dict[str, dict[int, int]] = {}
-        #: Index of this leader's first entry; reads and membership changes wait for its commit.
-        self.term_start = 0
-        #: Leader: the cluster time when it began to lead, and that moment. Others: the latest cluster time they heard
-        #: of, so that it does not stand still while elections are frequent.
-        self.clock_base, self.led_since = 0, 0.0
-        self.transfer_state: Transfer | None = None
-        self.transfer_failure = ""  # why the last one failed
-        #: Leader: requested changes that wait until enough voters have answered, and since when.
-        self.asked_for: dict[Change, float] = {}
-        #: Leader: a stalled disk was handled; when it woke from a long pause, until that is handled; seconds overslept.
-        self.stall_handled, self.woke_at, self.overslept = False, float("-inf"), 0.0
-        #: Follower: the log agrees with this term's leader up to here; and the newest round answered.
-        self.verified = self.answered_round = 0
-        #: No read lease before this moment, nor before this log index has committed (trap 32).
-        self.lease_not_before, self.lease_after_index = 0.0, 0
-        self.pull: Pull | None = None
-        self.handouts = Handouts()
-
+        #: Why the role or the leader last changed, as text for the log.
+        self.reason = "started"
+        #: None unless this member leads. Other threads must read the attribute once and use that value.
+        self.leading: LeaderState | None = None
+        self.election = ElectionState(due=now, expect=start.expect, patient_until=now + settings.election_timeout[0])
         #: When the leader was last heard. With lease reads, a start counts as hearing it: a promise made to it before
         #: was only in memory.
-        self.leader_contact = now if settings.lease_reads else float("-inf")
-        self.heartbeat_due = float("inf")
-        self.election_due = now
+        self.leader_contact = now if settings.lease_reads else -math.inf
+        #: Follower: the log is known to match that of this term's leader up to this index.
+        self.verified = 0
+        #: Follower: the newest round that it has responded to.
+        self.answered_round = 0
+        #: Follower: reads that wait for an index from the leader.
+        self.forwarded = ForwardedReads(rng.getrandbits(62))
+        #: Leader: the cluster time when it began to lead. Others: the latest cluster time received, so that the clock
+        #: keeps running while elections are frequent.
+        self.clock_base = 0
+        #: When this member last became the leader. Cluster time runs from `clock_base` at that moment.
+        self.led_since = 0.0
+        #: Total seconds by which this member's heartbeats were late. They do not count towards a disk stall.
+        self.overslept = 0.0
+        #: The snapshot that this member is pulling.
+        self.pull: Pull | None = None
+        #: Rate limit and queue for the snapshot chunks that this member serves.
+        self.handouts = Handouts()
+
+        #: Commands for the driver.
+        self._out: list[Command] = []
+        #: Whether `_out` has all commands that follow from the inputs so far.
+        self.looked = False
+        #: The role, term and leader in the last `RoleChange`.
+        self._told: tuple[str, int, str | None] = (FOLLOWER, self.term, None)
+        #: Why this member has stopped, or "".
+        self.halted = ""
+
         note_membership(self, start.membership_index, self.history.at(start.membership_index)[1])
+        #: Whether this member started as the only voter.
         self.lone = self.voters == (name,)
         if not self.lone or may_have_promised(self):
             reset_timer(self)
 
-        # Output for the driver. `looked`: it has all that follows from the inputs so far.
-        self._out, self.looked = list[Command](), False
-        self._seq = 0
-        #: Persists not yet durable: (persist, when made minus `overslept`, log epoch, last log index), oldest first.
-        self._in_flight: deque[tuple[Persist, float, int, int]] = deque()
-        self._saved = start.hard_state
-        self._reset: SnapshotMeta | None = None
-        self._truncate: int | None = None
-        self._appended: list[Batch] = []
-        self._riding: list[Send] = []
-        self._told: tuple[str, int, str | None] = (FOLLOWER, self.term, None)
-        self.reason = "started"
-        self.halted = ""
+    def _restore(self, start: Start) -> None:
+        """Set the fields that come from the disk."""
+        self.damage = start.damage
+        self.term = start.hard_state.term
+        self.vote = start.hard_state.vote
+        self.writes = PendingWrites(saved=start.hard_state)
+        #: The newest durable snapshot.
+        self.snapshot = start.snapshot
+        #: The snapshot before it, while that is kept too.
+        self.older_snapshot: SnapshotMeta | None = None
+        self.log = log_of(start)
+        index = start.snapshot.index if start.snapshot else 0
+        self.commit = max(index, self.log.newest_not_above(start.commit, self.log.last_term)[0])
+        #: Log index up to which entries were given to the driver to apply.
+        self.handed = index
+        #: Log index up to which the driver has applied them.
+        self.applied = index
+        self.history = history_of(start, self.log)
+        #: Log index of the newest membership known to be committed; the one a group starts with needs no commit.
+        self.membership_committed = start.membership_index
+        #: Whether a committed membership has named this data directory.
+        self.belonged = False
+        #: Why it is no longer a member, or "".
+        self.removed = ""
+
+    def _init_peers(self) -> None:
+        """Set the fields that record what is known about other members."""
+        #: Incarnations of members as first received, until the log has them (trap 46).
+        self.seen: dict[str, int] = {}
+        #: Incarnations of senders that are accepted although the membership does not name them.
+        self.heard_as: dict[str, int] = {}
+        #: Incarnation of the current message's sender.
+        self.speaker = 0
+        #: The newest protocol version that each member supports.
+        self.speaks: dict[str, int] = {}
+        #: Members whose process is gone, until their next message.
+        self.gone: set[str] = set()
+        #: When each member last refused this data directory, while there was no leader.
+        self.refusing: dict[str, float] = {}
 
     # ----------------------------------------------------------------------------------------------------------------
     # What other modules may read.
@@ -186,9 +184,10 @@ class State:
     @property
     def accepting(self) -> bool:
         """Would `propose` take entries now?"""
+        leading = self.leading
         return (
-            self.role == LEADER
-            and self.transfer_state is None
+            leading is not None
+            and leading.transfer_state is None
             and not self.halted
             and self.log.bytes_after(self.commit) < self.settings.max_uncommitted_bytes
         )
@@ -197,27 +196,41 @@ class State:
     def leads_surely(self) -> bool:
         """Is this a leader with a committed entry of its own term? Only then does its commit index cover all that was
         ever committed."""
-        return self.role == LEADER and self.commit >= self.term_start
+        leading = self.leading
+        return leading is not None and self.commit >= leading.term_start
+
+    def progress_of(self, name: str) -> Progress | None:
+        """Return the replication progress of another member, or None if this member does not replicate to it. Any
+        thread may call this."""
+        leading = self.leading
+        return leading.progress.get(name) if leading is not None else None
 
     def quorum_contact(self) -> float:
-        """The latest time at which a quorum, this leader included, surely followed it."""
+        """The latest time at which a quorum, this leader included, surely followed it. Any thread may call this."""
+        leading = self.leading
+        progress = leading.progress if leading is not None else {}
 
         def contact(name: str) -> float:
-            found = self.progress.get(name)  # also read by other threads
+            found = progress.get(name)
             return self.now if name == self.name else found.contact if found is not None else float("-inf")
 
         return held_by_all(self.quorums, contact)
 
     def match(self, name: str) -> int:
         """Leader: the log index up to which that voter has this log on disk. A ghost has nothing."""
-        progress = self.progress.get(name)
+        progress = self.leading.progress.get(name) if self.leading is not None else None
         return self.log.persisted if name == self.name else progress.match if progress is not None else 0
 
     def lease_until(self) -> float:
         """Until when no other leader can be elected; in the past when there is no lease (traps 32, 33)."""
-        if not (self.settings.lease_reads and self.leads_surely) or self.transfer_state is not None:
+        leading = self.leading
+        if (
+            leading is None
+            or not (self.settings.lease_reads and self.leads_surely)
+            or leading.transfer_state is not None
+        ):
             return -math.inf
-        if self.now < self.lease_not_before or self.commit < self.lease_after_index:
+        if self.now < leading.lease_not_before or self.commit < leading.lease_after_index:
             return -math.inf
         return self.quorum_contact() + self.settings.election_timeout[0] * (1 - 2 * self.settings.clock_drift)
 
@@ -229,15 +242,15 @@ class State:
 
     def disk_stalled(self) -> bool:
         """Has the oldest unanswered Persist waited longer than allowed? (trap 45)"""
-        awake = self.now - self.overslept
-        return bool(self._in_flight) and awake - self._in_flight[0][1] > self.settings.disk_stall_timeout
+        awake, in_flight = self.now - self.overslept, self.writes.in_flight
+        return bool(in_flight) and awake - in_flight[0][1] > self.settings.disk_stall_timeout
 
     def awaits_disk(self) -> bool:
         """Can anything go on once the writes under way are on disk? Not for a leader whose own copy would commit
         nothing, since too few other members have one."""
-        if not self._in_flight:
+        if not self.writes.in_flight:
             return False
-        if self.role != LEADER or any(persist.responses for persist, _, _, _ in self._in_flight):
+        if self.role != LEADER or any(persist.responses for persist, _, _, _ in self.writes.in_flight):
             return True
         last = self.log.last_index
         return held_by_all(self.quorums, lambda name: last if name == self.name else self.match(name)) > self.commit
@@ -280,7 +293,7 @@ class State:
     def send_when_durable(self, to: str, message: Message) -> None:
         """Send once everything this core has so far asked to persist is on disk."""
         if self._may_say(message):
-            self._riding.append(Send(to, message))
+            self.writes.riding.append(Send(to, message))
 
     def _may_say(self, message: Message) -> bool:
         """A damaged member may have forgotten a newer term: its answers must not let an older leader commit, confirm
@@ -294,33 +307,37 @@ class State:
         """Stop: going on would be unsafe. Nothing more is sent or promised."""
         if not self.halted:
             self.halted = reason
-            self._riding = []
+            self.writes.riding = []
             self._out.append(Halt(reason))
 
     @property
     def _unsaved(self) -> bool:
         """Has the term or the vote changed since the last Persist that recorded them?"""
-        return self.term != self._saved.term or self.vote != self._saved.vote
+        return self.term != self.writes.saved.term or self.vote != self.writes.saved.vote
 
     def in_doubt(self) -> bool:
         if self._unsaved:
             return True
-        return bool(self._in_flight) and any(persist.hard_state is not None for persist, _, _, _ in self._in_flight)
+        in_flight = self.writes.in_flight
+        return bool(in_flight) and any(persist.hard_state is not None for persist, _, _, _ in in_flight)
 
     def _persist(self) -> None:
+        writes = self.writes
         changed = HardState(self.term, self.vote) if self._unsaved else None
-        if changed is None and self._reset is None and self._truncate is None and not self._appended:
-            if self._riding and self._in_flight:
-                self._in_flight[-1][0].responses += self._riding
+        if changed is None and writes.reset is None and writes.truncate is None and not writes.appended:
+            if writes.riding and writes.in_flight:
+                writes.in_flight[-1][0].responses += writes.riding
             else:
-                self._out += self._riding
-            self._riding = []
+                self._out += writes.riding
+            writes.riding = []
             return
-        self._seq += 1
-        persist = Persist(self._seq, changed, self._reset, self._truncate, self._appended, self.commit, self._riding)
-        self._in_flight.append((persist, self.now - self.overslept, self.log.epoch, self.log.last_index))
-        self._saved = changed or self._saved
-        self._reset, self._truncate, self._appended, self._riding = None, None, [], []
+        writes.seq += 1
+        persist = Persist(
+            writes.seq, changed, writes.reset, writes.truncate, writes.appended, self.commit, writes.riding
+        )
+        writes.in_flight.append((persist, self.now - self.overslept, self.log.epoch, self.log.last_index))
+        writes.saved = changed or writes.saved
+        writes.reset, writes.truncate, writes.appended, writes.riding = None, None, [], []
         self._out.append(persist)
 
     def _hand_over(self) -> None:
@@ -360,24 +377,21 @@ class State:
         """Follow `leader`, or no leader yet, in `term`."""
         if term > self.term:
             self.set_term(term)
-        was_leader = self.role == LEADER
+        leading, self.leading = self.leading, None
         self.change_role(FOLLOWER, leader, reason)
-        if was_leader:
-            self._drop_reads()
-            self.progress, self.removed_members = {}, {}
-            self.transfer_state = None
-            self.heartbeat_due = float("inf")
+        if leading is not None:
+            self._drop_reads(leading)
             reset_timer(self)
 
     def become_pre_candidate(self, reason: str) -> None:
         """Ask whether an election could be won, without changing term or vote (dissertation 9.6)."""
         self.change_role(PRE_CANDIDATE, None, reason)
-        self.granted, self.refused = {self.name}, set()
+        self.election.granted, self.election.refused = {self.name}, set()
 
     def become_candidate(self, reason: str) -> None:
         self.set_term(self.term + 1)
         self.change_role(CANDIDATE, None, reason or self.reason)
-        self.granted, self.refused = set(), set()
+        self.election.granted, self.election.refused = set(), set()
         self.set_vote(self.name)
 
     def append_entries(self, kind: int, entries: Sequence[bytes]) -> None:
@@ -392,7 +406,7 @@ class State:
     def append(self, batch: Batch) -> None:
         """Extend the log, and remember to persist it."""
         self.log.append(batch)
-        self._appended.append(batch)
+        self.writes.appended.append(batch)
         if batch.kind == MEMBERSHIP:
             before = self.membership
             self.history.append(batch.first, membership_in(batch))
@@ -402,13 +416,13 @@ class State:
     def truncate_from(self, index: int) -> None:
         """Drop a tail that conflicts with the leader's log (5.3). Committed entries never conflict."""
         assert index > self.commit, f"truncation at {index}, committed {self.commit}"
-        unasked = self._appended[0].first if self._appended else self.log.last_index + 1
+        unasked = self.writes.appended[0].first if self.writes.appended else self.log.last_index + 1
         self.log.truncate_from(index)
-        while self._appended and self._appended[-1].first >= index:
-            self._appended.pop()
+        while self.writes.appended and self.writes.appended[-1].first >= index:
+            self.writes.appended.pop()
         if index < unasked:
             # The disk must drop only what it was asked to write; the other entries came and went within this turn.
-            self._truncate = index
+            self.writes.truncate = index
         before = self.membership
         if self.history.truncate_from(index):
             came_into_force(self, before)
@@ -423,7 +437,7 @@ class State:
         came_into_force(self, before)
         self.membership_committed = meta.membership_index
         note_membership(self, meta.membership_index, meta.membership)
-        self._reset, self._truncate, self._appended = meta, None, []
+        self.writes.reset, self.writes.truncate, self.writes.appended = meta, None, []
         self.command(MembershipChange(meta.membership, meta.membership_index, True))
 
     def change_role(self, role: str, leader: str | None, reason: str) -> None:
@@ -432,9 +446,9 @@ class State:
             self.reason = reason
         self.role, self.leader = role, leader
 
-    def _drop_reads(self) -> None:
+    def _drop_reads(self, leading: LeaderState) -> None:
         failed = []
-        for reader in self.reads.drop():
+        for reader in leading.reads.drop():
             if isinstance(reader, int):
                 failed.append(reader)
         if failed:
@@ -443,27 +457,27 @@ class State:
 
 def came_into_force(core: State, before: Membership) -> None:
     """The membership in force has changed from `before`: by an entry appended or truncated, or by a snapshot."""
-    members = core.membership.members
+    members, leading = core.membership.members, core.leading
     for name, record in members.items():
         old = before.members.get(name)
         if not record.incarnation and (old is None or old.incarnation or _is_replaced(old, record)):
             # What was heard under this name came from another data directory, and so do answers to earlier messages.
             core.seen.pop(name, None)
-            if core.role == LEADER and not record.has_vote:
-                core.awaited[name] = (ANY, core.rounds.begin(core.now) - 1, 0)
+            if leading is not None and not record.has_vote:
+                leading.awaited[name] = (ANY, leading.rounds.begin(core.now) - 1, 0)
         if record != old:
             core.heard_as.pop(name, None)
-    if core.role != LEADER:
+    if leading is None:
         return
     for name in core.others:
-        if name not in core.progress or name not in before.members:
-            core.progress[name] = Progress(core.log.last_index + 1, core.now)
+        if name not in leading.progress or name not in before.members:
+            leading.progress[name] = Progress(core.log.last_index + 1, core.now)
     for name in before.members.keys() - members.keys() - {core.name}:
         # The removed member is told of it, if it listens, so that it does not go on asking for votes.
-        core.removed_members[name] = before.members[name].incarnation
-        core.progress[name].leave_by = core.now + core.settings.election_timeout[1]
+        leading.removed_members[name] = before.members[name].incarnation
+        leading.progress[name].leave_by = core.now + core.settings.election_timeout[1]
     for name in members:
-        core.removed_members.pop(name, None)
+        leading.removed_members.pop(name, None)
 
 
 def _is_replaced(old: MemberRecord, record: MemberRecord) -> bool:

@@ -24,7 +24,6 @@ from coord.errors import CoordError, OutcomeUnknown
 from coord.machine import commands, replies
 from coord.machine.lock_table import LockEvent
 from coord.options import Options
-from coord.raft.messages import KeepaliveResponse
 from coord.remote.connection import HomeConnection
 from coord.remote.member_selector import MemberSelector
 from coord.remote.queries import Queries, Query
@@ -62,6 +61,7 @@ from coord.wire.client_messages import (
     Welcome,
 )
 from coord.wire.frame import BadFrame, Identity, version_of
+from coord.wire.peer_messages import KeepaliveResponse
 
 _log = Log("coord.net")
 

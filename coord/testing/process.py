@@ -17,11 +17,7 @@ from coord.errors import ClosedError, CoordError
 from coord.member.replica import Replica
 from coord.options import Options
 from coord.raft.batch import Batch
-from coord.raft.messages import (
-    AnyMessage,
-    Command,
-    InstallSnapshot,
-)
+from coord.raft.messages import Command, InstallSnapshot
 from coord.storage.directory import open_directory
 from coord.testing.chance import stream
 from coord.testing.disk import DATA, SimDisk, SimStorage
@@ -30,6 +26,7 @@ from coord.testing.network import Network
 from coord.testing.timeline import Timeline
 from coord.transports.base import Arrival, PeerEvent
 from coord.wire.frame import Identity, fingerprint
+from coord.wire.peer_messages import AnyMessage
 
 #: While the process stops, its next turn comes within this time.
 _LEAVING_SECONDS = 0.05

@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from coord.errors import CoordError
 from coord.options import Options
-from coord.raft.describe import describe_command, describe_message
 from coord.raft.messages import Command
 from coord.testing.chance import stream
+from coord.testing.describe import describe_command, describe_message
 from coord.testing.disk import SimDisk
 from coord.testing.hardware import Clock, Hardware, Start, address_of
 from coord.testing.network import Conditions, Link, Network

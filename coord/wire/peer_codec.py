@@ -25,28 +25,14 @@ from coord.raft.founding import Pledge, read_pledge
 from coord.raft.membership import ANY, CHANGES, NAME_BYTES_MAX, Change, Membership, read_membership
 from coord.raft.membership import is_name as is_name
 from coord.raft.messages import (
-    AnyMessage,
     Append,
     AppendResponse,
-    ChangeRequest,
-    ChangeResponse,
-    Founding,
     Heartbeat,
     HeartbeatResponse,
-    IndexedKeepaliveResponse,
-    Introduction,
-    Keepalive,
-    KeepaliveResponse,
-    KeepaliveResponses,
-    Keepalives,
-    MemberAlive,
-    PaxosMessages,
     Propose,
     ProposeResponse,
     ReadRequest,
     ReadResponse,
-    Seek,
-    SeekResponse,
     SnapshotChunk,
     SnapshotMeta,
     SnapshotOffer,
@@ -71,6 +57,22 @@ from coord.wire.frame import (
     common_header,
     read_header,
     same_cluster,
+)
+from coord.wire.peer_messages import (
+    AnyMessage,
+    ChangeRequest,
+    ChangeResponse,
+    Founding,
+    IndexedKeepaliveResponse,
+    Introduction,
+    Keepalive,
+    KeepaliveResponse,
+    KeepaliveResponses,
+    Keepalives,
+    MemberAlive,
+    PaxosMessages,
+    Seek,
+    SeekResponse,
 )
 from coord.wire.version import OLDEST
 from coord.wire.ways import Way

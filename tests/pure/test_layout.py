@@ -46,7 +46,14 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "coord.paxos": ("coord.paxos", "coord.machine"),
     "coord.wire.version": ("coord.errors",),
     "coord.wire.frame": ("coord.wire.version",),
-    "coord.wire.peer_codec": ("coord.raft", "coord.wire.frame", "coord.wire.ways", "coord.wire.version"),
+    "coord.wire.peer_messages": ("coord.raft",),
+    "coord.wire.peer_codec": (
+        "coord.raft",
+        "coord.wire.peer_messages",
+        "coord.wire.frame",
+        "coord.wire.ways",
+        "coord.wire.version",
+    ),
     "coord.engine.counters": ("coord.wire.frame", "coord.raft.roles"),
     "coord.storage": (
         *("coord.storage", "coord.raft", "coord.errors"),
@@ -78,6 +85,7 @@ PURE = (
     "coord.paxos",
     "coord.wire.version",
     "coord.wire.frame",
+    "coord.wire.peer_messages",
     "coord.wire.peer_codec",
     "coord.engine.counters",
     "coord.errors",
@@ -130,7 +138,7 @@ LONGER_MODULES: dict[str, int] = {}
 #: Without the signature and the docstring, which grow with the number of public arguments.
 FUNCTION_LINES = 60
 #: Constructors that state, field by field, what binds it.
-LONGER_FUNCTIONS = {"coord.raft.state.__init__": 91}
+LONGER_FUNCTIONS: dict[str, int] = {}
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -17,29 +17,15 @@ from coord.raft.batch import COMMANDS, KINDS, NOOP, Batch, encode_entry, make_ba
 from coord.raft.founding import Pledge
 from coord.raft.membership import ADD, CHANGES, Change, MemberRecord, Membership, ghost_of, is_name, membership_of
 from coord.raft.messages import (
-    AnyMessage,
     Append,
     AppendResponse,
-    ChangeRequest,
-    ChangeResponse,
-    Founding,
     Heartbeat,
     HeartbeatResponse,
-    IndexedKeepaliveResponse,
-    Introduction,
-    Keepalive,
-    KeepaliveResponse,
-    KeepaliveResponses,
-    Keepalives,
-    MemberAlive,
     Message,
-    PaxosMessages,
     Propose,
     ProposeResponse,
     ReadRequest,
     ReadResponse,
-    Seek,
-    SeekResponse,
     SnapshotChunk,
     SnapshotMeta,
     SnapshotOffer,
@@ -54,6 +40,22 @@ from coord.wire import frame as frames
 from coord.wire import peer_codec
 from coord.wire.frame import BadFrame, Identity, fingerprint, is_for_one, read_header, same_cluster
 from coord.wire.peer_codec import Envelope, decode, encode
+from coord.wire.peer_messages import (
+    AnyMessage,
+    ChangeRequest,
+    ChangeResponse,
+    Founding,
+    IndexedKeepaliveResponse,
+    Introduction,
+    Keepalive,
+    KeepaliveResponse,
+    KeepaliveResponses,
+    Keepalives,
+    MemberAlive,
+    PaxosMessages,
+    Seek,
+    SeekResponse,
+)
 from coord.wire.version import NEWEST, OLDEST
 from work import events
 

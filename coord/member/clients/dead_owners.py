@@ -22,13 +22,13 @@ from coord.member.clients.context import ClientService
 from coord.member.context import MemberContext
 from coord.member.snapshots import Background
 from coord.raft.batch import encode_entry
-from coord.raft.messages import MemberAlive
 from coord.storage.directory import belongs_to
 from coord.storage.lives import is_over, sweep
 from coord.system.logs import Log
 from coord.system.processes import Book, Deaths, Process, attached, this_process
 from coord.wire.client_messages import Alive
 from coord.wire.frame import Identity
+from coord.wire.peer_messages import MemberAlive
 from coord.wire.version import active
 
 if TYPE_CHECKING:

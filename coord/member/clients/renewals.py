@@ -14,9 +14,9 @@ from functools import partial
 
 from coord.member.clients.context import ClientService
 from coord.member.clients.queries import Asked
-from coord.raft.messages import KeepaliveResponses, Keepalives
 from coord.raft.roles import LEADER
 from coord.wire.client_messages import Renew, Renewed, RenewedWithAge
+from coord.wire.peer_messages import KeepaliveResponses, Keepalives
 from coord.wire.version import active
 
 

@@ -31,7 +31,6 @@ from coord.member.clients.subscriptions import SubscriptionService
 from coord.member.clients.welcome import members_of, welcome
 from coord.options import Options
 from coord.raft.batch import ENTRY_OVERHEAD_BYTES, encode_entry
-from coord.raft.messages import AnyMessage, KeepaliveResponses, Keepalives, MemberAlive
 from coord.security.permissions import Rights
 from coord.system.logs import Log
 from coord.wire.client_codec import decode_from_client, encode, is_client_kind, kind_number
@@ -78,6 +77,7 @@ from coord.wire.client_messages import (
     pages_of,
 )
 from coord.wire.frame import BadFrame, Identity, group_hash
+from coord.wire.peer_messages import AnyMessage, KeepaliveResponses, Keepalives, MemberAlive
 
 _log = Log("coord.net")
 

@@ -21,7 +21,7 @@ from coord.member.replica import Replica
 from coord.options import Options
 from coord.raft.batch import encode_entry
 from coord.raft.membership import ADD, Change
-from coord.raft.messages import AnyMessage, ChangeRequest, Introduction, Propose
+from coord.raft.messages import Propose
 from coord.security.permissions import Rights
 from coord.storage.volatile import VolatileStorage
 from coord.wire import client_codec, peer_codec
@@ -41,6 +41,7 @@ from coord.wire.client_messages import (
     Watch,
 )
 from coord.wire.frame import Identity
+from coord.wire.peer_messages import AnyMessage, ChangeRequest, Introduction
 from fuzz.chooser import Chooser
 from golden.client_samples import FROM_CLIENT
 from golden.samples import COMMANDS_IN_ORDER, ONE, SECOND, TRANSACTION

@@ -7,12 +7,13 @@ import pytest
 from coord.errors import ConfigurationError, StorageError
 from coord.member.joining import start_of
 from coord.raft.membership import ADD, REPLACE, Change
-from coord.raft.messages import ChangeRequest, ChangeResponse, HardState, Persist
+from coord.raft.messages import HardState, Persist
 from coord.transports.address import parse_peer
 from coord.wire import client_codec, peer_codec
 from coord.wire import frame as frames
 from coord.wire.client_messages import CLIENT, REFUSED, Answer, Ask, Hello
 from coord.wire.peer_codec import decode
+from coord.wire.peer_messages import ChangeRequest, ChangeResponse
 from fuzz.chooser import Chooser
 from fuzz.clients import _MEMBER, _ROUTES, World
 from storage.builders import appended, fresh_storage, open_storage, put

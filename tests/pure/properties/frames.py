@@ -7,13 +7,10 @@ from hypothesis import strategies as st
 from coord.raft.batch import COMMANDS, KINDS, Batch, encode_entry, make_batch
 from coord.raft.membership import MemberRecord, Membership
 from coord.raft.messages import (
-    AnyMessage,
     Append,
     AppendResponse,
     Heartbeat,
     HeartbeatResponse,
-    Keepalive,
-    KeepaliveResponse,
     Propose,
     ProposeResponse,
     ReadRequest,
@@ -30,6 +27,7 @@ from coord.raft.messages import (
 )
 from coord.wire import frame as frames
 from coord.wire import peer_codec
+from coord.wire.peer_messages import AnyMessage, Keepalive, KeepaliveResponse
 from test_wire import summed_again
 
 LAST = frames.NUMBER_LIMIT - 1

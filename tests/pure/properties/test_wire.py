@@ -12,10 +12,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coord.raft.batch import COMMANDS, encode_entry, make_batch
-from coord.raft.messages import Append, Introduction, Message
+from coord.raft.messages import Append, Message
 from coord.wire import frame as frames
 from coord.wire.frame import BadFrame, Identity
 from coord.wire.peer_codec import Envelope, decode, encode
+from coord.wire.peer_messages import Introduction
 from coord.wire.version import NEWEST
 from properties.frames import EXTREMES, damaged, forged, name, unsigned
 from test_wire import FOUNDING, MESSAGES, SAMPLES, A, B, sent

@@ -145,7 +145,7 @@ def test_a_member_that_is_removed_is_told_and_stops() -> None:
     assert voters(cluster.leader()) == ("a", "b")
     assert cluster["c"].halted
     assert "removed 'c'" in cluster["c"].all(Halt)[0].reason
-    assert "c" not in cluster.leader().core.progress
+    assert "c" not in cluster.leader().core.leading.progress
     cluster.leader().propose("x")
     cluster.run(0.2)
     assert cluster["b"].applied == cluster.leader().applied
@@ -170,9 +170,9 @@ def test_a_leader_that_is_going_does_not_count_itself() -> None:
     index = leader.core.log.last_index
     joint = leader.core.membership
     assert joint.quorums == (("b", "c"), ("a", "b", "c"))
-    leader.receive("b", AppendResponse(1, True, index, leader.core.rounds.newest))
+    leader.receive("b", AppendResponse(1, True, index, leader.core.leading.rounds.newest))
     assert leader.core.commit < index, "committed by one of the two voters that are to stay"
-    leader.receive("c", AppendResponse(1, True, index, leader.core.rounds.newest))
+    leader.receive("c", AppendResponse(1, True, index, leader.core.leading.rounds.newest))
     assert leader.core.commit >= index
 
 
@@ -205,7 +205,9 @@ def test_trap_46_the_place_of_a_lost_disk_is_kept_until_its_successor_has_the_lo
     cluster.partition("c")
     before = leader.core.commit
     leader.propose("x")
-    leader.receive("b", AppendResponse(1, True, leader.core.log.last_index, leader.core.rounds.newest), incarnation=77)
+    leader.receive(
+        "b", AppendResponse(1, True, leader.core.log.last_index, leader.core.leading.rounds.newest), incarnation=77
+    )
     assert leader.core.commit == before
     granted = Member("c", "abc", disk=cluster["c"].disk)
     granted.time_out()
@@ -247,8 +249,8 @@ def test_one_that_is_awaited_has_something_from_the_leader_before() -> None:
     core, newest = leader.core, leader.core.history.latest_index
 
     def answer(verified: int, incarnation: int) -> int:
-        core.rounds.begin(leader.now)
-        leader.receive("d", HeartbeatResponse(core.term, core.rounds.newest, verified), incarnation=incarnation)
+        core.leading.rounds.begin(leader.now)
+        leader.receive("d", HeartbeatResponse(core.term, core.leading.rounds.newest, verified), incarnation=incarnation)
         return core.seen.get("d", ANY)
 
     assert [answer(newest - 1, 77) for _ in range(5)] == [ANY] * 5, "it does not hold the entry that added it"
@@ -569,17 +571,17 @@ def test_a_refusal_of_an_older_term_begins_no_election_of_a_founder() -> None:
     member.core.found(0.0)
     member.receive("c", VoteResponse(2, False, pre=True))
     member.time_out()
-    member.core.patient_until = member.core.now + 1.0
+    member.core.election.patient_until = member.core.now + 1.0
     member.receive("b", VoteResponse(3, True, pre=True))
     assert member.core.role == PRE_CANDIDATE
-    member.core.patient_until = member.core.now
+    member.core.election.patient_until = member.core.now
     member.receive("c", VoteResponse(1, False, pre=True))
     assert (member.core.role, member.core.term) == (PRE_CANDIDATE, 2)
 
 
 def test_trap_50_who_expects_all_waits_for_all() -> None:
     member = Member("a", "abc")
-    member.core.expect = 3
+    member.core.election.expect = 3
     for _ in range(5):
         member.time_out()
         member.receive("b", VoteResponse(1, True, pre=True))

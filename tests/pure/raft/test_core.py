@@ -161,4 +161,4 @@ def test_a_late_message_of_an_older_stream_does_not_make_the_leader_forget_the_n
     assert leader.core.log.last_index == last
     for stream in range(100, 200):
         leader.receive("b", Propose(1, stream, 0, []))
-    assert len(leader.core.proposed["b"]) < 10
+    assert len(leader.core.leading.proposed["b"]) < 10

@@ -8,10 +8,10 @@ from coord.raft import founding
 from coord.raft.founding import FOUNDERS_MAX, Pledge, read_pledge
 from coord.raft.membership import ADD, REMOVE, REPLACE, Change, MemberRecord, Membership
 from coord.raft.membership_changes import changed_by, objection
-from coord.raft.messages import ChangeRequest, Founding
 from coord.transports.zeromq import DEALER_FRAME_BYTES_MAX
 from coord.wire.frame import Identity
 from coord.wire.peer_codec import MEMBERSHIP_BYTES_MAX, decode, encode
+from coord.wire.peer_messages import ChangeRequest, Founding
 
 LARGEST = (1 << 64) - 1
 FAR = f"tcp://{'h' * 253}:65535"

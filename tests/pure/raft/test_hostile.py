@@ -153,6 +153,10 @@ def befall(member: Member, step: Any) -> None:
     member.work()
 
 
+def followers(core):
+    return core.leading.progress.values() if core.leading else ()
+
+
 def check(member: Member, term: int, commit: int) -> None:
     core = member.core
     assert core.role in (FOLLOWER, PRE_CANDIDATE, CANDIDATE, LEADER)
@@ -161,7 +165,7 @@ def check(member: Member, term: int, commit: int) -> None:
     assert core.applied <= core.handed <= core.commit
     assert core.log.persisted <= core.log.last_index
     assert core.log.ends_batch(core.commit)
-    for progress in core.progress.values():
+    for progress in followers(core):
         assert progress.match < progress.next <= core.log.last_index + 1
         assert progress.inflight_bytes == sum(size for _, size, _ in progress.inflight)
 
@@ -202,7 +206,7 @@ class Forger:
     def index(self) -> int:
         core, rng = self.core, self.rng
         near = [core.log.last_index, core.commit, core.log.base, core.verified, core.log.persisted, rng.randrange(12)]
-        near += [progress.next - 1 for progress in core.progress.values()]
+        near += [progress.next - 1 for progress in followers(core)]
         near += [core.snapshot.index] if core.snapshot else []
         near += [core.pull.held, core.pull.meta.index] if core.pull else []
         return HUGE if rng.random() < 0.02 else max(0, rng.choice(near) + rng.choice([0, 0, 0, 0, 1, 1, 2, -1]))
@@ -212,7 +216,8 @@ class Forger:
         return max(0, rng.choice([core.term] * 12 + [core.term + 1] * 2 + [core.term - 1, core.log.last_term]))
 
     def round(self) -> int:
-        return max(0, self.core.rounds.newest + self.rng.choice([0, 0, 1, 2, -1, -2]))
+        newest = self.core.leading.rounds.newest if self.core.leading else 0
+        return max(0, newest + self.rng.choice([0, 0, 1, 2, -1, -2]))
 
     def membership(self) -> Membership:
         rng = self.rng
@@ -345,9 +350,9 @@ def test_a_stranger_changes_nothing(message: Message) -> None:
 def test_nobody_speaks_for_the_member_itself(message: Message) -> None:
     member = Member("a", "abc")
     member.time_out()
-    before = (member.core.term, member.core.role, set(member.core.granted))
+    before = (member.core.term, member.core.role, set(member.core.election.granted))
     assert member.receive("a", message) == []
-    assert (member.core.term, member.core.role, member.core.granted) == before
+    assert (member.core.term, member.core.role, member.core.election.granted) == before
 
 
 def test_a_membership_without_voters_is_refused() -> None:

@@ -22,7 +22,7 @@ def leader(settings: Settings | None = None) -> Member:
 
 def acknowledge(member: Member, peer: str = "b") -> list[Send]:
     core = member.core
-    return member.receive(peer, AppendResponse(core.term, True, core.log.last_index, core.rounds.newest))
+    return member.receive(peer, AppendResponse(core.term, True, core.log.last_index, core.leading.rounds.newest))
 
 
 def test_a_commit_that_concerns_another_member_is_made_known_at_once() -> None:

@@ -90,7 +90,7 @@ def test_a_leader_speaks_to_all_at_every_heartbeat() -> None:
         sent = leader.wait(leader.core.settings.heartbeat)
         assert [(send.to, type(send.message)) for send in sent] == [("b", Heartbeat), ("c", Heartbeat)]
         for peer in "bc":
-            leader.receive(peer, HeartbeatResponse(1, leader.core.rounds.newest, leader.core.log.last_index))
+            leader.receive(peer, HeartbeatResponse(1, leader.core.leading.rounds.newest, leader.core.log.last_index))
 
 
 def test_a_follower_that_hears_nothing_stands_for_the_next_term() -> None:
@@ -169,7 +169,7 @@ def _timeouts(restart: Callable[[Member], object]) -> list[float]:
     for seed in range(200):
         member = Member("a", "abc", seed=seed)
         restart(member)
-        found.append(member.core.election_due - member.now)
+        found.append(member.core.election.due - member.now)
     assert all(low <= timeout <= high for timeout in found)
     return found
 
@@ -198,7 +198,7 @@ def _clashes(seeds: int, prepare: Callable[[Member], object]) -> int:
         members = [Member(name, FIVE, seed=seed) for name in FIVE]
         for member in members:
             prepare(member)
-        first, second = sorted(member.core.election_due - member.now for member in members)[:2]
+        first, second = sorted(member.core.election.due - member.now for member in members)[:2]
         clashes += second - first < 0.05
     return clashes
 

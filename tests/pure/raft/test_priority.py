@@ -51,7 +51,7 @@ def test_it_leads_on_if_nobody_takes_over() -> None:
     cluster.crash("c")
     cluster.heal()
     # It stands at once, and so makes "a" stand; then it would rather not lead either.
-    cluster.now = cluster["b"].core.election_due
+    cluster.now = cluster["b"].core.election.due
     cluster["b"].core.tick(cluster.now)
     cluster["b"].core.settings = cluster["a"].core.settings
     cluster.run(20.0)
@@ -83,10 +83,10 @@ def test_it_hands_over_to_nobody_who_is_behind() -> None:
         cluster.settle()
     leader.core.settings = replace(cluster.settings, priority=-1)
     # That one would rather not lead either.
-    leader.core.progress["b"].declined = 1
+    leader.core.leading.progress["b"].declined = 1
     for _ in range(20):
         cluster.run(0.05)
-        assert leader.core.transfer_state is None
+        assert leader.core.leading.transfer_state is None
     cluster["c"].hold_disk = False
     cluster["c"].sync()
     cluster.run(2.0)

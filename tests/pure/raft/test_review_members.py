@@ -18,7 +18,7 @@ from coord.machine import commands
 from coord.member.membership_requests import Wish
 from coord.raft.membership import ADD, REMOVE, REPLACE, Change, MemberRecord, Membership
 from coord.raft.membership_changes import changed_by, objection
-from coord.raft.messages import Append, AppendResponse, ChangeRequest, Heartbeat, Introduce, Unknown
+from coord.raft.messages import Append, AppendResponse, Heartbeat, Introduce, Unknown
 from coord.raft.roles import LEADER
 from coord.raft.sender_check import incarnation_of as incarnation_to
 from coord.testing.hardware import Start, address_of
@@ -26,6 +26,7 @@ from coord.testing.process import Process
 from coord.testing.simulation import Simulation
 from coord.wire.frame import Identity
 from coord.wire.peer_codec import MEMBERSHIP_BYTES_MAX, decode, encode
+from coord.wire.peer_messages import ChangeRequest
 from coord.wire.version import NEWEST
 from raft.test_changes import ask, group, start_joiner, voters
 
@@ -54,7 +55,7 @@ def test_the_end_of_a_change_that_only_the_leaving_leader_has_does_not_stop_the_
         follower.core.append(batch)
     follower.work()
     follower.outbox.clear()
-    leader.receive("b", AppendResponse(leader.core.term, True, joint, leader.core.rounds.newest))
+    leader.receive("b", AppendResponse(leader.core.term, True, joint, leader.core.leading.rounds.newest))
     assert leader.core.commit == joint and leader.core.quorums == (("b",),), "the last step is not on its way"
     cluster.collect()
     cluster.network.clear()
@@ -143,7 +144,7 @@ def test_changes_that_were_given_up_are_not_remembered_without_bound() -> None:
     for number in range(2000):
         change = Change(REMOVE, "b", leader.core.history.latest_index, f"ipc://{number}")
         assert leader.core.change_members(leader.now, change).again
-    assert len(leader.core.asked_for) < 1000
+    assert len(leader.core.leading.asked_for) < 1000
 
 
 def test_two_that_want_a_change_do_not_keep_each_other_from_it() -> None:
@@ -168,7 +169,7 @@ def test_a_name_added_again_at_once_is_introduced_to() -> None:
     assert voters(leader) == ("a", "b")
     leader.done.clear()
     assert ask(leader, ADD, "c", cluster=cluster).index
-    assert leader.core.progress["c"].match == 0, "a fresh disk is believed to hold what another held"
+    assert leader.core.leading.progress["c"].match == 0, "a fresh disk is believed to hold what another held"
     cluster.run(10.0)
     assert any(command.to == "c" for command in leader.all(Introduce)), "a fresh member is never told its group"
 

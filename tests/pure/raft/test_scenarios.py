@@ -15,9 +15,9 @@ import pytest
 
 import datadriven
 from cluster import Cluster, Disk, Member, log_of
-from coord.raft.describe import describe_command, describe_core, describe_log, describe_progress, describe_send
 from coord.raft.messages import Command, HardState, Heartbeat, HeartbeatResponse, Persist, Send
 from coord.raft.settings import Settings
+from coord.testing.describe import describe_command, describe_core, describe_log, describe_progress, describe_send
 
 SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 
@@ -99,7 +99,8 @@ class Stage:
         for name in names or self.cluster.names:
             core = self.cluster[name].core
             self.shown.append(describe_core(core))
-            self.shown += [f"  {peer}: {describe_progress(progress)}" for peer, progress in core.progress.items()]
+            followers = core.leading.progress if core.leading else {}
+            self.shown += [f"  {peer}: {describe_progress(progress)}" for peer, progress in followers.items()]
 
     def elect(self, name: str) -> None:
         """The usual beginning, which `election.txt` shows once."""
@@ -109,7 +110,7 @@ class Stage:
     def campaign(self, name: str) -> None:
         """Its election timeout passes; for the others, no time does."""
         member = self.cluster[name]
-        self.cluster.now = max(self.cluster.now, member.core.election_due)
+        self.cluster.now = max(self.cluster.now, member.core.election.due)
         self.member(name).wait(0.0)
 
     def tick(self, name: str, seconds: str) -> None:

@@ -260,7 +260,7 @@ def test_a_leader_goes_on_with_what_a_member_has_begun_elsewhere() -> None:
     leader = behind(cluster)
     older = leader.core.older_snapshot
     assert older is not None
-    leader.core.progress["c"].become_snapshot(leader.core.snapshot.index, leader.now)
+    leader.core.leading.progress["c"].become_snapshot(leader.core.snapshot.index, leader.now)
     assert message(leader.receive("c", SnapshotPull(1, older.index, 8)), SnapshotChunk).index == older.index
     assert message(leader.wait(0.4), SnapshotOffer, to="c").meta == older
 

@@ -17,7 +17,6 @@ from cluster import (
     started,
     voters,
 )
-from coord.raft.describe import describe_core
 from coord.raft.messages import (
     Append,
     AppendResponse,
@@ -29,6 +28,7 @@ from coord.raft.messages import (
 )
 from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 from coord.raft.settings import Settings
+from coord.testing.describe import describe_core
 
 
 def test_trap_01_an_entry_of_an_older_term_is_not_committed_by_counting() -> None:
@@ -138,7 +138,7 @@ def test_trap_08_a_voter_that_hears_a_leader_refuses_and_keeps_its_term(pre: boo
     assert message(voter.receive("c", VoteRequest(term, 9, term, pre=pre)), VoteResponse) == VoteResponse(1, False, pre)
     assert (voter.core.term, voter.core.leader, voter.core.vote) == (1, "b", "")
     # Nor does a preference for itself make it stand while there is a leader.
-    assert voter.core.election_due > voter.now
+    assert voter.core.election.due > voter.now
 
 
 def test_trap_08_a_leader_that_hears_nobody_steps_down() -> None:
@@ -157,8 +157,8 @@ def test_trap_08_a_preference_does_not_disturb_a_leader() -> None:
     # "c" missed an election; it asks for the term that "b" leads.
     sent = member.receive("c", VoteRequest(3, 0, 0, pre=True))
     assert message(sent, VoteResponse) == VoteResponse(3, False, pre=True)
-    assert member.core.election_due >= member.now + member.core.settings.election_timeout[0]
-    assert member.core.vetoes == 0
+    assert member.core.election.due >= member.now + member.core.settings.election_timeout[0]
+    assert member.core.election.vetoes == 0
 
 
 def test_trap_09_a_pre_candidate_of_an_older_term_is_told_the_term() -> None:
@@ -194,7 +194,7 @@ def test_trap_09_a_pre_candidate_forgets_its_leader_and_older_answers() -> None:
     member.receive("c", Heartbeat(1, 0, 1))
     assert member.core.leader == "c"
     member.time_out()
-    assert (member.core.role, member.core.granted) == (PRE_CANDIDATE, {"a"})
+    assert (member.core.role, member.core.election.granted) == (PRE_CANDIDATE, {"a"})
     assert describe_core(member.core).startswith("a pre-candidate term 1 commit")
     # Having given up on "c", it will help another to be elected.
     assert message(member.receive("d", VoteRequest(2, 0, 0, pre=True)), VoteResponse).granted
@@ -219,7 +219,7 @@ def test_trap_09_late_answers_to_a_pre_vote_are_no_votes() -> None:
     for peer in "bcde":
         member.receive(peer, VoteResponse(1, True, pre=True))
         member.receive(peer, VoteResponse(2, True, pre=True))
-    assert (member.core.role, member.core.term, member.core.granted) == (CANDIDATE, 1, {"a"})
+    assert (member.core.role, member.core.term, member.core.election.granted) == (CANDIDATE, 1, {"a"})
 
 
 def test_trap_10_a_granted_pre_vote_speaks_of_the_term_asked_for() -> None:

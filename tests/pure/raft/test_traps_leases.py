@@ -36,10 +36,10 @@ def test_trap_30_a_read_waits_for_the_first_commit_of_the_term() -> None:
     leader.stand()
     leader.read(1)
     leader.wait(leader.core.settings.heartbeat)
-    leader.receive("b", HeartbeatResponse(2, leader.core.rounds.newest, 0))
+    leader.receive("b", HeartbeatResponse(2, leader.core.leading.rounds.newest, 0))
     assert leader.reads == {}
-    leader.receive("b", AppendResponse(2, True, 3, leader.core.rounds.newest))
-    leader.receive("b", HeartbeatResponse(2, leader.core.rounds.newest, 3))
+    leader.receive("b", AppendResponse(2, True, 3, leader.core.leading.rounds.newest))
+    leader.receive("b", HeartbeatResponse(2, leader.core.leading.rounds.newest, 3))
     assert leader.reads == {1: 3}
 
 
@@ -53,7 +53,7 @@ def test_trap_30_a_lease_waits_for_the_first_commit_of_the_term() -> None:
 
 def test_trap_31_only_an_answer_to_a_later_round_confirms_a_read() -> None:
     leader = Member("a", "abc").lead()
-    before = leader.core.rounds.newest
+    before = leader.core.leading.rounds.newest
     leader.read(1)
     for old in (HeartbeatResponse(1, before, 1), AppendResponse(1, True, 1, before), HeartbeatResponse(1, 99, 1)):
         leader.receive("b", old)
@@ -64,7 +64,7 @@ def test_trap_31_only_an_answer_to_a_later_round_confirms_a_read() -> None:
     leader.read(2)
     leader.receive("b", HeartbeatResponse(1, before + 1, 1))
     assert leader.reads == {1: 1}
-    assert leader.core.rounds.newest == before + 2
+    assert leader.core.leading.rounds.newest == before + 2
 
 
 def test_trap_31_a_round_of_an_older_term_confirms_nothing() -> None:
@@ -73,7 +73,7 @@ def test_trap_31_a_round_of_an_older_term_confirms_nothing() -> None:
     leader.stand()
     leader.acknowledged_by("b", "c")
     leader.read(1)
-    newest = leader.core.rounds.newest
+    newest = leader.core.leading.rounds.newest
     leader.receive("b", HeartbeatResponse(1, newest, 1))
     assert leader.reads == {}
     leader.receive("b", HeartbeatResponse(2, newest, 1))
@@ -89,9 +89,11 @@ def with_lease() -> Member:
 
 
 def answer_heartbeat(leader: Member) -> None:
-    leader.wait(leader.core.heartbeat_due - leader.now)
+    leader.wait(leader.core.leading.heartbeat_due - leader.now)
     for peer in leader.core.others:
-        leader.receive(peer, HeartbeatResponse(leader.core.term, leader.core.rounds.newest, leader.core.log.last_index))
+        leader.receive(
+            peer, HeartbeatResponse(leader.core.term, leader.core.leading.rounds.newest, leader.core.log.last_index)
+        )
 
 
 def test_trap_32_a_lease_ends_before_leadership_is_handed_over() -> None:
@@ -107,7 +109,7 @@ def test_trap_32_after_a_failed_transfer_the_lease_waits_for_a_new_entry_to_comm
     leader.core.transfer_leadership(leader.now, "b")
     (told,) = messages(leader.work(), TimeoutNow)
     leader.receive("b", TransferRefused(1, "no"))
-    assert leader.core.transfer_state is None
+    assert leader.core.leading.transfer_state is None
     for _ in range(40):
         answer_heartbeat(leader)
     # Nobody holds the new entry: whoever gets the message late can still be elected by the others.
@@ -136,9 +138,9 @@ def test_trap_32_after_a_failed_transfer_the_lease_waits_an_election_timeout() -
 
 def test_trap_33_a_lease_counts_from_when_the_round_was_sent() -> None:
     leader = with_lease()
-    sent_at = leader.core.heartbeat_due
+    sent_at = leader.core.leading.heartbeat_due
     leader.wait(sent_at - leader.now)
-    newest = leader.core.rounds.newest
+    newest = leader.core.leading.rounds.newest
     leader.wait(0.1)
     for peer in "bc":
         leader.receive(peer, HeartbeatResponse(1, newest, 1))
@@ -150,8 +152,8 @@ def test_trap_33_a_lease_counts_from_when_the_round_was_sent() -> None:
 
 def test_trap_33_a_lease_needs_a_quorum() -> None:
     leader = Member("a", "abcde", LEASES).lead()
-    leader.wait(leader.core.heartbeat_due - leader.now + 1.0)
-    newest = leader.core.rounds.newest
+    leader.wait(leader.core.leading.heartbeat_due - leader.now + 1.0)
+    newest = leader.core.leading.rounds.newest
     leader.receive("b", HeartbeatResponse(1, newest, 1))
     until = leader.core.lease_until()
     leader.receive("c", HeartbeatResponse(1, newest, 1))
@@ -197,7 +199,7 @@ def test_trap_33_even_proof_that_the_leader_is_gone_waits_its_lease_out() -> Non
     voter.wait(0.2)
     voter.core.peer_gone(voter.now, "b")
     assert voter.core.leader is None
-    assert voter.core.election_due >= LEASES.election_timeout[0]
+    assert voter.core.election.due >= LEASES.election_timeout[0]
     assert not message(voter.receive("c", VoteRequest(2, 9, 9)), VoteResponse).granted
 
 
@@ -258,8 +260,8 @@ def test_trap_35_a_target_that_cannot_says_so_and_the_leader_leads_on() -> None:
     leader = Member("a", "abc").lead()
     leader.core.transfer_leadership(leader.now, "b")
     leader.receive("b", TransferRefused(1, "may not campaign now"))
-    assert leader.core.transfer_state is None
-    assert "may not campaign now" in leader.core.transfer_failure
+    assert leader.core.leading.transfer_state is None
+    assert "may not campaign now" in leader.core.leading.transfer_failure
     assert leader.propose("y") > 0
 
 
@@ -269,8 +271,8 @@ def test_who_did_not_take_over_is_asked_again_last() -> None:
     targets = []
     for _ in range(3):
         assert leader.core.transfer_leadership(leader.now) == ""
-        assert leader.core.transfer_state is not None
-        targets.append(leader.core.transfer_state.target)
+        assert leader.core.leading.transfer_state is not None
+        targets.append(leader.core.leading.transfer_state.target)
         leader.work()
         leader.receive(targets[-1], TransferRefused(1, "may not campaign now"))
         leader.acknowledged_by("b", "c")

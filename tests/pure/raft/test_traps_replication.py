@@ -75,10 +75,10 @@ def test_trap_16_an_answer_from_an_older_term_counts_for_nothing() -> None:
     assert (leader.core.role, leader.core.term) == (LEADER, 2)
     for stale in (AppendResponse(1, True, index, 9), AppendResponse(1, False, index, 9), HeartbeatResponse(1, 9, 9)):
         leader.receive("b", stale)
-    assert leader.core.progress["b"].match == 0
-    assert leader.core.progress["b"].acked_round == 0
+    assert leader.core.leading.progress["b"].match == 0
+    assert leader.core.leading.progress["b"].acked_round == 0
     leader.receive("b", AppendResponse(2, True, index + 1, 1), incarnation=999)
-    assert leader.core.progress["b"].match == 0
+    assert leader.core.leading.progress["b"].match == 0
 
 
 def test_trap_16_an_acknowledgement_waiting_for_the_disk_dies_with_its_term() -> None:
@@ -131,11 +131,11 @@ def test_trap_19_a_long_diverging_tail_is_skipped_term_by_term() -> None:
 def test_trap_20_a_lost_probe_is_sent_again() -> None:
     leader = Member("a", "abc")
     leader.stand()
-    assert leader.core.progress["b"].paused
+    assert leader.core.leading.progress["b"].paused
     leader.outbox.clear()
     sent = leader.wait(leader.core.settings.heartbeat)
     assert messages(sent, Append) == []
-    sent = leader.receive("b", HeartbeatResponse(1, leader.core.rounds.newest, 0))
+    sent = leader.receive("b", HeartbeatResponse(1, leader.core.leading.rounds.newest, 0))
     assert message(sent, Append).prev_index == 0
 
 
@@ -147,7 +147,7 @@ def test_trap_20_a_window_full_of_lost_appends_is_sent_again() -> None:
     for text in "uvwxyz":
         leader.propose(text)
         cluster.settle()
-    assert len(leader.core.progress["b"].inflight) == 2
+    assert len(leader.core.leading.progress["b"].inflight) == 2
     cluster.heal()
     cluster.run(0.5)
     assert cluster["b"].disk.batches == leader.disk.batches
@@ -166,7 +166,7 @@ def test_trap_20_a_lost_acknowledgement_is_asked_for_again(members: str) -> None
     cluster.heal()
     cluster.run(0.5)
     assert leader.core.commit == index
-    assert leader.core.progress["b"].match == index
+    assert leader.core.leading.progress["b"].match == index
     last = leader.propose("y")
     cluster.settle()
     assert cluster["b"].core.log.last_index == last
@@ -179,12 +179,12 @@ def test_trap_20_a_slow_disk_is_not_asked_again_and_again() -> None:
     for read_id in range(50):
         leader.wait(0.001)
         leader.read(read_id)
-        leader.receive("b", HeartbeatResponse(1, leader.core.rounds.newest, index))
+        leader.receive("b", HeartbeatResponse(1, leader.core.leading.rounds.newest, index))
     assert messages(leader.outbox, Append) == []
     leader.wait(0.2)
     for _ in range(3):
-        leader.receive("b", HeartbeatResponse(1, leader.core.rounds.newest, index))
-    assert message(leader.outbox, Append) == Append(1, index, 1, 1, leader.core.rounds.newest)
+        leader.receive("b", HeartbeatResponse(1, leader.core.leading.rounds.newest, index))
+    assert message(leader.outbox, Append) == Append(1, index, 1, 1, leader.core.leading.rounds.newest)
 
 
 def test_trap_21_the_disk_answers_in_order_and_an_old_answer_proves_nothing_new() -> None:

@@ -91,7 +91,7 @@ def test_trap_45_a_leader_whose_disk_stands_still_hands_over() -> None:
     while leader.now < 20 and not messages(sent, TimeoutNow):
         sent = leader.wait(leader.core.settings.heartbeat)
         for peer in "bc":
-            leader.receive(peer, HeartbeatResponse(1, leader.core.rounds.newest, index))
+            leader.receive(peer, HeartbeatResponse(1, leader.core.leading.rounds.newest, index))
     assert message(sent, TimeoutNow) == TimeoutNow(1, index)
 
 
@@ -103,7 +103,7 @@ def test_trap_45_a_leader_whose_disk_stands_still_leaves_if_nobody_takes_over() 
         leader.wait(leader.core.settings.heartbeat)
         if leader.core.role != LEADER:
             break
-        leader.receive("b", HeartbeatResponse(1, leader.core.rounds.newest, 1, disk_slow=True))
+        leader.receive("b", HeartbeatResponse(1, leader.core.leading.rounds.newest, 1, disk_slow=True))
     assert leader.core.role == FOLLOWER
     assert "stalled" in leader.all(RoleChange)[-1].reason
 
@@ -118,9 +118,9 @@ def test_a_disk_that_waits_for_a_busy_host_has_not_stalled() -> None:
     for _ in range(int(2 * timeout / (heartbeat + late))):
         leader.wait(heartbeat + late)
         for peer in "bc":
-            leader.receive(peer, HeartbeatResponse(1, leader.core.rounds.newest, index))
+            leader.receive(peer, HeartbeatResponse(1, leader.core.leading.rounds.newest, index))
         assert not leader.core.disk_stalled()
-    assert leader.core.role == LEADER and leader.core.transfer_state is None
+    assert leader.core.role == LEADER and leader.core.leading.transfer_state is None
 
 
 @pytest.mark.parametrize(
@@ -134,7 +134,7 @@ def test_a_leader_kept_standing_still_hands_over_to_who_answers_once_it_is_awake
     leader.wait(heartbeat + asleep * timeout)
     for peer in who_answers:
         leader.now += 0.001
-        leader.receive(peer, HeartbeatResponse(1, leader.core.rounds.newest, leader.core.log.last_index))
+        leader.receive(peer, HeartbeatResponse(1, leader.core.leading.rounds.newest, leader.core.log.last_index))
     sent = leader.wait(heartbeat)
     assert [send.to for send in sent if isinstance(send.message, TimeoutNow)] == asked
     assert leader.core.role == LEADER
@@ -155,8 +155,8 @@ def test_trap_45_a_follower_whose_disk_stands_still_says_so_and_does_not_stand()
     for peer, slow in (("a", True), ("c", False)):
         leader.receive(peer, HeartbeatResponse(1, 1, 1, disk_slow=slow))
     assert leader.core.transfer_leadership(leader.now) == ""
-    assert leader.core.transfer_state is not None
-    assert leader.core.transfer_state.target == "c"
+    assert leader.core.leading.transfer_state is not None
+    assert leader.core.leading.transfer_state.target == "c"
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -178,10 +178,10 @@ def test_trap_46_a_member_that_lost_its_disk_neither_votes_nor_acknowledges() ->
     leader.propose("x")
     cluster.run(0.5)
     assert leader.core.membership.members["b"].incarnation == incarnation_of("b")
-    before = leader.core.progress["b"].match
+    before = leader.core.leading.progress["b"].match
     leader.propose("y")
     sent = leader.receive("b", AppendResponse(1, True, leader.core.log.last_index, 1), incarnation=999)
-    assert leader.core.progress["b"].match == before
+    assert leader.core.leading.progress["b"].match == before
     refusal = message(sent, Unknown)
     assert "incarnation" in refusal.reason
 
@@ -276,7 +276,7 @@ def test_trap_53_a_lost_piece_is_asked_for_again_from_where_one_stands() -> None
     assert follower.core.deadline() <= follower.now + 0.3
     assert message(follower.wait(0.3), SnapshotPull) == second
     # And a leader whose offer was lost makes it again.
-    leader.core.progress["a"].become_snapshot(leader.core.snapshot.index, leader.now)
+    leader.core.leading.progress["a"].become_snapshot(leader.core.snapshot.index, leader.now)
     assert message(leader.wait(0.4), SnapshotOffer, to="a").meta == leader.core.snapshot
 
 
@@ -350,7 +350,7 @@ def test_trap_53_a_snapshot_under_way_holds_up_nobody_else() -> None:
 
     cluster.on_message = lose_the_pieces
     cluster.run(0.4)
-    assert leader.core.progress["c"].state == "snapshot"
+    assert leader.core.leading.progress["c"].state == "snapshot"
     index = leader.propose("x")
     cluster.settle()
     assert leader.core.commit == index
@@ -358,7 +358,7 @@ def test_trap_53_a_snapshot_under_way_holds_up_nobody_else() -> None:
     cluster.heal()
     cluster.run(2.0)
     assert cluster["c"].applied == leader.applied
-    assert leader.core.progress["c"].state == "replicate"
+    assert leader.core.leading.progress["c"].state == "replicate"
 
 
 def test_trap_53_a_snapshot_older_than_the_newest_is_enough_if_the_log_goes_on_from_it() -> None:
@@ -369,8 +369,8 @@ def test_trap_53_a_snapshot_older_than_the_newest_is_enough_if_the_log_goes_on_f
     second = leader.snapshot()
     assert first is not None
     assert leader.core.log.base == first.index < second.index
-    leader.core.progress["a"].match = 0
-    leader.core.progress["a"].become_snapshot(second.index, leader.now)
+    leader.core.leading.progress["a"].match = 0
+    leader.core.leading.progress["a"].become_snapshot(second.index, leader.now)
     sent = leader.receive("a", AppendResponse(1, True, first.index, 0))
     assert message(sent, Append, to="a").prev_index == first.index
 
@@ -379,7 +379,7 @@ def test_trap_53_a_slow_pull_goes_on_while_its_snapshot_is_kept() -> None:
     leader, _ = snapshot_pair()
     first = leader.core.snapshot
     assert first is not None
-    leader.core.progress["a"].become_snapshot(first.index, leader.now)
+    leader.core.leading.progress["a"].become_snapshot(first.index, leader.now)
     leader.propose("more")
     leader.acknowledged_by("c")
     second = leader.snapshot()

@@ -42,7 +42,7 @@ def test_a_follower_whose_disk_takes_longer_than_a_heartbeat_is_probed_once_and_
         slow.sync(begun)
         cluster.settle()
     assert leader.core.role == LEADER
-    assert leader.core.progress["c"].state == REPLICATE
+    assert leader.core.leading.progress["c"].state == REPLICATE
 
 
 def test_who_asks_the_leader_itself_hears_what_stood_in_the_way() -> None:
@@ -59,11 +59,11 @@ def test_a_lost_probe_is_still_sent_again() -> None:
     leader = cluster.elect("a")
     cluster.partition("c")
     leader.propose("1")
-    leader.core.progress["c"].become_probe(leader.core.progress["c"].match + 1)
+    leader.core.leading.progress["c"].become_probe(leader.core.leading.progress["c"].match + 1)
     cluster.run(1.0)
     cluster.heal()
     cluster.run(1.0)
-    assert leader.core.progress["c"].state == REPLICATE
+    assert leader.core.leading.progress["c"].state == REPLICATE
     assert cluster["c"].core.log.last_index == leader.core.log.last_index
 
 

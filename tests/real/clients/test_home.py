@@ -9,7 +9,6 @@ import pytest
 
 from clients.raw import RawClient
 from coord.machine import commands, replies
-from coord.raft.messages import Keepalive, Keepalives
 from coord.security.permissions import NONE
 from coord.wire.client_messages import (
     ATTACHED,
@@ -35,6 +34,7 @@ from coord.wire.client_messages import (
     Taken,
     Welcome,
 )
+from coord.wire.peer_messages import Keepalive, Keepalives
 from coord.wire.version import NEWEST
 from node.group import PATIENCE, QUICK, Group, until
 from safety import never

@@ -20,7 +20,7 @@ from coord.member.clients import rate_limit
 from coord.member.clients.service import Service
 from coord.options import KIB, MIB
 from coord.raft.batch import encode_entry
-from coord.raft.messages import Append, Keepalives
+from coord.raft.messages import Append
 from coord.wire import peer_codec
 from coord.wire.client_codec import encode
 from coord.wire.client_messages import (
@@ -40,6 +40,7 @@ from coord.wire.client_messages import (
     Taken,
     Watch,
 )
+from coord.wire.peer_messages import Keepalives
 from node.group import PATIENCE, QUICK, Group, until
 from transport_lab import READY_DEALER, shake_hands
 

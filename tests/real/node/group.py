@@ -98,9 +98,9 @@ def stand_now(node: coord.Node) -> None:
 
     def stand() -> None:
         core = loop.engine.core
-        if core.leader is None and core.haste == 0:
-            core.haste, core.election_due = HURRIED_ROUNDS, loop.clock()
-            core.tick(core.election_due)
+        if core.leader is None and core.election.haste == 0:
+            core.election.haste, core.election.due = HURRIED_ROUNDS, loop.clock()
+            core.tick(core.election.due)
 
     loop.post(stand)
 

@@ -360,7 +360,8 @@ def test_who_lost_its_place_while_it_ran_stops_itself(durable: Group, directory:
         leader.cluster.replace(lost.name, durable.peers[lost.name] + "2" * (change == "replaced elsewhere"))
     if not hears:
         # For so long the leader would have told it.
-        until(lambda: lost.name not in leader._caller.running_loop().engine.core.removed_members, "it is forgotten")
+        leading = leader._caller.running_loop().engine.core.leading
+        until(lambda: lost.name not in leading.removed_members, "it is forgotten")
         lost.reconnect()
     until(lambda: lost._caller.running_loop().engine.failure is not None, "it stops itself")
     with pytest.raises(coord.IdentityError, match="give it an empty data directory"):

@@ -23,11 +23,11 @@ from coord.member.clients.dead_owners import CLIENTS, DeadOwners
 from coord.member.promised_leases import Promises
 from coord.member.replica import member_of
 from coord.raft.batch import ENTRY_OVERHEAD_BYTES
-from coord.raft.messages import MemberAlive
 from coord.storage.directory import open_directory
 from coord.system.clock import clock
 from coord.system.processes import Book, this_process
 from coord.wire.frame import Identity
+from coord.wire.peer_messages import MemberAlive
 from opening.lab import until
 from ports import free_addresses
 from processes.harness import PATIENCE

@@ -51,7 +51,7 @@ def test_the_lag_is_never_negative(group: Group, monkeypatch: pytest.MonkeyPatch
     """Metrics are read on another thread, so a follower may acknowledge entries after the log's end was read."""
     leader, follower = group.leader(), group.followers()[0]
     core = replica_of(leader).core
-    monkeypatch.setattr(core.progress[follower.name], "match", core.log.last_index + 1)
+    monkeypatch.setattr(core.leading.progress[follower.name], "match", core.log.last_index + 1)
     monkeypatch.setattr(caller_of(leader).running_loop(), "call", lambda function, timeout: function())
     assert {member.name: member.lag for member in leader.status().members}[follower.name] == 0
     monkeypatch.undo()

@@ -24,7 +24,10 @@ from functools import cache
 from typing import Any, NamedTuple
 
 from coord.raft.batch import Batch, encode_entry, make_batch
+from coord.raft.commit_notices import Notices
 from coord.raft.core import Core, Start
+from coord.raft.election_state import ElectionState
+from coord.raft.leader_state import LeaderState
 from coord.raft.membership import MemberRecord, Membership
 from coord.raft.messages import (
     Append,
@@ -40,6 +43,7 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
+from coord.raft.pending_writes import PendingWrites
 from coord.raft.progress import Progress
 from coord.raft.read_index import Reader
 from coord.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
@@ -146,25 +150,19 @@ KNOWN_FIELDS: dict[type, set[str]] = {
     Core: {
         *("name", "incarnation", "settings", "rng", "now", "damage", "term", "vote", "role", "leader", "snapshot"),
         *("older_snapshot", "log", "commit", "handed", "applied", "history", "membership_committed", "seen", "gone"),
-        "refusing",
-        *("granted", "refused", "haste", "vetoes", "progress", "rounds", "reads", "forwarded", "proposed"),
-        *("term_start", "clock_base", "led_since", "transfer_state", "transfer_failure"),
-        *(
-            "asked_for",
-            "attempts",
-            "belonged",
-            "removed_members",
-            "expect",
-            "handouts",
-            "heard_as",
-            "needed",
-            "patient_until",
-        ),
-        *("removed", "speaks", "awaited", "speaker", "notices", "overslept"),
-        *("stall_handled", "woke_at", "verified", "answered_round", "lease_not_before", "lease_after_index", "pull"),
-        *("leader_contact", "heartbeat_due", "election_due", "lone", "_out", "looked", "_seq", "_in_flight", "_saved"),
-        *("_reset", "_truncate", "_appended", "_riding", "_told", "reason", "halted"),
+        *("leading", "election", "writes", "refusing", "forwarded", "clock_base", "led_since", "belonged", "handouts"),
+        *("heard_as", "removed", "speaks", "speaker", "overslept", "verified", "answered_round", "pull"),
+        *("leader_contact", "lone", "_out", "looked", "_told", "reason", "halted"),
     },
+    LeaderState: {
+        *("term_start", "heartbeat_due", "progress", "notices", "rounds", "reads", "proposed", "lease_not_before"),
+        *("lease_after_index", "transfer_state", "transfer_failure", "stall_handled", "woke_at", "asked_for"),
+        *("removed_members", "awaited"),
+    },
+    ElectionState: {
+        *("due", "granted", "refused", "attempts", "vetoes", "needed", "haste", "fate", "expect", "patient_until"),
+    },
+    PendingWrites: {"reset", "truncate", "appended", "riding", "saved", "seq", "in_flight"},
     Progress: {
         *FrozenProgress._fields,
         *(
@@ -265,14 +263,14 @@ def freeze(core: Core, disk: FrozenDisk) -> Local:
         core.log.persisted,
         core.commit,
         # Nobody else looks at them, and they begin anew with each election.
-        frozenset(core.granted) if electing else frozenset(),
-        frozenset(core.refused) if electing else frozenset(),
+        frozenset(core.election.granted) if electing else frozenset(),
+        frozenset(core.election.refused) if electing else frozenset(),
         core.verified,
         core.answered_round,
         _freeze_reign(core) if core.role == LEADER else None,
         (forwarded.number, tuple(forwarded._gathering), asked),
-        (core._saved.term, core._saved.vote),
-        tuple(_freeze_persist(core, *waiting) for waiting in core._in_flight),
+        (core.writes.saved.term, core.writes.saved.vote),
+        tuple(_freeze_persist(core, *waiting) for waiting in core.writes.in_flight),
     )
     return Local(core.name, frozen, disk)
 
@@ -284,22 +282,28 @@ def _check_constants(core: Core) -> None:
         core.seen,
         core.gone,
         core.refusing,
-        core.haste,
-        core.vetoes,
-        core.proposed,
-        core.transfer_state,
+        core.election.haste,
+        core.election.vetoes,
         core.pull,
     )
-    places = (core.heard_as, core.removed_members, core.awaited, core.removed)
-    changing = (*places, core.asked_for, core.handouts.waiting, core.expect, core.needed)
+    places = (core.heard_as, core.removed)
+    changing = (*places, core.handouts.waiting, core.election.expect, core.election.needed)
     assert not any(unused + changing), f"not in the scope of this search: {unused}, {changing}"
     assert core.snapshot is None and core.older_snapshot is None and log.base == 0, "a snapshot"
     assert core.history.latest is MEMBERSHIP and core.membership_committed == 0, "a membership"
-    assert core.lease_after_index == 0 and not core.damage and not core.lone, "a lease or damage"
+    assert not core.damage and not core.lone, "damage"
     assert core.handed == core.applied == core.commit, "not between two turns"
-    pending = (core._out, core._reset, core._truncate, core._appended, core._riding)
+    pending = (core._out, core.writes.reset, core.writes.truncate, core.writes.appended, core.writes.riding)
     assert not any(pending), f"not between two turns: {pending}"
-    for progress in core.progress.values():
+    if core.leading is not None:
+        _check_leader_constants(core.leading)
+
+
+def _check_leader_constants(leading: LeaderState) -> None:
+    unused = (leading.proposed, leading.transfer_state, leading.removed_members, leading.awaited, leading.asked_for)
+    assert not any(unused), f"not in the scope of this search: {unused}"
+    assert leading.lease_after_index == 0, "a lease"
+    for progress in leading.progress.values():
         assert not progress.disk_slow and not progress.snapshot_index, "a slow disk or a snapshot"
 
 
@@ -320,12 +324,12 @@ def _freeze_persist(core: Core, persist: Persist, made: float, epoch: int, last_
 
 def _freeze_reign(core: Core) -> FrozenReign:
     return FrozenReign(
-        core.term_start,
-        core.rounds.newest,
-        frozenset((name, _freeze_progress(progress)) for name, progress in core.progress.items()),
-        tuple(core.reads._parked),
-        tuple(core.reads._gathering),
-        tuple((number, index, tuple(readers)) for number, index, readers in core.reads._confirming),
+        core.leading.term_start,
+        core.leading.rounds.newest,
+        frozenset((name, _freeze_progress(progress)) for name, progress in core.leading.progress.items()),
+        tuple(core.leading.reads._parked),
+        tuple(core.leading.reads._gathering),
+        tuple((number, index, tuple(readers)) for number, index, readers in core.leading.reads._confirming),
     )
 
 
@@ -342,14 +346,14 @@ def thaw(local: Local, settings: Settings) -> Core:
     core.term, core.vote, core.role, core.leader = frozen.term, frozen.vote, frozen.role, frozen.leader
     core.log.persisted, core.log.epoch = frozen.persisted, 1
     core.handed = core.applied = core.commit = frozen.commit
-    core.granted, core.refused = set(frozen.granted), set(frozen.refused)
+    core.election.granted, core.election.refused = set(frozen.granted), set(frozen.refused)
     core.verified, core.answered_round = frozen.verified, frozen.answered_round
     core.forwarded._gathering = list(gathering)
     core.forwarded._asked = deque((number, list(readers)) for number, readers in asked)
     core._told = (frozen.role, frozen.term, frozen.leader)
     for seq, persist in enumerate(frozen.in_flight, start=1):
-        core._in_flight.append((_thaw_persist(seq, persist), NOW, int(persist.current), persist.last_index))
-    core._seq = len(frozen.in_flight)
+        core.writes.in_flight.append((_thaw_persist(seq, persist), NOW, int(persist.current), persist.last_index))
+    core.writes.seq = len(frozen.in_flight)
     core.looked = True  # nothing is left to take between two turns
     if frozen.reign is not None:
         _thaw_reign(core, frozen.reign)
@@ -374,31 +378,39 @@ def _thaw_persist(seq: int, frozen: FrozenPersist) -> Persist:
 
 
 def _thaw_reign(core: Core, reign: FrozenReign) -> None:
-    core.term_start = reign.term_start
-    core.progress = {}
+    core.leading = LeaderState(
+        term_start=reign.term_start,
+        heartbeat_due=NOW,
+        progress={},
+        notices=Notices(core.settings.commit_pause),
+        lease_not_before=0.0,
+    )
     for name, frozen in sorted(reign.progress):
-        core.progress[name] = progress = Progress(frozen.next, NOW)
+        core.leading.progress[name] = progress = Progress(frozen.next, NOW)
         for field, value in frozen._asdict().items():
             setattr(progress, field, value)
         progress.inflight = deque(frozen.inflight)
     for _ in range(reign.rounds):
-        core.rounds.begin(NOW)
-    core.reads._parked, core.reads._gathering = list(reign.parked), list(reign.gathering)
-    core.reads._confirming = deque((number, index, list(readers)) for number, index, readers in reign.confirming)
+        core.leading.rounds.begin(NOW)
+    core.leading.reads._parked, core.leading.reads._gathering = list(reign.parked), list(reign.gathering)
+    core.leading.reads._confirming = deque(
+        (number, index, list(readers)) for number, index, readers in reign.confirming
+    )
 
 
 def forget_times(core: Core) -> None:
     """All that this core noted the time of, it now takes to have happened at `NOW`, and it is `NOW`."""
     core.now = core.leader_contact = core.led_since = core.forwarded.asked_at = NOW
     # A majority may found the group at once.
-    core.patient_until = NOW
+    core.election.patient_until = NOW
     core.clock_base = 0
-    core.heartbeat_due = NOW + core.settings.heartbeat if core.role == LEADER else float("inf")
-    core.election_due = NOW + core.settings.election_timeout[0]
-    core.rounds._times = [NOW] * len(core.rounds._times)
-    for progress in core.progress.values():
-        progress.contact = NOW
-    core._in_flight = deque((persist, NOW, epoch, last) for persist, _, epoch, last in core._in_flight)
+    core.election.due = NOW + core.settings.election_timeout[0]
+    if core.leading is not None:
+        core.leading.heartbeat_due = NOW + core.settings.heartbeat
+        core.leading.rounds._times = [NOW] * len(core.leading.rounds._times)
+        for progress in core.leading.progress.values():
+            progress.contact = NOW
+    core.writes.in_flight = deque((persist, NOW, epoch, last) for persist, _, epoch, last in core.writes.in_flight)
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -117,7 +117,7 @@ MUTANTS = [
     ),
     Mutant(
         "what is to wait for the disk is told at once",
-        ((Core, "send_when_durable", "self._riding.append(", "self._out.append("),),
+        ((Core, "send_when_durable", "self.writes.riding.append(", "self._out.append("),),
         _CRASH,
     ),
     Mutant(
@@ -184,7 +184,7 @@ MUTANTS = [
     ),
     Mutant(
         "the vote is forgotten on stepping down",
-        ((Core, "become_follower", "was_leader = ", 'self.vote = ""; was_leader = '),),
+        ((Core, "become_follower", "self.change_role(", 'self.vote = ""; self.change_role('),),
         _CRASH,
         Scope(terms=1, entries=0, rounds=2, pre_votes=INSTANT, disk_answers=INSTANT),
     ),
@@ -230,7 +230,7 @@ MUTANTS = [
     ),
     Mutant(
         "reads are confirmed by nobody",
-        ((leader, "confirm_reads", "core.reads.confirmed(confirmed)", "core.reads.confirmed(newest)"),),
+        ((leader, "confirm_reads", "leading.reads.confirmed(confirmed)", "leading.reads.confirmed(newest)"),),
         TWO_LEAD,
     ),
     Mutant(
@@ -244,8 +244,8 @@ MUTANTS = [
             (
                 leader,
                 "replicate_all",
-                "core.rounds.begin(core.now), core.commit",
-                "core.rounds.newest, core.commit",
+                "leading.rounds.begin(core.now), core.commit",
+                "leading.rounds.newest, core.commit",
             ),
         ),
         TWO_LEAD,

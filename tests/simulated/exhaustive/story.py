@@ -68,7 +68,7 @@ class Story:
                     self._step((NAMES.index(to), ("deliver", True, (sender, message))), free=False)
         else:
             place = NAMES.index(name)
-            waiting = len(self.group[place].core._in_flight)
+            waiting = len(self.group[place].core.writes.in_flight)
             given = {"stands": ("timeout",), "beats": ("beat",), "proposes": ("propose",), "syncs": ("sync", waiting)}[
                 what
             ]

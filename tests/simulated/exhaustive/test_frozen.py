@@ -11,9 +11,13 @@ from itertools import permutations
 
 import pytest
 
+from coord.raft import leader
 from coord.raft.core import Core
+from coord.raft.election_state import ElectionState
+from coord.raft.leader_state import LeaderState
 from coord.raft.log import Log
 from coord.raft.messages import Persist, Send
+from coord.raft.pending_writes import PendingWrites
 from coord.raft.progress import Progress
 from coord.raft.read_index import ForwardedReads, PendingReads, Rounds
 from coord.raft.roles import LEADER
@@ -141,11 +145,12 @@ def test_whatever_the_clock_says_the_input_came_at_once_or_late(seed: int) -> No
             message = freeze_message(send.message)
             core.step(now, sender, INCARNATIONS[sender], thaw_message(message))
             allowed = [("deliver", late, (sender, message)) for late in (False, True)]
-        elif core._in_flight:
+        elif core.writes.in_flight:
             core.persisted(now, process._sync(1))
             allowed = [("sync", 1)]
         else:
-            core.woke_at = float("-inf")  # who slept for long hands over, which this search does not know
+            if core.leading is not None:
+                core.leading.woke_at = float("-inf")  # who slept for long hands over, which this search does not know
             core.tick(now)
         sent = _take(core, said)
         after = freeze(core, process.disk)
@@ -176,11 +181,16 @@ def test_every_field_is_thought_of() -> None:
     """A new field must go into the frozen form, or be shown not to matter; then its name goes into the list."""
     core = start("a", FrozenDisk((0, ""), (), 0), Scope().settings())
     assert set(vars(core)) == KNOWN_FIELDS[Core], f"{set(vars(core)) ^ KNOWN_FIELDS[Core]}"
-    assert set(Progress.__slots__) == KNOWN_FIELDS[Progress], f"{set(Progress.__slots__) ^ KNOWN_FIELDS[Progress]}"
+    for kind in (Progress, LeaderState, ElectionState, PendingWrites):
+        assert set(kind.__slots__) == KNOWN_FIELDS[kind], f"{set(kind.__slots__) ^ KNOWN_FIELDS[kind]}"
+    core.become_pre_candidate("")
+    core.become_candidate("")
+    leader.lead(core)
+    parts = {**vars(core), "rounds": core.leading.rounds, "reads": core.leading.reads}
     for part, kind in (("log", Log), ("rounds", Rounds), ("reads", PendingReads), ("forwarded", ForwardedReads)):
-        assert type(getattr(core, part)) is kind, f"{part} is another class now"
+        assert type(parts[part]) is kind, f"{part} is another class now"
     for part, fields in KNOWN_PARTS.items():
-        assert set(vars(getattr(core, part))) == fields, f"{part}: {set(vars(getattr(core, part))) ^ fields}"
+        assert set(vars(parts[part])) == fields, f"{part}: {set(vars(parts[part])) ^ fields}"
 
 
 def test_chance_is_fixed() -> None:

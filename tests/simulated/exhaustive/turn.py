@@ -131,8 +131,8 @@ class Process:
             if given[0] == "cut short":
                 self._restart()
             elif self._scope.disk_answers == INSTANT:
-                while self.core._in_flight:
-                    self.core.persisted(NOW, self._sync(len(self.core._in_flight)))
+                while self.core.writes.in_flight:
+                    self.core.persisted(NOW, self._sync(len(self.core.writes.in_flight)))
                     self._work()
         except Violation:
             raise
@@ -187,7 +187,7 @@ class Process:
     def _sync(self, count: int) -> int:
         """The oldest `count` writes become durable; the last one's number."""
         seq = 0
-        for persist, _, _, _ in list(self.core._in_flight)[:count]:
+        for persist, _, _, _ in list(self.core.writes.in_flight)[:count]:
             self._write(persist)
             seq = persist.seq
         return seq

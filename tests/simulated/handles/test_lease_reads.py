@@ -39,7 +39,9 @@ def test_not_while_leadership_is_handed_over() -> None:
     with Group(members=3, options=LEASES, virtual=True) as group:
         leader, follower = group.leader(), group.followers()[0]
         leader.config["a"] = 1
-        found = _reads_until_whenever(leader, lambda replica: replica.core.transfer_state is not None)
+        found = _reads_until_whenever(
+            leader, lambda replica: replica.core.leading and replica.core.leading.transfer_state
+        )
         leader.cluster.transfer_leadership(follower.name)
         assert found
         assert set(found) == {float("-inf")}

@@ -13,9 +13,9 @@ import pytest
 
 import coord
 from coord.machine import replies
-from coord.raft.messages import KeepaliveResponse
 from coord.storage.directory import open_directory
 from coord.testing import Group
+from coord.wire.peer_messages import KeepaliveResponse
 
 
 @pytest.fixture

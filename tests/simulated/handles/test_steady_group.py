@@ -44,7 +44,7 @@ def test_a_read_is_answered_with_the_first_quorum(seed):
 def test_a_waiter_elsewhere_does_not_wait_for_the_next_append(seed):
     with Group(members=3, virtual=True, seed=seed) as group:
         leader, follower = group.leader(), group.followers()[0]
-        hold, notices = leader.lock("x").acquire(), engine(leader).core.notices
+        hold, notices = leader.lock("x").acquire(), engine(leader).core.leading.notices
         notices._pause = 100.0
         due = []
         group.after(1.0, lambda: (hold.release(), due.append(notices.due)))

@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING
 
 from coord.raft.batch import Batch
 from coord.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, Change, MemberRecord, Membership
-from coord.raft.messages import AnyMessage, ChangeRequest, SnapshotMeta, SnapshotOffer
+from coord.raft.messages import SnapshotMeta, SnapshotOffer
 from coord.raft.roles import LEADER
 from coord.testing.process import Process
+from coord.wire.peer_messages import AnyMessage, ChangeRequest
 from simulation.configs import can_miss_each_other, halves
 from simulation.truth import Truth
 
@@ -162,9 +163,10 @@ class MemberRules:
         self._require(
             index <= core.commit, f"R6: changes the members before the last change, {index}, commits", process
         )
-        if batch.first != core.term_start:
+        if core.log.term_at(batch.first - 1) == batch.term:
+            committed_term = core.log.term_at(core.commit) or 0
             self._require(
-                core.commit >= core.term_start, "R6: changes the members before its term has committed", process
+                committed_term >= batch.term, "R6: changes the members before its term has committed", process
             )
         self._require(
             not can_miss_each_other(before, after),

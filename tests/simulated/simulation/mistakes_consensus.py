@@ -55,7 +55,7 @@ TERMS_AND_VOTES = [
     mutant(
         "the vote is forgotten on stepping down",
         "trap 3, Redpanda #19",
-        (Core, "become_follower", "was_leader = ", 'self.vote = ""; was_leader = '),
+        (Core, "become_follower", "self.change_role(", 'self.vote = ""; self.change_role('),
     ),
     mutant(
         "a leader leads on after a restart",
@@ -66,7 +66,14 @@ TERMS_AND_VOTES = [
             "self.role = FOLLOWER",
             "self.role = LEADER if start.hard_state.vote == name else FOLLOWER",
         ),
-        (Core, "found", "if self.term == 0", "if self.role != LEADER and self.term == 0"),
+        (
+            Core,
+            "__init__",
+            "self.leading: LeaderState | None = None",
+            "from coord.raft.commit_notices import Notices; self.leading = None if self.role != LEADER else LeaderState"
+            "(term_start=0, heartbeat_due=math.inf, progress={}, notices=Notices(0.0), lease_not_before=0.0)",
+        ),
+        (Core, "found", "if self.term == 0", "if self.leading is None and self.term == 0"),
     ),
     mutant(
         "nobody asks before standing",
@@ -172,7 +179,7 @@ TERMS_AND_VOTES = [
     mutant(
         "elections are hurried for ever",
         "found here",
-        (election, "_retry_soon", "core.haste -= 1", "pass"),
+        (election, "_retry_soon", "core.election.haste -= 1", "pass"),
         world=slow_rounds,
     ),
     mutant(
@@ -189,7 +196,7 @@ TERMS_AND_VOTES = [
     mutant(
         "a leader whose disk hangs leads on",
         "trap 45, hashicorp/raft #503",
-        (Core, "disk_stalled", "return bool(self._in_flight)", "return False"),
+        (Core, "disk_stalled", "return bool(in_flight)", "return False"),
         story=a_leader_whose_disk_hangs,
     ),
 ]
@@ -203,7 +210,12 @@ THE_LOG = [
     mutant(
         "entries are acknowledged before they are durable",
         "trap 39, etcd #14143",
-        (Core, "send_when_durable", "self._riding.append(Send(to, message))", "self._out.append(Send(to, message))"),
+        (
+            Core,
+            "send_when_durable",
+            "self.writes.riding.append(Send(to, message))",
+            "self._out.append(Send(to, message))",
+        ),
     ),
     mutant(
         "a matching tail is cut off",
@@ -251,7 +263,7 @@ THE_LOG = [
     mutant(
         "a lost acknowledgement is never asked for again",
         "trap 20, hashicorp/raft #612",
-        (leader, "on_heartbeat_response", "_ask_again(core, sender, progress, message)", "pass"),
+        (leader, "on_heartbeat_response", "_ask_again(core, leading, sender, progress, message)", "pass"),
         world=narrow_windows,
     ),
     mutant(
@@ -272,20 +284,20 @@ THE_LOG = [
     mutant(
         "an older leader hears of no newer term",
         "Raft 5.1",
-        (leader, "_answered", "if term > core.term:", "if False:"),
+        (leader, "_leading_in", "if term > core.term:", "if False:"),
         world=slow_disks,
     ),
     mutant(
         "answers to an older term count",
         "trap 16, openraft cecb5de8",
-        (leader, "_answered", "core.role != LEADER or term < core.term", "core.role != LEADER"),
+        (leader, "_leading_in", "if term < core.term:", "if False:"),
         world=late_answers,
     ),
     mutant(
         "acknowledgements wait in vain for their term",
         "trap 16",
         (Core, "persisted", "or send.message.term == self.term", "or True"),
-        (leader, "_answered", "core.role != LEADER or term < core.term", "core.role != LEADER"),
+        (leader, "_leading_in", "if term < core.term:", "if False:"),
         world=late_answers,
     ),
     mutant(
@@ -339,8 +351,8 @@ THE_LOG = [
         (
             snapshot_transfer,
             "install",
-            "if meta.index <= core.commit or core.role == LEADER:",
-            "if core.role == LEADER:",
+            "if meta.index <= core.commit or core.leading is not None:",
+            "if core.leading is not None:",
         ),
         world=overtaken_snapshots,
     ),
@@ -390,7 +402,7 @@ READS_AND_LEASES = [
     mutant(
         "reads ride on a round already sent",
         "trap 31, etcd #20418",
-        (leader, "replicate_all", "core.rounds.begin(core.now), core.commit", "core.rounds.newest, core.commit"),
+        (leader, "replicate_all", "leading.rounds.begin(core.now), core.commit", "leading.rounds.newest, core.commit"),
         world=stale_leaders,
     ),
     mutant(
@@ -409,19 +421,19 @@ READS_AND_LEASES = [
     mutant(
         "reads are confirmed by nobody",
         "etcd 0.4, Jepsen 2014",
-        (leader, "confirm_reads", "core.reads.confirmed(confirmed)", "core.reads.confirmed(newest)"),
+        (leader, "confirm_reads", "leading.reads.confirmed(confirmed)", "leading.reads.confirmed(newest)"),
         world=stale_leaders,
     ),
     mutant(
         "a former leader forgets the reads it was asked",
         "trap 54, etcd #5214",
-        (Core, "become_follower", "self._drop_reads()", "pass"),
+        (Core, "become_follower", "self._drop_reads(leading)", "pass"),
         world=stale_leaders,
     ),
     mutant(
         "the lease goes on while handing over",
         "trap 32, etcd #12704",
-        (Core, "lease_until", " or self.transfer_state is not None", ""),
+        (Core, "lease_until", " or leading.transfer_state is not None", ""),
         world=leases,
     ),
     mutant(
@@ -430,7 +442,7 @@ READS_AND_LEASES = [
         (
             Core,
             "lease_until",
-            "if self.now < self.lease_not_before or self.commit < self.lease_after_index:",
+            "if self.now < leading.lease_not_before or self.commit < leading.lease_after_index:",
             "if False:",
         ),
         story=late_word_to_take_over,
@@ -444,7 +456,7 @@ READS_AND_LEASES = [
     mutant(
         "the lease counts from the answer",
         "trap 33, SOFAJRaft #25",
-        (leader, "note_round", "sent_at = core.rounds.sent_at(number)", "sent_at = core.now"),
+        (leader, "note_round", "sent_at = leading.rounds.sent_at(number)", "sent_at = core.now"),
         world=leases,
     ),
     mutant(
@@ -456,8 +468,8 @@ READS_AND_LEASES = [
     mutant(
         "a handing over is never given up",
         "trap 35, hashicorp/raft #581",
-        (leadership_transfer, "tick", "core.now >= core.transfer_state.deadline", "False"),
-        (Core, "deadline", "if self.transfer_state is not None:", "if False:"),
+        (leadership_transfer, "tick", "core.now >= leading.transfer_state.deadline", "False"),
+        (Core, "deadline", "if leading.transfer_state is not None:", "if False:"),
         story=hands_over_to_nobody,
     ),
 ]
@@ -466,7 +478,7 @@ MEMBERSHIP = [
     mutant(
         "the membership changes before the last change has committed",
         "trap 22, Copycat #23",
-        (leader, "membership_to_pin", "if index > core.commit or core.transfer_state", "if core.transfer_state"),
+        (leader, "membership_to_pin", "if index > core.commit or leading.transfer_state", "if leading.transfer_state"),
         story=the_membership_changes_one_step_at_a_time,
     ),
 ]

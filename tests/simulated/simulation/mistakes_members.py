@@ -45,8 +45,8 @@ from simulation.stories_of_changes import (
 from simulation.stories_of_members import refused_by_one_after_the_other
 
 _MIN = "return min(held_by_quorum(voters, value) for voters in quorums)"
-_ONE_AT_A_TIME = "core.asked_for = {change: core.now}; asked_at = core.heartbeat_due = core.now"
-_AWAITED = "elif is_awaited(core, sender, incarnation, message):"
+_ONE_AT_A_TIME = "leading.asked_for = {change: core.now}; asked_at = leading.heartbeat_due = core.now"
+_AWAITED = " and is_awaited(core, leading, sender, incarnation, message)"
 _HAS = "each.has(core.name, core.incarnation) and "
 
 BOTH_HALVES = [
@@ -129,7 +129,7 @@ IN_FORCE = [
     mutant(
         "a change is begun before the leader's first commit",
         "trap 22, Copycat #23",
-        (membership_changes, "begin", "if not core.leads_surely or core.transfer_state is not None:", "if False:"),
+        (membership_changes, "begin", "if not core.leads_surely or leading.transfer_state is not None:", "if False:"),
         (membership_changes, "begin", "if index > core.commit or membership.outgoing:", "if False:"),
         world=cut_off_changes,
     ),
@@ -222,7 +222,7 @@ LOST_DISKS = [
         "the old disk is taken for its successor",
         "trap 46",
         (Membership, "has", "ghost_of(name, incarnation) in (*self.ghosts, *self.outgoing)", "False"),
-        (sender_check, "_expected", _AWAITED, "elif core.role == LEADER:"),
+        (sender_check, "_expected", _AWAITED, ""),
         (state, "came_into_force", "core.seen.pop(name, None)", "pass"),
         world=quickly_changing_members,
     ),
@@ -236,7 +236,7 @@ LOST_DISKS = [
     mutant(
         "whoever speaks first is taken for the one that was added",
         "found here",
-        (sender_check, "_expected", _AWAITED, "elif core.role == LEADER:"),
+        (sender_check, "_expected", _AWAITED, ""),
         story=an_old_directory_runs_on,
     ),
     mutant(
@@ -255,8 +255,8 @@ LOST_DISKS = [
     mutant(
         "a leader counts what the old disk had for its successor",
         "trap 16, openraft cecb5de8",
-        (membership_changes, "begin", "core.progress.pop(change.name, None)", "pass"),
-        (sender_check, "_expected", "if core.progress[sender].match:", "if False:"),
+        (membership_changes, "begin", "leading.progress.pop(change.name, None)", "pass"),
+        (sender_check, "_expected", "if leading.progress[sender].match:", "if False:"),
         world=quickly_changing_members,
     ),
     mutant(
@@ -376,13 +376,13 @@ GROUPS = [
     mutant(
         "a majority founds a group whatever it was told",
         "trap 50, openraft #1535",
-        (election, "_result", "if len(core.granted) >= wanted else PENDING", "if True else PENDING"),
+        (election, "_result", "if len(core.election.granted) >= wanted else PENDING", "if True else PENDING"),
         story=not_all_are_there_to_found_a_group,
     ),
     mutant(
         "a majority founds a group, and disks were lost",
         "trap 50, openraft #1535",
-        (election, "_result", "if len(core.granted) >= wanted else PENDING", "if True else PENDING"),
+        (election, "_result", "if len(core.election.granted) >= wanted else PENDING", "if True else PENDING"),
         world=founders_of_one_mind,
     ),
     mutant(
@@ -434,7 +434,7 @@ GROUPS = [
         (
             membership_changes,
             "begin",
-            "asked_at = core.asked_for[change] = core.heartbeat_due = core.now",
+            "asked_at = leading.asked_for[change] = leading.heartbeat_due = core.now",
             _ONE_AT_A_TIME,
         ),
         story=two_changes_asked_for_at_once,

@@ -9,16 +9,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from coord.raft.messages import (
-    AnyMessage,
     Append,
     AppendResponse,
-    ChangeRequest,
-    ChangeResponse,
     Heartbeat,
     HeartbeatResponse,
-    Introduction,
-    Keepalive,
-    KeepaliveResponse,
     Message,
     Propose,
     ReadResponse,
@@ -30,6 +24,14 @@ from coord.raft.messages import (
 )
 from coord.raft.roles import CANDIDATE
 from coord.testing.process import Process
+from coord.wire.peer_messages import (
+    AnyMessage,
+    ChangeRequest,
+    ChangeResponse,
+    Introduction,
+    Keepalive,
+    KeepaliveResponse,
+)
 from simulation.truth import Truth
 
 if TYPE_CHECKING:

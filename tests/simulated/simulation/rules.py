@@ -13,14 +13,11 @@ from coord.raft.batch import COMMANDS, MEMBERSHIP, Batch
 from coord.raft.core import Core
 from coord.raft.membership import MemberRecord
 from coord.raft.messages import (
-    AnyMessage,
     Append,
     Apply,
     Command,
     Heartbeat,
     InstallSnapshot,
-    Keepalive,
-    KeepaliveResponse,
     Persist,
     Propose,
     ReadOk,
@@ -32,6 +29,7 @@ from coord.raft.messages import (
 from coord.raft.progress import REPLICATE
 from coord.raft.roles import CANDIDATE, LEADER
 from coord.testing.process import Process
+from coord.wire.peer_messages import AnyMessage, Keepalive, KeepaliveResponse
 from simulation.configs import every_half
 from simulation.member_rules import MemberRules
 from simulation.promises import snapshot_of
@@ -383,12 +381,12 @@ class Rules:
 
     def _check_progress(self, process: Process) -> None:
         core = process.replica.core
-        for name, progress in core.progress.items():
+        for name, progress in core.leading.progress.items():
             self._require(
                 progress.match < progress.next <= core.log.last_index + 1
                 and (progress.state == REPLICATE or not progress.inflight)
                 and not (progress.state == REPLICATE and progress.paused)
-                and progress.acked_round <= core.rounds.newest
+                and progress.acked_round <= core.leading.rounds.newest
                 and len(progress.inflight) <= core.settings.max_inflight_messages,
                 f"its view of {name} is impossible: {progress.state} {progress.match} {progress.next}",
                 process,
@@ -434,7 +432,7 @@ class Rules:
         own = process.replica.identity.incarnation
         before = truth.leaders.setdefault(core.term, own)
         self._require(before == own, f"I1: {before:016x} led term {core.term}, now {own:016x}", process)
-        membership = self._configs.before(process, core.term_start)[1]
+        membership = self._configs.before(process, core.leading.term_start)[1]
         self._require(self._configs.may_lead(process), f"R1: leads, and may not even vote in {membership}", process)
         kept = self._world.disks[process.name].view.hard_state
         self._require((kept.term, kept.vote) == (core.term, process.member), f"R1: its own vote: {kept}", process)
@@ -576,5 +574,5 @@ class Rules:
 
 
 def _opinion(core: Core, sender: str) -> tuple[int, int]:
-    progress = core.progress.get(sender)
+    progress = core.progress_of(sender)
     return (progress.match, progress.acked_round) if progress is not None else (0, 0)

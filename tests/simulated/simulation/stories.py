@@ -193,14 +193,14 @@ def late_word_to_take_over(seed: int) -> None:
     target, third = (name for name in world.names if name != leader.name)
     world.network.cut([(leader.name, target)])
     assert world.transfer(leader, target)
-    transfer = core.transfer_state
+    transfer = core.leading.transfer_state
     assert transfer is not None and transfer.told
     let_pass(world, (transfer.deadline - leader.local()) - 0.02)
     world.network.cut([*between([leader.name], [third]), (target, leader.name)])
     world.network.mend([(leader.name, target)])
     other = leader_of(world, newer_than=core.term)
     assert other.name == target and core.role == LEADER
-    until(world, lambda: core.transfer_state is None, "the handing over is given up")
+    until(world, lambda: core.leading is None or core.leading.transfer_state is None, "the handing over is given up")
     answers = read(world, leader)
     world.network.heal()
     let_pass(world, 5)
@@ -299,7 +299,7 @@ def late_word_when_the_lease_is_back(seed: int) -> None:
     world.network.cut([(leader.name, target)])
     word = TimeoutNow(core.term, core.log.last_index)
     assert world.transfer(leader, target)
-    until(world, lambda: core.transfer_state is None, "the handing over is given up")
+    until(world, lambda: core.leading is None or core.leading.transfer_state is None, "the handing over is given up")
     world.network.heal()
     follower = world.process(target).replica.core
     until(world, lambda: core.lease_until() > leader.local(), "the lease is back")

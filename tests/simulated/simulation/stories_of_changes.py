@@ -13,7 +13,7 @@ from typing import Any
 from coord.machine import commands
 from coord.raft.core import Core, Start
 from coord.raft.membership import ADD, PROMOTE, REMOVE, REPLACE, membership_of
-from coord.raft.messages import Append, AppendResponse, Introduction, Send, VoteRequest, VoteResponse
+from coord.raft.messages import Append, AppendResponse, Send, VoteRequest, VoteResponse
 from coord.raft.roles import FOLLOWER, LEADER
 from coord.raft.sender_check import join
 from coord.raft.settings import Settings
@@ -23,6 +23,7 @@ from coord.testing.network import between
 from coord.testing.process import Process
 from coord.wire.frame import group_hash
 from coord.wire.peer_codec import encode
+from coord.wire.peer_messages import Introduction
 from simulation.orders import Order
 from simulation.stories import NAMES, batch, leader_of, let_pass, quiet, until
 from simulation.world import World
@@ -517,7 +518,7 @@ def a_leader_that_followed_the_one_it_replaces(seed: int) -> None:
     ask(world, first, REPLACE, old, place)
     until(world, lambda: not votes(world, old, first), "the change is in the leader's log")
     world.network.cut(between([first.name], [old, third]))
-    world.process(third).replica.core.election_due = math.inf
+    world.process(third).replica.core.election.due = math.inf
     until(world, lambda: world.process(old).replica.core.role == LEADER, "the old disk leads")
     # Its heartbeats arrive, and none of its entries.
     world.network.cut(between([old], [third]))

@@ -15,17 +15,18 @@ from coord.errors import ClosedError, ConfigurationError, CoordError, IdentityEr
 from coord.machine import commands, key_index
 from coord.raft.batch import Batch
 from coord.raft.core import Core
-from coord.raft.describe import describe_core, describe_log, describe_progress
 from coord.raft.membership import Membership, membership_of
-from coord.raft.messages import AnyMessage, Command, InstallSnapshot, KeepaliveResponse, RoleChange, Unknown
+from coord.raft.messages import Command, InstallSnapshot, RoleChange, Unknown
 from coord.raft.roles import LEADER
 from coord.testing.chance import stream
+from coord.testing.describe import describe_core, describe_log, describe_progress
 from coord.testing.disk import SimDisk
 from coord.testing.hardware import Start, address_of
 from coord.testing.network import Link
 from coord.testing.process import Process, Watcher
 from coord.testing.simulation import Simulation
 from coord.wire.frame import group_hash, same_cluster
+from coord.wire.peer_messages import AnyMessage, KeepaliveResponse
 from simulation.atlas import Atlas
 from simulation.clients import Clients
 from simulation.faults import Faults
@@ -644,7 +645,7 @@ class World(Simulation):
         core: Core = process.replica.core
         lines = [describe_core(core), f"log {describe_log(core.log)}"]
         if core.role == LEADER:
-            lines += [f"{name}: {describe_progress(progress)}" for name, progress in core.progress.items()]
+            lines += [f"{name}: {describe_progress(progress)}" for name, progress in core.leading.progress.items()]
         if core.pull is not None:
             lines.append(f"pulls {core.pull.meta.index}, {core.pull.held} bytes of {core.pull.meta.size}")
         harm = self.atlas.harm(process.name)

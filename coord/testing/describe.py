@@ -1,4 +1,4 @@
-"""One notation for messages, commands and states: in logs, in error texts, and in the tests' golden conversations.
+"""One notation for messages, commands and states: in simulation traces and the tests' golden conversations.
 
 Entries are written index/term, runs first-last/term: "4/2" is the entry at index 4 of term 2. Nothing here decides
 anything, and nothing parses this text.
@@ -13,28 +13,16 @@ from coord.raft.batch import COMMANDS, MEMBERSHIP, NOOP, Batch
 from coord.raft.log import Log
 from coord.raft.membership import MemberRecord, Membership, ghost_name
 from coord.raft.messages import (
-    AnyMessage,
     Append,
     AppendResponse,
     Apply,
-    ChangeRequest,
-    ChangeResponse,
     Command,
-    Founding,
     Halt,
     Heartbeat,
     HeartbeatResponse,
-    IndexedKeepaliveResponse,
     InstallSnapshot,
     Introduce,
-    Introduction,
-    Keepalive,
-    KeepaliveResponse,
-    KeepaliveResponses,
-    Keepalives,
-    MemberAlive,
     MembershipChange,
-    PaxosMessages,
     Persist,
     ProposalsTaken,
     Propose,
@@ -46,8 +34,6 @@ from coord.raft.messages import (
     Refused,
     RenewSnapshot,
     RoleChange,
-    Seek,
-    SeekResponse,
     Send,
     SendSnapshot,
     SnapshotChunk,
@@ -63,6 +49,22 @@ from coord.raft.messages import (
 from coord.raft.progress import PROBE, REPLICATE, Progress
 from coord.raft.roles import LEADER
 from coord.raft.state import State
+from coord.wire.peer_messages import (
+    AnyMessage,
+    ChangeRequest,
+    ChangeResponse,
+    Founding,
+    IndexedKeepaliveResponse,
+    Introduction,
+    Keepalive,
+    KeepaliveResponse,
+    KeepaliveResponses,
+    Keepalives,
+    MemberAlive,
+    PaxosMessages,
+    Seek,
+    SeekResponse,
+)
 
 _KINDS = {COMMANDS: "", NOOP: " noop", MEMBERSHIP: " membership"}
 

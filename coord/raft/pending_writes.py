@@ -1,0 +1,30 @@
+"""Changes to a member's durable state that are not on disk yet. `State` collects them into `Persist` commands."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+
+from coord.raft.batch import Batch
+from coord.raft.messages import HardState, Persist, Send, SnapshotMeta
+
+
+@dataclass(slots=True, kw_only=True)
+class PendingWrites:
+    """The contents of the next `Persist`, and the earlier ones that the driver has yet to confirm."""
+
+    #: A snapshot that replaces the whole log.
+    reset: SnapshotMeta | None = None
+    #: The log index from which the disk must drop entries.
+    truncate: int | None = None
+    #: Batches appended since the last `Persist`.
+    appended: list[Batch] = field(default_factory=list)
+    #: Messages that may be sent only once all changes so far are durable.
+    riding: list[Send] = field(default_factory=list)
+
+    #: The term and vote that were last given to the driver to write.
+    saved: HardState
+    #: Sequence number of the last `Persist`.
+    seq: int = 0
+    #: Unconfirmed writes, oldest first, as (command, time issued minus `State.overslept`, log epoch, last log index).
+    in_flight: deque[tuple[Persist, float, int, int]] = field(default_factory=deque)

@@ -141,13 +141,13 @@ class ClientHealth(Health):
         self._view, self._member = view, member
 
     def _why_not_ready(self, loop: Loop) -> str:
-        remote = self._view().remote
-        if remote.selector.home is None:
-            return remote.selector.report() or "it is attached to no member"
-        return "" if remote.leader else f"{remote.home_name} knows no leader"
+        connection = self._view().remote.connection
+        if connection.selector.home is None:
+            return connection.selector.report() or "it is attached to no member"
+        return "" if connection.leader else f"{connection.home_name} knows no leader"
 
     def _why_not_leader(self, loop: Loop) -> str:
-        leader = self._view().remote.leader
+        leader = self._view().remote.connection.leader
         if leader and leader == self._member:
             return ""
         return f"{leader} leads" if leader else "it knows no leader"

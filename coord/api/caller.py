@@ -238,7 +238,7 @@ class Caller:
     def read_deadline(self, loop: Loop, timeout: float | None) -> float:
         """Return the deadline of a linearizable read. The only voter needs no other process to confirm a read, so it
         has time to respond even with `timeout=0`."""
-        return loop.clock() + max(self._seconds(timeout), RESPONSE_SECONDS if loop.engine.core.lone else 0.0)
+        return loop.clock() + max(self._seconds(timeout), RESPONSE_SECONDS if loop.engine.is_lone else 0.0)
 
     def require_time(self, timeout: float | None) -> None:
         """Raise Unavailable for `timeout=0`, so that no request is sent whose outcome the caller cannot wait for."""

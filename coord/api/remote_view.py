@@ -155,8 +155,8 @@ class RemoteView:
             raise not_allowed(answer.value)
         if answer.status not in (OK, COMPACTED, NOT_LEADER, REFUSED) and not optional:
             raise CoordError(
-                f"the member {remote.home_name!r} cannot answer {question!r}: {answer.status}; its software is older "
-                "than this client's"
+                f"the member {remote.connection.home_name!r} cannot answer {question!r}: {answer.status}; its software "
+                "is older than this client's"
             )
         return answer
 
@@ -170,7 +170,7 @@ class RemoteView:
             if loop.clock() + _LOOK_SECONDS >= deadline:
                 raise Unavailable("the group's leader could not be asked in time; nothing was done, try again")
             if answer.value:
-                loop.post(partial(self.remote.go_to, answer.value))
+                loop.post(partial(self.remote.connection.go_to, answer.value))
             loop.back_off(_LOOK_SECONDS)
 
     # -- the config map
@@ -198,19 +198,19 @@ class RemoteView:
                 revision, age = self.ask("revision", deadline=deadline, linearizable=True).value[0], 0.0
         if age > max_age:
             raise too_stale(age, max_age)
-        loop.post(partial(self.remote.confirm, revision, began - age))
+        loop.post(partial(self.remote.connection.confirm, revision, began - age))
         return int(revision)
 
     def age(self) -> float:
         now = self._loop.clock()
-        return max(self.remote.age(now), now - self.caches.fresh_at())
+        return max(self.remote.connection.age(now), now - self.caches.fresh_at())
 
     def group_time(self) -> int:
-        return self.remote.core.clock_base
+        return self.remote.cluster_time
 
     def local_member(self) -> str | None:
-        remote = self.remote
-        return remote.home_name if (remote.selector.home or "").startswith("ipc://") else None
+        connection = self.remote.connection
+        return connection.home_name if (connection.selector.home or "").startswith("ipc://") else None
 
     def saw(self, revision: int) -> None:
         self.caches.saw(revision)
@@ -385,10 +385,10 @@ class RemoteView:
     # -- the group
 
     def leader(self) -> str | None:
-        return self.remote.leader or None
+        return self.remote.connection.leader or None
 
     def is_ready(self) -> bool:
-        return self.remote.selector.home is not None and bool(self.remote.leader)
+        return self.remote.connection.selector.home is not None and bool(self.remote.connection.leader)
 
     def lacks_majority(self) -> bool:
         return self.is_hopeless
@@ -396,29 +396,33 @@ class RemoteView:
     @property
     def is_hopeless(self) -> bool:
         """Whether all addresses were tried in vain, and some that answered are of another group or refuse the keys."""
-        remote = self.remote
-        return remote.selector.home is None and remote.selector.round_failed and bool(remote.strangers or remote.denied)
+        connection = self.remote.connection
+        return (
+            connection.selector.home is None
+            and connection.selector.round_failed
+            and bool(connection.strangers or connection.denied)
+        )
 
     def no_answer(self, unsent: bool, seconds: float) -> CoordError:
-        remote, name, group = self.remote, self._caller.name, self._caller.group
-        leader = remote.leader or None
-        if remote.selector.home is None:
-            if unsent and remote.denied and self.is_hopeless:
+        connection, name, group = self.remote.connection, self._caller.name, self._caller.group
+        leader = connection.leader or None
+        if connection.selector.home is None:
+            if unsent and connection.denied and self.is_hopeless:
                 return AuthenticationError(
-                    f"client {name!r} and the members do not trust each other's keys: {remote.selector.report()}"
+                    f"client {name!r} and the members do not trust each other's keys: {connection.selector.report()}"
                 )
             if unsent and self.is_hopeless:
                 return IdentityError(
-                    f"client {name!r} wants group {group!r}, and every member that answers belongs to "
-                    f"another, or to a new one of that name: {remote.selector.report()}; check group= and the addresses"
+                    f"client {name!r} wants group {group!r}, and every member that answers belongs to another, or to "
+                    f"a new one of that name: {connection.selector.report()}; check group= and the addresses"
                 )
-            why = f"no member of group {group!r} can be reached: {remote.selector.report()}"
+            why = f"no member of group {group!r} can be reached: {connection.selector.report()}"
         elif leader is None:
-            why = f"member {remote.home_name!r} knows no leader; an election is under way, or there is no quorum"
+            why = f"member {connection.home_name!r} knows no leader; an election is under way, or there is no quorum"
         else:
-            why = f"member {remote.home_name!r} has not answered"
-            if remote.shed_reason:
-                why += f", and last refused a request ({LIMITS.get(remote.shed_reason, remote.shed_reason)})"
+            why = f"member {connection.home_name!r} has not answered"
+            if self.remote.shed_reason:
+                why += f", and last refused a request ({LIMITS.get(self.remote.shed_reason, self.remote.shed_reason)})"
         return late(unsent, seconds, why, leader)
 
     def transfer(self, to: str | None, timeout: float | None) -> None:

@@ -32,7 +32,7 @@ class _UnwatchedBackend(ClientBackend):
 
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
         remote = super()._build(loop, rng)
-        remote.process = None
+        remote.connection.process = None
         return remote
 
 

@@ -107,7 +107,7 @@ class _StandbyBackend(SharedBackend):
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
         remote = super()._build(loop, rng)
         # If this process is killed, its program may run a little longer, so its locks must last until the lease ends.
-        remote.process = None
+        remote.connection.process = None
         return remote
 
 

@@ -16,18 +16,6 @@ from coord.options import Options
 from coord.wire.frame import Identity
 
 
-class Leading(Protocol):
-    """Where to send to: the leader and its term, or a client's home."""
-
-    leader: str | None
-    role: str
-    term: int
-    #: The newest cluster time heard of, nanoseconds.
-    clock_base: int
-    #: Whether this is a member and the group's only voter.
-    lone: bool
-
-
 class Granted(Protocol):
     """What a request holds."""
 
@@ -90,7 +78,14 @@ class Context(Protocol):
     def numbering(self) -> Numbering: ...
 
     @property
-    def core(self) -> Leading: ...
+    def can_send(self) -> bool:
+        """Whether commands and renewals have a recipient: a member knows its leader, or a client is attached."""
+        ...
+
+    @property
+    def is_lone(self) -> bool:
+        """Whether this is a member and the group's only voter."""
+        ...
 
     @property
     def machine(self) -> State: ...

@@ -187,7 +187,7 @@ class OwnSession:
 
     def _renew(self, now: float) -> None:
         session = self.lease.session
-        if self._context.core.leader is None:
+        if not self._context.can_send:
             return
         self._renew_at = now + self._interval
         self._number += 1
@@ -197,7 +197,8 @@ class OwnSession:
         self._context.send_renewal(session, self._number)
 
     def on_response(self, sender: str, message: KeepaliveResponse) -> None:
-        core = self._context.core
+        """Handle the leader's response to a renewal of a member's own session."""
+        core = self._context.core  # type: ignore[attr-defined]
         asked = message.session == self.lease.session and message.number in self._sent
         if asked and (sender, message.term) == (core.leader, core.term) and core.role != LEADER:
             core.clock_base = max(core.clock_base, message.time)
@@ -282,7 +283,7 @@ class OwnSession:
             self._tell(self.lease, EXPIRED)
         if not self.is_open:
             return False
-        if context.core.leader is None:
+        if not context.can_send:
             return True
         if not self._closing:
             # False while the session's window is used up; answers make room.
@@ -325,6 +326,6 @@ class OwnSession:
         """When `when_due` or `tell` has something to do again."""
         now = self._context.now
         due = min(self.lease.changes_at(now), self._ask_again_at)
-        if self._renews and self._context.core.leader is not None and now < self.beat_by:
+        if self._renews and self._context.can_send and now < self.beat_by:
             due = min(due, self._renew_at)
         return due

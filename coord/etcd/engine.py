@@ -39,7 +39,7 @@ from coord.etcd.waiters import Waiters
 from coord.etcd.workers import Lane, Workers
 from coord.machine import command_checks, commands, replies
 from coord.options import Options
-from coord.remote.session_state import Attachment, SessionState
+from coord.remote.session_state import SessionState
 from coord.system.logs import Log
 from coord.transports.base import Arrival, PeerEvent
 from coord.transports.poller import Poller
@@ -86,6 +86,8 @@ class EtcdEngine(Turn):
 
     #: Every read asks etcd, and is linearizable by that.
     reads_until = math.inf
+    can_send = True
+    is_lone = False
 
     def __init__(
         self, loop: Loop, gateway: Gateway, poller: Poller, layout: Layout, options: Options, owner: str
@@ -95,8 +97,6 @@ class EtcdEngine(Turn):
         self.now = loop.clock()
         self.failure = None
         self.counters = Counters()
-        self.core = Attachment()
-        self.core.leader = gateway.address.shown
         self.machine = SessionState()
         self.numbering = Numbering(new_lease(SESSION))
         self.own = OwnSession(self, _SessionIds(), alone=False)

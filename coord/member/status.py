@@ -32,6 +32,14 @@ class ReplicaStatus(Turn):
     #: When each member was last heard.
     _heard: dict[str, float]
 
+    @property
+    def can_send(self) -> bool:
+        return self.core.leader is not None
+
+    @property
+    def is_lone(self) -> bool:
+        return self.core.lone
+
     def handed_over(self) -> str | None:
         """How the transfer ended: "" it worked, else why not; None while it is under way."""
         leading = self.core.leading

@@ -78,7 +78,7 @@ class Caches:
         if not self._caches:
             return
         self._remote, self._has_begun = remote, True
-        remote.replied, remote.confirmed = self._replied, self._confirmed
+        remote.replied, remote.connection.confirmed = self._replied, self._confirmed
         # The new holder of a lock must see what the last holder wrote.
         remote.granted = self.doubt
         for cache in self._caches:

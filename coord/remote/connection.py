@@ -7,10 +7,10 @@ why (`coord.remote.engine`).
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, Protocol
 
 from coord.engine.counters import Counters
-from coord.engine.turn import Turn
+from coord.engine.session import OwnSession
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.options import Options
 from coord.remote.member_selector import HELLO_AGAIN, MemberSelector
@@ -18,22 +18,28 @@ from coord.system.logs import Log
 from coord.system.processes import Process
 from coord.system.threads import Highest
 from coord.transports.base import DENIED, DOWN, GONE, PeerEvent
-from coord.wire.client_codec import encode
+from coord.wire.client_codec import decode_from_home, encode
 from coord.wire.client_messages import (
     ATTACHED,
     CLIENT,
+    CLIENTS,
     FULL,
+    HELLO,
     OK,
     PINGS,
     Alive,
     Answer,
     Ask,
+    Busy,
     Bye,
     Hello,
+    Renew,
+    Renewed,
+    RenewedWithAge,
     Welcome,
     group_hash,
 )
-from coord.wire.frame import Identity
+from coord.wire.frame import BadFrame, Identity, version_of
 from coord.wire.version import OLDEST
 
 _log = Log("coord.net")
@@ -50,27 +56,45 @@ _WHY = {GONE: "nobody listens there", DOWN: "the connection ended"}
 NEVER = 1 << 62
 
 
-class HomeConnection(Turn):
-    """The part of a `Remote` that has to do with its home."""
+class Owner(Protocol):
+    """The part of a `Remote` that its connection uses."""
 
+    now: float
+    options: Options
+    counters: Counters
     seen: Highest
+    own: OwnSession
+
+    def on_connected(self) -> None:
+        """Start using a member that has just accepted this client."""
+        ...
+
+    def on_disconnected(self) -> None:
+        """Stop using the member that this client was connected to."""
+        ...
+
+    def may_move(self, index: int) -> bool:
+        """Return whether the client can move to a member that has applied `index` without harming pending requests."""
+        ...
+
+
+class HomeConnection:
+    """A client's connection to one member at a time."""
 
     def __init__(
         self,
+        owner: Owner,
         identity: Identity,
         group: str,
         selector: MemberSelector,
-        options: Options,
         send: Callable[[str, bytes], bool],
         set_peers: Callable[[Mapping[str, str]], None],
-        now: float,
     ) -> None:
-        """The arguments are those of `Remote`."""
+        """The other arguments are those of `Remote`."""
+        self._owner = owner
         self.identity = identity
-        self.options = options
-        self.counters = Counters()
-        self.now = now
-        self.failure = None
+        #: Where requests go: `selector.home` once that member has reported the state of the present session, else None.
+        self.address: str | None = None
         #: This process, for a home on the same host.
         self.process: Process | None = None
         self.selector = selector
@@ -81,7 +105,6 @@ class HomeConnection(Turn):
         self.protocol = OLDEST
         #: The group, as last told: its leader's name, "" if unknown, and its members.
         self.leader = ""
-        self.term = 0
         self.members: list[tuple[str, str, bool]] = []
         #: Addresses at which another group answered.
         self.strangers: set[str] = set()
@@ -100,6 +123,8 @@ class HomeConnection(Turn):
         self._ping_at = float("inf")
         self._unheard = 0
         self._renewals_sent = 0
+        #: Its number, and when it was sent.
+        self._last_renewal = 0, owner.now
         #: The answer to the last renewal told all that a ping would, so the next renewal goes without one.
         self._spares_ping = False
         #: How old the home's copy was when the home last told that; nanoseconds.
@@ -107,35 +132,20 @@ class HomeConnection(Turn):
         #: The config map's newest revision in an answer to a ping: from the present home, and from any home.
         self._home_revision = self._pinged_revision = 0
 
-    def _welcomed(self) -> None:
-        """Called when the client has a new home."""
-        raise AssertionError("a client says what follows")
-
-    def _left(self) -> None:
-        """Called when the client has lost its home."""
-        raise AssertionError("a client says what follows")
-
-    def _may_move(self, index: int) -> bool:
-        """Whether the client can go to a member that has applied `index` without harm to what it has under way."""
-        raise AssertionError("a client says what it has under way")
-
-    def may_decide(self) -> bool:
-        """Whether an answer can be expected soon."""
-        return self.failure is None and (self.selector.home is not None or not self.selector.round_failed)
-
     def age(self, now: float) -> float:
         """Return an upper bound on the staleness of the answers to new queries, in seconds. From any thread."""
         return max(0.0, now - self._fresh_at)
 
     def confirm(self, revision: int, time: float) -> None:
         """Record that `revision` includes every write that was committed before `time`."""
-        self.seen.raise_to(revision)  # first: the next home may be behind this one
+        self._owner.seen.raise_to(revision)  # first: the next home may be behind this one
         self._fresh_at = max(self._fresh_at, time)
         if self.confirmed is not None:
             self.confirmed(revision, time)
 
-    def _look_for_home(self) -> None:
-        selector, now = self.selector, self.now
+    def run_timers(self) -> None:
+        """Ping the attached member, and dial others if it is missing or of little use."""
+        selector, now = self.selector, self._owner.now
         if selector.home is not None:
             self._look_after_home()
         if selector.look(now):
@@ -143,11 +153,15 @@ class HomeConnection(Turn):
         for address, times in selector.dialled.items():
             if now >= times[0]:
                 times[0] = now + HELLO_AGAIN
-                self._say_to(address, Hello(self._group_hash, CLIENT))
+                self._send_to(address, Hello(self._group_hash, CLIENT))
+
+    def deadline(self) -> float:
+        """Return when `run_timers` next has something to do."""
+        return min(self.selector.deadline(), self._ping_at)
 
     def _look_after_home(self) -> None:
         """Check whether the home still answers, and is of use."""
-        now = self.now
+        now = self._owner.now
         if now >= self._ping_at:
             if self._unheard >= _UNANSWERED_MAX:
                 self._lose_home(f"{self.home_name!r} says nothing any more")
@@ -156,14 +170,16 @@ class HomeConnection(Turn):
                 # The home answers, but may be cut off from the group, or have no room on its disk to follow it.
                 self.selector.look_further(now)
             self._ping(now)
+            # A renewal is due as often, so both are sent in one loop iteration.
+            self._owner.own.renew_now()
 
     def _home_is_behind(self) -> bool:
         """Whether the home does not keep up. It may still renew sessions, but commands through it get no answer."""
-        return self._home_age > _TIMEOUTS_BEHIND * self.options.election_timeout[1] * NANOSECONDS
+        return self._home_age > _TIMEOUTS_BEHIND * self._owner.options.election_timeout[1] * NANOSECONDS
 
     def _ping(self, now: float) -> None:
         """Ask the home how old its copy is."""
-        self._ping_at = now + self.options.keepalive
+        self._ping_at = now + self._owner.options.keepalive
         self._unheard += 1
         if self._spares_ping:
             self._spares_ping = False
@@ -172,27 +188,29 @@ class HomeConnection(Turn):
         self._pings[self._ping_number] = now
         if len(self._pings) > _PINGS_MAX:
             del self._pings[next(iter(self._pings))]
-        self._say(Ask(self._ping_number, "revision", min_index=self._home_revision))
+        self.send(Ask(self._ping_number, "revision", min_index=self._home_revision))
 
     def _dial(self) -> None:
         home = [] if self.selector.home is None else [self.selector.home]
         self._set_peers({address: address for address in (*home, *self.selector.dialled)})
 
-    def _on_up(self, address: str) -> None:
+    def on_up(self, address: str) -> None:
+        """Handle a new transport connection."""
         if address in self.selector.dialled:
-            self.selector.dialled[address][0] = self.now
+            self.selector.dialled[address][0] = self._owner.now
         elif address == self.selector.home:
             # This is a new connection to the home: messages on their way over the old one are lost.
             self._lose_home("the connection was made anew", first=address)
 
-    def _on_down(self, event: PeerEvent) -> None:
+    def on_down(self, event: PeerEvent) -> None:
+        """Handle a transport connection that ended or could not be made."""
         address, why = event.peer, event.why or _WHY[event.kind]
         if event.kind == DENIED:
             self.denied.add(address)
         if address == self.selector.home:
             self._lose_home(why)
         elif event.kind != DOWN:
-            self.selector.failed(address, why, self.now)
+            self.selector.failed(address, why, self._owner.now)
 
     def go_to(self, name: str) -> None:
         """Make the member `name` the home, if it can be reached."""
@@ -201,57 +219,116 @@ class HomeConnection(Turn):
             self._lose_home(f"{name!r} is to be asked", first=address)
 
     def _lose_home(self, why: str, *, first: str | None = None) -> None:
+        """Leave the attached member and search for another, starting at the address `first`."""
         _log.info("%s: lost its home %s: %s", self.identity.name, self.selector.home, why)
-        self._say(Bye())
-        self.selector.lost(why, self.now, first=first)
+        self.send(Bye())
+        self.selector.lost(why, self._owner.now, first=first)
         self._ping_at, self._pings, self._unheard = float("inf"), {}, 0
-        self._left()
+        self.address = None
+        self._owner.on_disconnected()
+
+    def receive(self, address: str, frame: bytes) -> Any:
+        """Decode a frame and return its message. Return None if it was dropped, or only concerned the connection."""
+        self._owner.counters.frames_received += 1
+        selector = self.selector
+        if address != selector.home and address not in selector.dialled:
+            return None  # it was in flight from a member that this client has left
+        try:
+            sender, message = decode_from_home(frame, self.identity)
+        except BadFrame as error:
+            self._on_bad_frame(address, error)
+            return None
+        if type(message) is Welcome:
+            self._on_welcome(address, sender, message)
+        elif address != selector.home:
+            # With the reason HELLO, it answers a message from before it knew this client, whose Hello is in flight.
+            if type(message) is Busy and message.reason != HELLO:
+                selector.failed(address, f"it takes no more: {message.reason}", self._owner.now)
+        elif type(message) is not Busy:
+            self._unheard, self.protocol = 0, version_of(frame)
+            if not self.identity.group_number:
+                self.identity = self.identity._replace(group_number=sender.group_number)
+            return message
+        elif message.reason in (HELLO, CLIENTS):
+            self._lose_home("it does not know this client any more", first=address if message.reason == HELLO else None)
+        else:
+            return message
+        return None
+
+    def _on_bad_frame(self, address: str, error: BadFrame) -> None:
+        if error.reason == "cluster" and address == self.selector.home and not self.identity.group_number:
+            # The member belonged to no group when it accepted this client, and has joined one since.
+            self._lose_home("it was taken into a group", first=address)
+            self.identity = self.identity._replace(fingerprint=0)
+            return
+        if self._owner.counters.dropped(error.reason):
+            _log.warning("%s: dropped a frame: %s (first of its kind)", self.identity.name, error)
+        if error.reason == "cluster":
+            self.strangers.add(address)
+            self.selector.failed(address, "a member of another group, or of this one founded anew", self._owner.now)
 
     def _on_welcome(self, address: str, sender: Identity, message: Welcome) -> None:
-        selector = self.selector
+        selector, now = self.selector, self._owner.now
         if message.group_hash != self._group_hash or message.state not in (ATTACHED, FULL):
             self.strangers.add(address)
-            selector.failed(address, "a member of another group", self.now)
+            selector.failed(address, "a member of another group", now)
             return
         if message.state == FULL:
-            selector.failed(address, f"{sender.name!r} has reached its limit on clients (max_clients)", self.now)
+            selector.failed(address, f"{sender.name!r} has reached its limit on clients (max_clients)", now)
             return
         if selector.settled or address == selector.home:
             return
         if selector.home is not None:
             if not message.leader:
-                selector.failed(address, f"{sender.name!r} knows no leader either", self.now)
+                selector.failed(address, f"{sender.name!r} knows no leader either", now)
                 return
             if selector.restless:
                 behind = f"{self.home_name!r} does not keep up with the group"
                 unheard = f"through {self.home_name!r} no renewal of the session was acknowledged"
                 self._lose_home(behind if self._home_is_behind() else unheard)
-            elif self._may_move(message.index):
+            elif self._owner.may_move(message.index):
                 self._lose_home(f"{sender.name!r}, its own, serves again")
             else:
-                selector.failed(address, f"{sender.name!r} is behind, or this client is busy elsewhere", self.now)
+                selector.failed(address, f"{sender.name!r} is behind, or this client is busy elsewhere", now)
                 return
         number = sender.group_number or self.identity.group_number
         self.identity = self.identity._replace(fingerprint=sender.fingerprint, group_number=number)
-        for other in selector.found(address, self.now):
-            self._say_to(other, Bye())
+        for other in selector.found(address, now):
+            self._send_to(other, Bye())
         self.strangers.discard(address)
         self.denied.discard(address)
         self.home_name, self.settings = sender.name, message.settings
-        self._learn(message.leader, message.term, message.members)
+        self.learn(message.leader, message.members)
         _log.info("%s: its home is %s, %s", self.identity.name, self.home_name, address)
-        self._ping_at, self._renewals_sent, self._home_age, self._spares_ping = self.now, 0, 0, False
+        self._ping_at, self._renewals_sent, self._home_age, self._spares_ping = now, 0, 0, False
         self._home_revision = 0
         if self.process is not None:
-            self._say(Alive(*self.process))
-        self._welcomed()
+            self.send(Alive(*self.process))
+        self._owner.on_connected()
 
-    def _learn(self, leader: str, term: int, members: list[tuple[str, str, bool]]) -> None:
-        self.leader, self.term, self.members = leader, term, members
+    def learn(self, leader: str, members: list[tuple[str, str, bool]]) -> None:
+        """Record the group's leader and members."""
+        self.leader, self.members = leader, members
         self.selector.learn(members, leader)
 
-    def _ponged(self, message: Answer) -> bool:
-        """Whether this is the answer to a ping."""
+    def renew(self, session: int, number: int) -> None:
+        """Send a renewal of the session."""
+        self._renewals_sent += 1
+        self._last_renewal = number, self._owner.now
+        self.send(Renew(session, number))
+
+    def on_renewed(self, message: Renewed) -> None:
+        """Record that the attached member reaches the leader."""
+        number, sent_at = self._last_renewal
+        if isinstance(message, RenewedWithAge) and message.number == number:
+            self._note_age(sent_at, message.age)
+            self._spares_ping = True
+        self._renewals_sent = 0
+        if not self._home_is_behind():
+            self.selector.stay(self._owner.now)
+
+    def take_ping_response(self, message: Answer) -> bool:
+        """Record the response to a ping. Return False if `message` answers a query instead."""
         sent_at = self._pings.pop(message.number, None)
         if sent_at is not None and message.status == OK:
             revision, age = message.value
@@ -267,15 +344,16 @@ class HomeConnection(Turn):
         if age < NEVER:
             self.confirm(self._pinged_revision, asked_at - age / NANOSECONDS)
 
-    def _say(self, message: Any) -> bool:
+    def send(self, message: Any) -> bool:
+        """Send a message to the attached member. Return False if it was dropped."""
         home = self.selector.home
-        return home is not None and self._say_to(home, message)
+        return home is not None and self._send_to(home, message)
 
-    def _say_to(self, address: str, message: Any) -> bool:
-        self.counters.frames_sent += 1
+    def _send_to(self, address: str, message: Any) -> bool:
+        self._owner.counters.frames_sent += 1
         identity = self.identity
         if type(message) is Hello:
             identity = identity._replace(fingerprint=0, group_number=0)
         sent = self._send_frame(address, encode(identity, "", message))
-        self.counters.frames_unsent += not sent
+        self._owner.counters.frames_unsent += not sent
         return sent

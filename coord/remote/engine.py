@@ -15,11 +15,12 @@ import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from coord.engine.counters import Counters
 from coord.engine.lock_requests import Requests
 from coord.engine.proposals import Numbering, Outbox, Proposal
 from coord.engine.reads import Read
 from coord.engine.session import OwnSession
-from coord.engine.turn import LATE_HEARTBEATS
+from coord.engine.turn import LATE_HEARTBEATS, Turn
 from coord.errors import CoordError, OutcomeUnknown
 from coord.machine import commands, replies
 from coord.machine.lock_table import LockEvent
@@ -27,18 +28,14 @@ from coord.options import Options
 from coord.remote.connection import HomeConnection
 from coord.remote.member_selector import MemberSelector
 from coord.remote.queries import Queries, Query
-from coord.remote.session_state import Attachment, SessionState
+from coord.remote.session_state import SessionState
 from coord.remote.subscriptions import Subscriptions
-from coord.system.logs import Log
 from coord.system.threads import Highest
 from coord.transports.base import UP, Arrival, PeerEvent
-from coord.wire.client_codec import decode_from_home
 from coord.wire.client_messages import (
     ASK,
     BYTES,
-    CLIENTS,
     HELD,
-    HELLO,
     OVER,
     SUBMIT,
     WATCH,
@@ -51,19 +48,14 @@ from coord.wire.client_messages import (
     Leader,
     LockNews,
     LockRow,
-    Renew,
     Renewed,
     RenewedWithAge,
     Replies,
     Sighted,
     Submit,
     Taken,
-    Welcome,
 )
-from coord.wire.frame import BadFrame, Identity, version_of
-from coord.wire.peer_messages import KeepaliveResponse
-
-_log = Log("coord.net")
+from coord.wire.frame import Identity
 
 #: How many entries the client's own member may be behind for the client to go back: applied in a moment.
 _BEHIND_MAX = 1000
@@ -76,11 +68,12 @@ _FRUITLESS_MAX = 3
 _SIDE_CALL_SECONDS = 0.25
 
 
-class Remote(HomeConnection):
-    """Invariant: `core.leader` is None, or the home, which has then told how the present session stands."""
+class Remote(Turn):
+    """The engine of a client. It sends requests only while `connection.address` is set."""
 
     #: See `ReplicaStatus`: a client has no read lease.
     reads_until = float("-inf")
+    is_lone = False
 
     def __init__(
         self,
@@ -95,7 +88,13 @@ class Remote(HomeConnection):
         now: float,
     ) -> None:
         """identity: the client's, with fingerprint and group number 0; its name is the owner of its sessions."""
-        super().__init__(identity, group, selector, options, send, set_peers, now)
+        self.options = options
+        self.counters = Counters()
+        self.now = now
+        self.failure = None
+        self.connection = HomeConnection(self, identity, group, selector, send, set_peers)
+        #: The cluster time in the last acknowledged renewal, in nanoseconds.
+        self.cluster_time = 0
         #: The newest log index this client has heard of: all later answers must include it.
         self.seen = Highest()
         #: Called with each command of this client and its reply, once `seen` includes that and before the caller is
@@ -111,15 +110,14 @@ class Remote(HomeConnection):
 
         self._rng = rng
         self._pause = 4 * options.heartbeat
-        self.core = Attachment()
         self.machine = SessionState()
         self.numbering = Numbering(rng.getrandbits(64) or 1)
         self.machine.begin(self.numbering.session)
-        self.own = OwnSession(self, rng, alone=False)
+        self.own: OwnSession = OwnSession(self, rng, alone=False)
         self.requests = Requests(self)
         self.outbox: Outbox = Outbox(lambda: rng.getrandbits(64), self._pause, options.max_batch_bytes)
         self.queries = Queries(max(1.0, options.keepalive), options.max_pending)
-        self.subscriptions = Subscriptions(self._say, self.seen.raise_to, max(1.0, options.keepalive))
+        self.subscriptions = Subscriptions(self.connection.send, self.seen.raise_to, max(1.0, options.keepalive))
 
         self._events: list[LockEvent] = []
         self._parts: list[Attached] = []
@@ -131,8 +129,6 @@ class Remote(HomeConnection):
         self._awaited = 0, now
         #: How many Attach messages in a row brought no missing reply.
         self._fruitless = 0
-        #: Its number, and when it was sent.
-        self._last_renewal = 0, now
         self._housekeeping_due = now
         self._due = now
         self._submitted = False
@@ -159,16 +155,17 @@ class Remote(HomeConnection):
         self.own.tell()
         for event in events:
             if event.kind == UP:
-                self._on_up(event.peer)
+                self.connection.on_up(event.peer)
         for route, frame in frames:
-            self._receive(route.decode(errors="replace"), frame)
+            if (message := self.connection.receive(route.decode(errors="replace"), frame)) is not None:
+                _HANDLERS[type(message)](self, message)
         for event in events:
             if event.kind != UP:
-                self._on_down(event)
+                self.connection.on_down(event)
         for read in reads:
             self._confirm(read)
         self._publish()
-        self._look_for_home()
+        self.connection.run_timers()
         if now >= self._attach_at:
             self._attach()
         if now >= self._housekeeping_due:
@@ -192,29 +189,35 @@ class Remote(HomeConnection):
         """From any thread: whether this one has to see to the end of a write that was sent as a side call."""
         return self.side_writes.pop(proposal, None) is not None
 
-    def _ping(self, now: float) -> None:
-        super()._ping(now)
-        # A renewal is due as often, so both go in one turn.
-        self.own.renew_now()
-
     def restart_outbox(self) -> None:
         """For another home or another session: send everything unanswered again."""
         if self.numbering.session != self._attached_to:
-            self.core.leader = None
-            if self.selector.home is not None:
+            self.connection.address = None
+            if self.connection.selector.home is not None:
                 self._attach()
         else:
             self.outbox.restart(self.own.opening(), self.numbering.unanswered())
 
     def send_renewal(self, session: int, number: int) -> None:
-        self._renewals_sent += 1
-        self._last_renewal = number, self.now
-        self._say(Renew(session, number))
+        self.connection.renew(session, number)
+
+    @property
+    def identity(self) -> Identity:
+        return self.connection.identity
+
+    @property
+    def can_send(self) -> bool:
+        return self.connection.address is not None
+
+    def may_decide(self) -> bool:
+        """Return whether an answer can be expected soon."""
+        selector = self.connection.selector
+        return self.failure is None and (selector.home is not None or not selector.round_failed)
 
     @property
     def under_way(self) -> int:
         """How many answers are expected soon."""
-        return 0 if self.core.leader is None else self.unanswered + len(self.queries)
+        return 0 if self.connection.address is None else self.unanswered + len(self.queries)
 
     def close(self, patience: float = 0.0) -> None:
         """Nothing to close: the loop closes what a client has open."""
@@ -230,63 +233,24 @@ class Remote(HomeConnection):
             self._answers.append((question.done, unknown if question.once and question.sent is not None else error))
         self.own.stop(error)
         self.subscriptions.end(error)
-        if self.selector.home is not None:
-            self._say(Bye())
-        self.core.leader = None
+        self.connection.send(Bye())
+        self.connection.address = None
 
     # ----------------------------------------------------------------------------------------------------------------
     # What comes in.
 
-    def _receive(self, address: str, frame: bytes) -> None:
-        self.counters.frames_received += 1
-        selector = self.selector
-        if address != selector.home and address not in selector.dialled:
-            return  # it was on its way from a former home
-        try:
-            envelope = decode_from_home(frame, self.identity)
-        except BadFrame as error:
-            if error.reason == "cluster" and address == selector.home and not self.identity.group_number:
-                # The home was of no group yet, and has since been taken into one.
-                self._lose_home("it was taken into a group", first=address)
-                self.identity = self.identity._replace(fingerprint=0)
-                return
-            if self.counters.dropped(error.reason):
-                _log.warning("%s: dropped a frame: %s (first of its kind)", self.identity.name, error)
-            if error.reason == "cluster":
-                self.strangers.add(address)
-                selector.failed(address, "a member of another group, or of this one founded anew", self.now)
-            return
-        message = envelope.message
-        if type(message) is Welcome:
-            self._on_welcome(address, envelope.sender, message)
-        elif type(message) is Busy:
-            self._on_busy(address, message)
-        elif address == selector.home:
-            self._unheard, self.protocol = 0, version_of(frame)
-            if not self.identity.group_number:
-                self.identity = self.identity._replace(group_number=envelope.sender.group_number)
-            _HANDLERS[type(message)](self, message)
-
-    def _on_busy(self, address: str, message: Busy) -> None:
-        if address != self.selector.home:
-            # It answers an older message, from before it knew this client; Hello is on its way.
-            if message.reason != HELLO:
-                self.selector.failed(address, f"it takes no more: {message.reason}", self.now)
-        elif message.reason in (HELLO, CLIENTS):
-            again = address if message.reason == HELLO else None
-            self._lose_home("it does not know this client any more", first=again)
-        else:
-            self.shed_reason = message.reason
-            until = self.now + self._pause * self._rng.uniform(0.5, 1.0)
-            if message.what == ASK:
-                self.queries.shed(message.number, until)
-            elif message.what == WATCH:
-                self.subscriptions.shed(message, self.now)
-            elif message.what == SUBMIT or message.reason == BYTES:
-                self._hold_until = until
+    def _on_busy(self, message: Busy) -> None:
+        self.shed_reason = message.reason
+        until = self.now + self._pause * self._rng.uniform(0.5, 1.0)
+        if message.what == ASK:
+            self.queries.shed(message.number, until)
+        elif message.what == WATCH:
+            self.subscriptions.shed(message, self.now)
+        elif message.what == SUBMIT or message.reason == BYTES:
+            self._hold_until = until
 
     def _on_leader(self, message: Leader) -> None:
-        self._learn(message.name, message.term, message.members)
+        self.connection.learn(message.name, message.members)
 
     def _on_taken(self, message: Taken) -> None:
         if not message.accepting:
@@ -324,25 +288,15 @@ class Remote(HomeConnection):
             self.granted()
 
     def _on_renewed(self, message: Renewed) -> None:
-        self._renewals_sent = 0
-        if not self._home_is_behind():
-            self.selector.stay(self.now)
-        response = KeepaliveResponse(self.core.term, message.session, message.number, message.time, message.alive)
-        self.own.on_response(self.core.leader or "", response)
+        self.connection.on_renewed(message)
+        self.own.answered(message.session, message.number, message.alive)
         # It may fall: a leader that has just started goes on from the last entry of its log.
-        self.core.clock_base = message.time
+        self.cluster_time = message.time
         if message.session == self.machine.session and (message.news > self.machine.news or not message.alive):
             self._attach()
 
-    def _on_renewed_with_age(self, message: RenewedWithAge) -> None:
-        number, sent_at = self._last_renewal
-        if message.number == number:
-            self._note_age(sent_at, message.age)
-            self._spares_ping = True
-        self._on_renewed(message)
-
     def _on_answer(self, message: Answer) -> None:
-        if self._ponged(message):
+        if self.connection.take_ping_response(message):
             return
         question = self.queries.answered(message, self.now)
         if question is not None:
@@ -358,15 +312,13 @@ class Remote(HomeConnection):
     # ----------------------------------------------------------------------------------------------------------------
     # The session at the home.
 
-    def _welcomed(self) -> None:
-        self.core.term += 1
+    def on_connected(self) -> None:
         self._attach()
 
-    def _may_move(self, index: int) -> bool:
+    def may_move(self, index: int) -> bool:
         return index + _BEHIND_MAX >= self.seen.value and not self.queries.cannot_move
 
-    def _left(self) -> None:
-        self.core.leader = None
+    def on_disconnected(self) -> None:
         self._attached_to, self._attach_at = 0, float("inf")
         self._parts = []
         self._hold_until = 0.0
@@ -382,7 +334,7 @@ class Remote(HomeConnection):
         wanted = [proposal.sequence for proposal in self.numbering.unanswered() if proposal.sent]
         self._parts = []
         self._attach_at = self.now + max(1.0, self.options.keepalive)
-        self._say(Attach(session, self.seen.value, wanted[: commands.WINDOW]))
+        self.connection.send(Attach(session, self.seen.value, wanted[: commands.WINDOW]))
 
     def _on_attached(self, message: Attached) -> None:
         if message.session != self.numbering.session:
@@ -417,7 +369,7 @@ class Remote(HomeConnection):
             self._settle(sequence, reply, sure=index <= known.complete)
         self._attach_at = float("inf")
         first = self._attached_to != message.session
-        self._attached_to, self.core.leader = message.session, self.selector.home
+        self._attached_to, self.connection.address = message.session, self.connection.selector.home
         # The session may have been opened, or ended, and what was held in it may be gone.
         self.own.applied()
         self.requests.jumped()
@@ -502,16 +454,16 @@ class Remote(HomeConnection):
 
     def _work(self) -> None:
         """Send the home commands, questions and subscriptions."""
-        if self.core.leader is None or self.failure is not None:
+        if self.connection.address is None or self.failure is not None:
             return
         if self.now >= self._hold_until:
             for _ in range(_SUBMITS):
                 found = self.outbox.remote(self.now)
                 if found is None:
                     break
-                self._say(Submit(*found))
+                self.connection.send(Submit(*found))
         for question in self.queries.to_send(self.now):
-            self._say(question.message(self.now))
+            self.connection.send(question.message(self.now))
         self.subscriptions.to_send(self.now)
 
     def _confirm(self, read: Read) -> None:
@@ -531,9 +483,9 @@ class Remote(HomeConnection):
                 self.enqueue((proposal,))
         oldest = next((proposal.sequence for proposal in self.numbering.unanswered() if proposal.sent), 0)
         self._expire_proposals()
-        if self.core.leader is None:
+        if self.connection.address is None:
             self.outbox.prune()
-        if self.core.leader is None or oldest != self._awaited[0]:
+        if self.connection.address is None or oldest != self._awaited[0]:
             self._awaited = oldest, self.now
         elif oldest and self.now >= self._awaited[1] + max(1.0, self.options.keepalive):
             # Its reply may have been lost, even if later commands have been answered since.
@@ -543,10 +495,10 @@ class Remote(HomeConnection):
         self.requests.housekeep()
 
     def _deadline(self) -> float:
-        due = min(self.selector.deadline(), self._ping_at, self._attach_at, self.own.deadline())
+        due = min(self.connection.deadline(), self._attach_at, self.own.deadline())
         if len(self.numbering) or len(self.queries):
             due = min(due, self._housekeeping_due)
-        if self.core.leader is not None:
+        if self.connection.address is not None:
             due = min(due, self.queries.deadline(), self.subscriptions.deadline())
             if self.outbox:
                 due = min(due, max(self.outbox.deadline(), self._hold_until))
@@ -556,13 +508,14 @@ class Remote(HomeConnection):
 
 
 _HANDLERS: dict[type[Any], Callable[[Remote, Any], None]] = {
+    Busy: Remote._on_busy,
     Leader: Remote._on_leader,
     Taken: Remote._on_taken,
     Replies: Remote._on_replies,
     Attached: Remote._on_attached,
     LockNews: Remote._on_news,
     Renewed: Remote._on_renewed,
-    RenewedWithAge: Remote._on_renewed_with_age,
+    RenewedWithAge: Remote._on_renewed,
     Answer: Remote._on_answer,
     Changes: Remote._on_changes,
     Sighted: Remote._on_sighted,

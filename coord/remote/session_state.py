@@ -83,22 +83,6 @@ class Locks:
         self._gone.discard(request)
 
 
-class Attachment:
-    """What a client has in place of a Raft core: where to send to."""
-
-    #: Not one of a member's roles.
-    role = "client"
-    lone = False
-
-    def __init__(self) -> None:
-        #: The address of the home, once the home has told how the session stands; None before.
-        self.leader: str | None = None
-        #: Counts the homes, to tell an earlier one's messages apart.
-        self.term = 0
-        #: The newest cluster time heard of, nanoseconds.
-        self.clock_base = 0
-
-
 class SessionState:
     """Invariant: `opened_at` is the log index that opened the present session, 0 while that is not known to be open."""
 

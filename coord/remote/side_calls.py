@@ -33,7 +33,7 @@ _READS = frozenset(("get", "count", "range", "revision"))
 
 def home_for(remote: Remote, call: Proposal | Query) -> str | None:
     """The address of the home, if this may be a side call now."""
-    if remote.failure is not None or remote.own.leaving or not active("side calls", remote.protocol):
+    if remote.failure is not None or remote.own.leaving or not active("side calls", remote.connection.protocol):
         return None
     if isinstance(call, Query):
         fits = call.arguments[0] in _READS
@@ -42,7 +42,7 @@ def home_for(remote: Remote, call: Proposal | Query) -> str | None:
         is_plain = call.kind in _WRITES and len(call.entry) <= SIDE_ENTRY_BYTES_MAX
         fits = is_plain and remote.session_open and remote.numbering.is_oldest(call)
     # The loop's thread is woken for a watch's changes anyway, and no call may run ahead of them.
-    return remote.core.leader if fits and not _is_watched(call, remote.subscriptions.watched) else None
+    return remote.connection.address if fits and not _is_watched(call, remote.subscriptions.watched) else None
 
 
 def _is_watched(call: Proposal | Query, watched: PrefixIndex[int]) -> bool:

@@ -178,8 +178,8 @@ class ClientBackend:
     @property
     def home(self) -> str | None:
         self._caller.running_loop().check()
-        remote = self._view.remote
-        return remote.home_name if remote.selector.home is not None else None
+        connection = self._view.remote.connection
+        return connection.home_name if connection.selector.home is not None else None
 
     def _make_view(self, loop: Loop) -> Any:
         return RemoteView(self._caller, loop, self._cache)
@@ -187,7 +187,7 @@ class ClientBackend:
     def _await_home(self, loop: Loop, deadline: float) -> bool:
         view = self._view
         loop.post(view.begin)
-        return bool(loop.when(lambda: view.remote.core.leader or ("" if view.is_hopeless else None), deadline))
+        return bool(loop.when(lambda: view.remote.connection.address or ("" if view.is_hopeless else None), deadline))
 
     @property
     def _view(self) -> RemoteView:
@@ -224,7 +224,7 @@ class ClientBackend:
             rng=rng,
             now=loop.clock(),
         )
-        remote.process = this_process()
+        remote.connection.process = this_process()
         return remote
 
 

@@ -161,12 +161,12 @@ class SharedBackend(ClientBackend):
         loop = self._caller.loop
         if loop is not None and loop.running:
             remote = self._view.remote
-            loop.post(lambda: remote.end(error) if len(remote.members) == 1 else None)
+            loop.post(lambda: remote.end(error) if len(remote.connection.members) == 1 else None)
 
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
         assert self._host is not None, "it was started"
         remote = super()._build(loop, rng)
-        remote.selector = HostSelector(self._attach, rng, self._host)
+        remote.connection.selector = HostSelector(self._attach, rng, self._host)
         return remote
 
 

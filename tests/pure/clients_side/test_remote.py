@@ -121,7 +121,7 @@ class Lab:
         self.hear(welcome(), address=address)
         (attach,) = self.heard(Attach)
         self.hear(Attached(attach.session, 1, OVER, [], []), address=address)
-        assert self.remote.core.leader == address, "it is not attached"
+        assert self.remote.connection.address == address, "it is not attached"
 
     def open(self) -> int:
         """And a session. Returns its number."""
@@ -201,9 +201,9 @@ def test_who_sends_it_away_is_no_home_and_the_next_is_tried(word: Welcome, why: 
     lab.turn(0.2)
     first, second = lab.peers
     lab.hear(word, address=first)
-    assert why in lab.remote.selector.report()
+    assert why in lab.remote.connection.selector.report()
     lab.hear(welcome(), address=second)
-    assert (lab.remote.selector.home, list(lab.peers)) == (second, [second])
+    assert (lab.remote.connection.selector.home, list(lab.peers)) == (second, [second])
 
 
 def test_the_first_of_two_is_its_home_and_the_other_is_told_so() -> None:
@@ -219,16 +219,16 @@ def test_the_first_of_two_is_its_home_and_the_other_is_told_so() -> None:
 def test_a_silent_home_is_left_and_a_quiet_one_is_not() -> None:
     lab = Lab(A, B)
     lab.settle(next(iter(_dialled(lab))))
-    home = lab.remote.selector.home
+    home = lab.remote.connection.selector.home
     assert home is not None
     for _ in range(20):
         lab.turn(OPTIONS.keepalive)
         for ask in lab.heard(Ask):
             lab.hear(Answer(ask.number, 1, OK, (0, 0)), address=home)
-    assert lab.remote.selector.home == home, "it left a home that answers"
+    assert lab.remote.connection.selector.home == home, "it left a home that answers"
     for _ in range(5):
         lab.turn(OPTIONS.keepalive)
-    assert lab.remote.selector.home is None and "says nothing" in lab.remote.selector.report()
+    assert lab.remote.connection.selector.home is None and "says nothing" in lab.remote.connection.selector.report()
     assert next(iter(lab.peers)) != home, "it goes on with the silent one first"
 
 
@@ -239,10 +239,10 @@ def test_a_home_through_which_no_renewal_is_acknowledged_is_left_for_another() -
         lab.turn(OPTIONS.keepalive)
         for ask in lab.heard(Ask):
             lab.hear(Answer(ask.number, 1, OK, (0, 0)))
-    assert lab.remote.selector.home == A and list(lab.peers) == [A, B], "it lets go before there is another"
+    assert lab.remote.connection.selector.home == A and list(lab.peers) == [A, B], "it lets go before there is another"
     lab.heard(Attach)
     lab.hear(welcome(leader=""), address=B)
-    assert lab.remote.selector.home == A, "that one is of no more use"
+    assert lab.remote.connection.selector.home == A, "that one is of no more use"
     for _ in range(60):
         lab.turn(OPTIONS.keepalive)
         for ask in lab.heard(Ask):
@@ -250,7 +250,7 @@ def test_a_home_through_which_no_renewal_is_acknowledged_is_left_for_another() -
         if B in lab.peers:
             break
     lab.hear(welcome(leader="b"), address=B)
-    assert lab.remote.selector.home == B and "no renewal" in lab.remote.selector.report()
+    assert lab.remote.connection.selector.home == B and "no renewal" in lab.remote.connection.selector.report()
     (attach,) = lab.heard(Attach)
     assert attach.session == session and list(lab.peers) == [B]
 
@@ -265,9 +265,9 @@ def test_a_home_that_renews_sessions_but_stays_behind_is_left_for_another() -> N
             lab.hear(Renewed(session, renew.number, True, 1, 0))
         for ask in lab.heard(Ask):
             lab.hear(Answer(ask.number, 1, OK, (0, age * 1_000_000_000)))
-    assert lab.remote.selector.home == A and list(lab.peers) == [A, B], "it lets go before there is another"
+    assert lab.remote.connection.selector.home == A and list(lab.peers) == [A, B], "it lets go before there is another"
     lab.hear(welcome(leader="b"), address=B)
-    assert lab.remote.selector.home == B and "does not keep up" in lab.remote.selector.report()
+    assert lab.remote.connection.selector.home == B and "does not keep up" in lab.remote.connection.selector.report()
 
 
 def test_a_home_that_is_of_use_again_is_kept() -> None:
@@ -281,9 +281,9 @@ def test_a_home_that_is_of_use_again_is_kept() -> None:
             lab.hear(Answer(ask.number, 1, OK, (0, 0)))
     assert B in lab.peers
     lab.hear(Renewed(session, renewals[-1].number, True, 1, 0))
-    assert list(lab.peers) == [A] and lab.remote.selector.settled
+    assert list(lab.peers) == [A] and lab.remote.connection.selector.settled
     lab.hear(welcome(), address=B)
-    assert lab.remote.selector.home == A
+    assert lab.remote.connection.selector.home == A
 
 
 def _dialled(lab: Lab) -> list[str]:
@@ -296,7 +296,7 @@ def test_a_home_whose_connection_ends_is_left_at_once(kind: str) -> None:
     lab = Lab()
     lab.open()
     lab.event(kind)
-    assert lab.remote.selector.home is None and list(lab.peers) == [B]
+    assert lab.remote.connection.selector.home is None and list(lab.peers) == [B]
 
 
 def test_a_home_that_has_forgotten_the_client_is_told_everything_again() -> None:
@@ -358,7 +358,7 @@ def test_a_renewal_that_tells_the_age_spares_the_next_ping() -> None:
     session = lab.open()
     _renew_with_age(lab, session, 0.25)
     assert [_renew_with_age(lab, session, 0.25) for _ in range(10)] == [0] * 10
-    assert lab.remote.age(lab.now) == pytest.approx(0.25) and lab.remote.selector.settled
+    assert lab.remote.connection.age(lab.now) == pytest.approx(0.25) and lab.remote.connection.selector.settled
     lab.turn(OPTIONS.keepalive)
     lab.turn(OPTIONS.keepalive)
     assert len(lab.heard(Ask)) == 1, "without an answer, only a ping tells whether the home or its leader is gone"
@@ -371,7 +371,7 @@ def test_the_age_in_a_late_answer_does_not_count_from_a_newer_renewal() -> None:
     lab.turn(OPTIONS.keepalive)
     lab.turn(OPTIONS.keepalive)
     lab.hear(RenewedWithAge(session, lab.heard(Renew)[0].number, True, 1, 0, 0))
-    assert lab.remote.age(lab.now) >= OPTIONS.keepalive
+    assert lab.remote.connection.age(lab.now) >= OPTIONS.keepalive
 
 
 def test_renewals_alone_show_a_home_that_stays_behind() -> None:
@@ -387,9 +387,9 @@ def test_a_silent_home_is_left_as_soon_without_pings() -> None:
     _renew_with_age(lab, lab.open(), 0.0)
     for _ in range(3):
         lab.turn(OPTIONS.keepalive)
-    assert lab.remote.selector.home == A
+    assert lab.remote.connection.selector.home == A
     lab.turn(OPTIONS.keepalive)
-    assert lab.remote.selector.home is None
+    assert lab.remote.connection.selector.home is None
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -737,19 +737,19 @@ def test_an_unanswered_question_goes_to_the_next_home() -> None:
 def test_it_knows_how_old_the_homes_copy_is() -> None:
     lab = Lab()
     lab.settle()
-    assert lab.remote.age(lab.now) == float("inf")
+    assert lab.remote.connection.age(lab.now) == float("inf")
     (ask,) = lab.heard(Ask)
     asked_at = lab.now
     lab.turn(0.03)
     lab.hear(Answer(ask.number, 1, OK, (0, 20_000_000)))
-    assert lab.remote.age(lab.now) == pytest.approx(lab.now - asked_at + 0.02)
+    assert lab.remote.connection.age(lab.now) == pytest.approx(lab.now - asked_at + 0.02)
 
 
 def test_the_leader_is_what_the_home_says() -> None:
     lab = Lab()
     lab.settle()
     lab.hear(Leader("b", 9, MEMBERS))
-    assert lab.remote.leader == "b"
+    assert lab.remote.connection.leader == "b"
 
 
 def test_the_end_answers_everybody() -> None:

@@ -63,8 +63,8 @@ class LabClient(coord.Client):
 
         def leave() -> None:
             remote = self._caller.view.remote
-            if remote.selector.home is not None:
-                remote._lose_home("the test wants another")
+            if remote.connection.selector.home is not None:
+                remote.connection._lose_home("the test wants another")
 
         self._caller.running_loop().post(leave)
 

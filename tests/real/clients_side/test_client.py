@@ -359,7 +359,7 @@ def test_it_goes_back_to_its_first_home(three: ClientGroup) -> None:
     client = three.client()
     own = client.home
     assert own is not None
-    client._caller.view.remote.selector.back = 0.2, 2.0
+    client._caller.view.remote.connection.selector.back = 0.2, 2.0
     hold = client.lock("lock").acquire()
     assert hold is not None
     three.stop(own)
@@ -373,7 +373,7 @@ def test_it_goes_back_to_its_first_home(three: ClientGroup) -> None:
 
     until(returned, "it goes back")
     assert hold.held() and client.config["elsewhere"] == 1
-    assert client._caller.view.remote.selector.settled
+    assert client._caller.view.remote.connection.selector.settled
 
 
 def test_who_waits_for_a_lock_keeps_its_place_over_a_change_of_home(three: ClientGroup) -> None:

@@ -615,10 +615,10 @@ def test_max_age_is_checked(cfg):
             cfg.get("k", max_age=wrong)
 
 
-@pytest.mark.only_on("connect", "cache", "etcd")
+@pytest.mark.only_on("connect", "cache")
 def test_expires_is_right_on_a_client_that_heard_a_later_time_from_an_earlier_leader(here, cfg):
     cfg.put("k", 1, ttl=1000)
     loop = loop_of(here)
-    loop.engine.core.clock_base += 86_400 * 10**9
+    loop.engine.cluster_time += 86_400 * 10**9
     loop.post(loop.engine.own.renew_now)
     assert until(lambda: cfg.entry("k").expires, "the time of the present leader") > 800

@@ -38,10 +38,10 @@ class Committer:
         self._reached, self._go = threading.Event(), threading.Event()
         self._mute = self._deaf = False
         # A worker finds its own ways to its member, so its link is cut here and not by a proxy.
-        caller, engine = here._caller, here._caller.loop.engine
-        send, receive, hand_over = engine._send_frame, engine._receive, caller.loop.send
-        engine._send_frame = lambda *frame: self._mute or send(*frame)
-        engine._receive = lambda *frame: self._deaf or receive(*frame)
+        caller, connection = here._caller, here._caller.loop.engine.connection
+        send, receive, hand_over = connection._send_frame, connection.receive, caller.loop.send
+        connection._send_frame = lambda *frame: self._mute or send(*frame)
+        connection.receive = lambda *frame: None if self._deaf else receive(*frame)
         # An inline call would bypass the cut, and cannot stop between its request and the answer.
         dialer, take_side = caller.loop.transport, caller.loop.transport.take_side
         dialer.take_side = lambda home: None if self._mute or self._stop == "proposed" else take_side(home)

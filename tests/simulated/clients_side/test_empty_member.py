@@ -67,7 +67,7 @@ def test_a_client_of_an_empty_member_waits_too(caches, alone_for):
     world.kill("c")
     world.start("c")
     world.network.mend(between([reader.client.name], ["c"]))
-    assert world.run_until(lambda: reader.client.remote.core.leader, world.timeline.now + 10)
+    assert world.run_until(lambda: reader.client.remote.connection.address, world.timeline.now + 10)
     world.run(alone_for)
     # It hears its leader from now on, but its answers do not arrive, so it gets no data.
     world.network.mend([("a", "c"), ("b", "c")])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 
 from clients_side.world import COUNTER, World, settled
 from coord.machine.values import decode_value
@@ -14,19 +15,16 @@ SHORTEST, LONGEST = 2.0, 8.0
 
 def homes(world: World) -> Counter[str]:
     """How many clients each member has."""
-    return Counter(client.remote.home_name for client in world.clients.values() if client.remote.core.leader)
-
-
-def moves(world: World) -> list[int]:
-    """How often each client has come to a home."""
-    return [client.remote.core.term for client in world.clients.values()]
+    return Counter(
+        client.remote.connection.home_name for client in world.clients.values() if client.remote.connection.address
+    )
 
 
 def test_members_that_are_killed_one_after_the_other_get_their_clients_back() -> None:
     world = World(11, CLIENTS, rough=False)
     clients = list(world.clients.values())
     for client in clients:
-        client.remote.selector.back = SHORTEST, LONGEST
+        client.remote.connection.selector.back = SHORTEST, LONGEST
     assert world.run_until(lambda: homes(world).total() == CLIENTS, 10.0)
     before = homes(world)
     assert len(before) == len(world.names), f"{before}: this seed shows nothing"
@@ -37,9 +35,11 @@ def test_members_that_are_killed_one_after_the_other_get_their_clients_back() ->
     assert homes(world) != before
     back = world.run_until(lambda: homes(world) == before, world.timeline.now + 2 * LONGEST)
     assert back, f"{homes(world)}, and before the kills {before}"
-    come = moves(world)
-    world.run_until(lambda: False, world.timeline.now + LONGEST)
-    assert moves(world) == come, "they go on moving"
+    moves = []
+    for client in clients:
+        client.remote.on_disconnected = partial(moves.append, client.name)
+    world.run_until(lambda: moves, world.timeline.now + LONGEST)
+    assert not moves, "they go on moving"
 
     for client in clients:
         client.wants = False

@@ -29,7 +29,7 @@ def quiet_watch(monkeypatch, **options):
 
 def test_a_watch_continues_when_its_home_restarts_from_a_snapshot(monkeypatch):
     world, watch = quiet_watch(monkeypatch, snapshot_entries=30, history_revisions=10_000)
-    home = world.processes[world.readers[0].client.remote.home_name]
+    home = world.processes[world.readers[0].client.remote.connection.home_name]
     while not home.replica.counters.snapshots_taken:
         world.put("busy", member=home.name)
     world.run(0.02)
@@ -49,7 +49,7 @@ def test_a_watch_continues_at_a_member_whose_history_has_moved_on(monkeypatch, l
         world.put("busy", "x" * 500)
     assert all(process.replica.machine.compacted > 20 for process in world.alive())
     remote = world.readers[0].client.remote
-    remote.go_to(next(name for name in NAMES if name != remote.home_name))
+    remote.connection.go_to(next(name for name in NAMES if name != remote.connection.home_name))
     world.readers[0].client.want_turn()
     world.put("quiet/key", 2)
     assert next(watch).value == 2

@@ -30,7 +30,9 @@ def steady(*caches):
     world = ReadWorld(0, [caches], rough=False)
     (reader,) = world.readers
     world.run(1)
-    reader.client.remote.go_to(next(name for name in NAMES if name != reader.client.remote.leader))
+    reader.client.remote.connection.go_to(
+        next(name for name in NAMES if name != reader.client.remote.connection.leader)
+    )
     for key in ("p/a", "p/b/x", "q/a", "r"):
         world.put(key)
     world.run(1)
@@ -119,7 +121,7 @@ def paused_client():
     world, reader = steady()
     client, remote = reader.client, reader.client.remote
     world.put("r")
-    assert world.run_until(lambda: remote._pings, world.timeline.now + 1)
+    assert world.run_until(lambda: remote.connection._pings, world.timeline.now + 1)
     client.stand_still(1.5)
     world.run(0.1)
     leave_home_behind(world, reader)
@@ -130,7 +132,7 @@ def paused_client():
 def paused_home():
     """The answer to its renewal waits in its socket."""
     world, reader = steady()
-    home = reader.client.remote.home_name
+    home = reader.client.remote.connection.home_name
     freshness = world.processes[home].replica.freshness
     assert world.run_until(lambda: freshness._sent, world.timeline.now + 1)
     world.pause(home, 0.4)
@@ -142,18 +144,18 @@ def paused_home():
 
 def leave_home_behind(world, reader, name=""):
     """Partition the client's home, or the member `name`, from the other members, which then write."""
-    name = name or reader.client.remote.home_name
+    name = name or reader.client.remote.connection.home_name
     world.cut(between([name], NAMES))
-    world.put("r", member=reader.client.remote.leader)
+    world.put("r", member=reader.client.remote.connection.leader)
 
 
 def move_to_a_member_that_is_behind():
     world, reader = steady()
     remote = reader.client.remote
-    (behind,) = set(NAMES) - {remote.home_name, remote.leader}
+    (behind,) = set(NAMES) - {remote.connection.home_name, remote.connection.leader}
     leave_home_behind(world, reader, behind)
     world.run(1)
-    remote._lose_home("for the test", first=address_of(behind))
+    remote.connection._lose_home("for the test", first=address_of(behind))
     reader.client.want_turn()
     world.read(reader, "r")
 
@@ -208,7 +210,7 @@ MUTANTS = {
     "a client counts from the arrival of the answer": (
         (paused_client,),
         TOO_OLD,
-        Edit(HomeConnection, "_note_age", "asked_at - age", "self.now - age"),
+        Edit(HomeConnection, "_note_age", "asked_at - age", "self._owner.now - age"),
     ),
     "a follower counts from the arrival of the answer": (
         (paused_home,),
@@ -218,7 +220,7 @@ MUTANTS = {
     "the next home may be older than the age": (
         (move_to_a_member_that_is_behind,),
         TOO_OLD,
-        Edit(HomeConnection, "confirm", "self.seen.raise_to(revision)", "pass"),
+        Edit(HomeConnection, "confirm", "self._owner.seen.raise_to(revision)", "pass"),
     ),
     "a renewal has an age although the map has changed": (
         (cache_without_changes,),
@@ -251,9 +253,9 @@ def test_caches_are_read_again_after_reads_of_other_keys():
 
 def test_max_age_succeeds_on_a_healthy_group_and_an_idle_client_sends_no_pings():
     world, reader = steady("p/")
-    pings = reader.client.remote._ping_number
+    pings = reader.client.remote.connection._ping_number
     for number in range(30):
         world.run(0.07)
         world.read(reader, "p/a", max_age=(1.0, 0.1)[number % 2])
     assert world.outcomes.keys() == {"cached", "asked"}
-    assert reader.client.remote._ping_number == pings
+    assert reader.client.remote.connection._ping_number == pings

@@ -66,7 +66,7 @@ def test_a_member_reports_the_address_that_it_was_started_with() -> None:
     world.start("a")
     (reader,) = world.readers
     world.cut([(reader.client.name, name) for name in NAMES if name != "a"])
-    assert world.run_until(lambda: reader.client.remote.home_name == "a", world.timeline.now + 10)
+    assert world.run_until(lambda: reader.client.remote.connection.home_name == "a", world.timeline.now + 10)
     assert reader.config._caller.view.ask("members").value[0][:2] == ("a", moved)
     assert report_of(world.processes["a"].replica)["members"][0]["address"] == moved
 

@@ -122,15 +122,15 @@ class World(Simulation):
             client.want_turn()
         elif what == "reset":
             self.reset(client, name)
-        elif what == "leave" and client.remote.selector.home is not None:
-            client.remote._lose_home("for the sake of it")
+        elif what == "leave" and client.remote.connection.selector.home is not None:
+            client.remote.connection._lose_home("for the sake of it")
             client.want_turn()
         self.timeline.after(rng.uniform(0.02, 0.6), self.disturb, until)
 
     def reset(self, client: SimClient, name: str) -> None:
         """Reset the connections of the member `name` and of the client's home, which drops the frames in flight."""
         self.network.reset(between([name], NAMES))
-        if (home := client.remote.selector.home) is not None:
+        if (home := client.remote.connection.selector.home) is not None:
             self.network.reset(between([client.name], NAMES))
             # The client learns of the new connection only a little later.
             client.later(lambda: client.events.append(PeerEvent(UP, home)), 0.3)

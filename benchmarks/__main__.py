@@ -19,7 +19,7 @@ from benchmarks.systems.etcd import Etcd
 from benchmarks.systems.pysyncobj import PySyncObj, PySyncObjTuned
 from benchmarks.systems.redis import Redis
 from benchmarks.systems.zookeeper import ZooKeeper
-from benchmarks.workloads import WORKLOADS, Plan, Workload
+from benchmarks.workloads import DEPLOYED, WORKLOADS, Plan, Workload
 from coord.cli.load import KEYS
 
 PEERS: dict[str, tuple[type[Group], ...]] = {
@@ -29,11 +29,35 @@ PEERS: dict[str, tuple[type[Group], ...]] = {
     "pysyncobj": (PySyncObj, PySyncObjTuned),
 }
 
+#: Names that `--workloads` accepts for several workloads.
+SELECTIONS = {
+    "deployed": [name for name, workload in WORKLOADS.items() if workload.table],
+    **{table: [name for name, workload in WORKLOADS.items() if workload.table == table] for table in DEPLOYED},
+    "in-process": [name for name, workload in WORKLOADS.items() if not workload.table and not workload.long],
+    "all": list(WORKLOADS),
+}
+
 T = TypeVar("T")
 
 
 def say(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
+
+
+def takes_part(kind: type[Group], name: str) -> bool:
+    workload = WORKLOADS[name]
+    if workload.peer:
+        return kind.name in (Coord.name, workload.peer)
+    return kind.only is None or name in kind.only
+
+
+def batches(names: Iterable[str]) -> list[list[str]]:
+    """Split workloads into lists that can run on the same groups."""
+    found: dict[str | None, list[str]] = {}
+    for name in names:
+        workload = WORKLOADS[name]
+        found.setdefault(None if workload.terms is None else workload.table or name, []).append(name)
+    return list(found.values())
 
 
 class Run:
@@ -50,7 +74,7 @@ class Run:
             groups = [
                 kind(Path(tempfile.mkdtemp(dir=self.directory)), self._ports, workload.terms or Terms())
                 for kind in kinds
-                if kind.only is None or set(kind.only) & set(names)
+                if any(takes_part(kind, name) for name in names)
             ]
             groups = [group for group in groups if self._try(group, "starting", self._start, stack)]
             groups = [group for group in groups if self._try(group, "getting ready", self._prepare, workload)]
@@ -72,7 +96,7 @@ class Run:
     def _take_turns(self, groups: Iterable[Group], name: str) -> None:
         """Measure each group once, then each again, and so on: what else the machine does hits all alike."""
         workload = WORKLOADS[name]
-        able = [group for group in groups if group.only is None or name in group.only]
+        able = [group for group in groups if takes_part(type(group), name)]
         for turn in range(1 if workload.once else self.rounds):
             self.found.calibrate(self.directory)
             say(f"{name}, round {turn + 1}")
@@ -99,7 +123,7 @@ class Run:
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
     parser.add_argument("--peers", default="all", help=f"of {', '.join(PEERS)}; or all that are installed, or none")
-    parser.add_argument("--workloads", default="", help=f"of {', '.join(WORKLOADS)}; or all")
+    parser.add_argument("--workloads", default="", help=f"of {', '.join([*WORKLOADS, *SELECTIONS])}")
     parser.add_argument("--rounds", type=int, help="how often each measures each; 5")
     parser.add_argument("--seconds", type=float, help="how long each load lasts; 2")
     parser.add_argument("--rate", type=float, default=500.0, help="writes a second when paced; 500")
@@ -112,12 +136,10 @@ def arguments() -> argparse.Namespace:
     for name, usual, quick in (("rounds", 5, 1), ("seconds", 2.0, 0.5), ("entries", 1_000_000, 20_000)):
         if getattr(args, name) is None:
             setattr(args, name, quick if args.quick else usual)
-    names = (
-        args.workloads.split(",") if args.workloads else [n for n, workload in WORKLOADS.items() if not workload.long]
-    )
-    args.workloads = list(WORKLOADS) if names == ["all"] else names
+    names = (args.workloads or "deployed,in-process").split(",")
+    args.workloads = list(dict.fromkeys(each for name in names for each in SELECTIONS.get(name, [name])))
     args.peers = {"all": list(PEERS), "none": []}.get(args.peers, args.peers.split(","))
-    for option, asked, known in (("--workloads", args.workloads, WORKLOADS), ("--peers", args.peers, PEERS)):
+    for option, asked, known in (("--workloads", names, [*WORKLOADS, *SELECTIONS]), ("--peers", args.peers, [*PEERS])):
         if unknown := [name for name in asked if name not in known]:
             parser.error(f"{option}: {unknown[0]!r} is none of {', '.join(known)}")
     return args
@@ -131,14 +153,12 @@ def main() -> int:
             say(f"{name} is left out; to have it: {missing}")
         else:
             kinds += PEERS[name]
-    kinds = [kind for kind in kinds if kind.only is None or set(kind.only) & set(args.workloads)]
+    kinds = [kind for kind in kinds if any(takes_part(kind, name) for name in args.workloads)]
     found, interrupted = report.Found(kinds), False
-    shared = [name for name in args.workloads if WORKLOADS[name].terms is None]
-    own = [[name] for name in args.workloads if WORKLOADS[name].terms is not None]
     try:
         with temporary_directory() as directory:
             run = Run(directory, Plan(args.seconds, args.rate, args.entries, args.spread), args.rounds, found)
-            for names in ([shared] if shared else []) + own:
+            for names in batches(args.workloads):
                 run.measure(kinds, names)
     except KeyboardInterrupt:
         interrupted = True

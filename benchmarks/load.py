@@ -23,6 +23,18 @@ from coord.cli import load
 #: To add up so many numbers takes some tenths of a second.
 _SUMMED = 10_000_000
 
+
+def worker_lock(target: load.Target) -> load.Call:
+    """Return a call that acquires and releases a lock that only this process uses."""
+    lock = target.lock(f"worker/{os.getpid()}")
+
+    def call(_: int) -> None:
+        with lock:
+            pass
+
+    return call
+
+
 CALLS = {
     "put": load.puts,
     "read": load.reads,
@@ -30,6 +42,7 @@ CALLS = {
     "mixed": load.mixed,
     "own lock": load.own_lock,
     "shared lock": load.shared_lock,
+    "worker lock": worker_lock,
 }
 
 
@@ -98,6 +111,26 @@ def between_work(client: Client, threads: int, seconds: float) -> Any:
     return load.Result(seconds, took).to_json()
 
 
+def as_worker(client: Client, call: str, start: float, offset: float, interval: float, seconds: float) -> Any:
+    """Make calls from the main thread, as a synchronous worker does, and time each call.
+
+    All workers get the same `start`, in seconds since 1970. Calls are due every `interval` from `start + offset` on.
+    """
+    operation, took = CALLS[call](client), []
+    due, end = start + offset, start + seconds
+    # On an overloaded machine the request may arrive after the end.
+    while due < end and (time.time() < end or not took):
+        if (early := due - time.time()) > 0:
+            time.sleep(early)
+        began = time.perf_counter()
+        operation(len(took))
+        took.append(time.perf_counter() - began)
+        due += interval
+    result = load.Result(time.time() - start, load.Histogram())
+    result.took.add(took)
+    return result.to_json()
+
+
 def moments(client: Client, calls: int) -> Any:
     """Of so many writes, one after the other: when each was called, and when it was answered, in seconds since 1970."""
     put, found = CALLS["put"](client), []
@@ -123,6 +156,7 @@ ORDERS: dict[str, Callable[..., Any]] = {
     "beside a hog": beside_a_hog,
     "in a busy host": in_a_busy_host,
     "between work": between_work,
+    "as worker": as_worker,
     "leader": lambda client: client.leader(),
     "hand over": lambda client: client.hand_over(),
     "syncs": lambda client: client.syncs(),

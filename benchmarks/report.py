@@ -14,7 +14,7 @@ from typing import Any
 
 from benchmarks import calibrate
 from benchmarks.systems import Group
-from benchmarks.workloads import WORKLOADS, Figure, Workload
+from benchmarks.workloads import DEPLOYED, WORKLOADS, Figure, Workload
 from coord.cli.load import VALUE_BYTES, Histogram
 
 QUANTILES = {"p50": 0.5, "p99": 0.99, "p99.9": 0.999, "max": 1.0}
@@ -68,7 +68,7 @@ class Found:
             "failures": self.failures,
             "workloads": {
                 workload: {
-                    "title": WORKLOADS[workload].title,
+                    "title": WORKLOADS[workload].label,
                     "unit": WORKLOADS[workload].unit,
                     "systems": {name: _summary(figures) for name, figures in by_system.items()},
                 }
@@ -124,13 +124,24 @@ def markdown(found: Found) -> str:
         *(f"- {name}: {LANES[lane]} ({lane}); {note}" for name, (lane, note) in found.systems.items()),
         *(f"- {failure}" for failure in found.failures),
         "",
-        "In brackets: how many times better coord was.",
-        "",
-        *_table(_comparison(found)),
-        "",
-        *_table(_details(found)),
     ]
-    return "\n".join(lines)
+    for table, (heading, _) in DEPLOYED.items():
+        if rows := [_deployed_row(found, name) for name in found.figures if WORKLOADS[name].table == table]:
+            head = [heading, OURS, "peer", "times better", "CPU per call, coord", "CPU per call, peer"]
+            lines += [*_table([head, *rows]), ""]
+    if len(rows := _comparison(found)) > 1:
+        lines += ["In brackets: how many times better coord was.", "", *_table(rows), ""]
+    return "\n".join([*lines, *_table(_details(found))])
+
+
+def _deployed_row(found: Found, name: str) -> list[str]:
+    workload, by_system = WORKLOADS[name], found.figures[name]
+    values, cpu = [], []
+    for system, prefix in ((OURS, ""), (workload.peer, f"{workload.peer} ")):
+        values.append(prefix + _value(workload, found.value(name, system)) if system in by_system else "-")
+        cpu.append(_cpu(_median(figure.processor for figure in by_system.get(system, []))))
+    ratio = f"{found.ratio(name, workload.peer):.2f}x" if {OURS, workload.peer} <= by_system.keys() else "-"
+    return [workload.title, *values, ratio, *cpu]
 
 
 def _comparison(found: Found) -> list[list[str]]:
@@ -138,6 +149,8 @@ def _comparison(found: Found) -> list[list[str]]:
     systems = list(found.systems)
     rows = [["", *(f"{system} ({lane})" for system, (lane, _) in found.systems.items())]]
     for workload, by_system in found.figures.items():
+        if WORKLOADS[workload].table:
+            continue
         row = [WORKLOADS[workload].title]
         for system in systems:
             if system not in by_system:
@@ -162,13 +175,13 @@ def _details(found: Found) -> list[list[str]]:
             least, most = (_number(end(summary["rounds"])) for end in (min, max))
             rows.append(
                 [
-                    kind.title,
+                    kind.label,
                     system,
                     _value(kind, summary["value"]),
                     f"{least} to {most}",
                     *(f"{1e3 * times[name]:.3g} ms" if times else "" for name in QUANTILES),
                     str(summary["failed"] or ""),
-                    "" if processor is None else f"{1e6 * processor:.0f} us",
+                    _cpu(processor),
                     "" if syncs is None else f"{syncs:.2g}",
                     f"{found.floor / times['p50']:.0%}" if workload == "put-1" else "",
                 ]
@@ -178,6 +191,10 @@ def _details(found: Found) -> list[list[str]]:
 
 def _value(workload: Workload, value: float) -> str:
     return _number(value) + ("" if workload.unit in ("/s", "%") else " ") + workload.unit
+
+
+def _cpu(seconds: float | None) -> str:
+    return "" if seconds is None else f"{1e6 * seconds:,.0f} us"
 
 
 def _number(value: float) -> str:
@@ -209,7 +226,7 @@ _BETTER, _WORSE = "#3b6ea5", "#c8553d"
 def svg(found: Found) -> str:
     """A bar for each workload and peer, of logarithmic length: to the right coord was better, to the left worse."""
     rows = [
-        (WORKLOADS[workload].title, peer, ratio)
+        (WORKLOADS[workload].label, peer, ratio)
         for workload, by_system in found.figures.items()
         for peer in found.systems
         if peer != OURS and peer in by_system and OURS in by_system and (ratio := found.ratio(workload, peer)) > 0

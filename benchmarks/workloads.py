@@ -5,16 +5,22 @@ What must not live here: how any system is started or asked (`benchmarks.systems
 
 from __future__ import annotations
 
+import os
+import resource
 import signal
+import subprocess
+import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
+from functools import partial
+from statistics import median
 from typing import Any
 
-from benchmarks.processes import ANSWER_SECONDS, Failed
+from benchmarks.processes import ANSWER_SECONDS, ROOT, Failed
 from benchmarks.systems import Embedded, Group, Terms
-from coord.cli.load import Result
+from coord.cli.load import Histogram, Result
 
 #: Writes a second while a leader is lost, and callers enough for all that wait for the next.
 GAP_RATE, GAP_CALLERS = 200.0, 256
@@ -22,6 +28,10 @@ GAP_RATE, GAP_CALLERS = 200.0, 256
 GAP_BEFORE = 1.0
 #: Entries a second below which filling a group is as good as hanging.
 SLOWEST_FILL = 100
+#: Seconds between the calls of all workers together, at the low rate.
+LOW_RATE_INTERVAL = 0.025
+#: Seconds for a request to reach all workers, so that they start together.
+START_SECONDS = 0.1
 
 
 @dataclass(frozen=True)
@@ -67,6 +77,15 @@ class Workload:
     long: bool = False
     #: Measured once, not in every round.
     once: bool = False
+    #: The name of its table in `DEPLOYED`, if any. The workloads of a table share their groups.
+    table: str = ""
+    #: The only system that coord is compared with; "": all.
+    peer: str = ""
+
+    @property
+    def label(self) -> str:
+        """The title, made unique among all tables."""
+        return f"{self.table}: {self.title}" if self.table else self.title
 
     @property
     def more_is_better(self) -> bool:
@@ -83,15 +102,82 @@ def _load(do: str, *, follower: bool = False, **order: Any) -> Measure:
             result = _spread(group, do, seconds=plan.seconds, **order)
         else:
             result = Result.from_json(group.ask(at, do, seconds=plan.seconds, **order))
-        if not len(result.took):
-            raise Failed("no call came through")
-        costs = [
-            None if earlier is None or later is None else (later - earlier) / len(result.took)
-            for earlier, later in zip(before, _costs(group), strict=True)
-        ]
-        return Figure(result.rate, result, *costs)
+        return _rate_and_costs(group, result, before)
 
     return measure
+
+
+def _rate_and_costs(group: Group, result: Result, before: tuple[float | None, float | None]) -> Figure:
+    if not len(result.took):
+        raise Failed("no call came through")
+    costs = [
+        None if earlier is None or later is None else (later - earlier) / len(result.took)
+        for earlier, later in zip(before, _costs(group), strict=True)
+    ]
+    return Figure(result.rate, result, *costs)
+
+
+def _all_workers(call: str, *, low_rate: bool = False) -> Measure:
+    """Measure the throughput of all workers, or their median latency when they call one after another at a low rate."""
+
+    def measure(group: Group, plan: Plan) -> Figure:
+        # Consecutive calls come from different hosts, so that even a short round includes the leader and the followers.
+        workers = [
+            pair for row in zip(*group.workers.values(), strict=True) for pair in zip(group.workers, row, strict=True)
+        ]
+        step, before = LOW_RATE_INTERVAL if low_rate else 0.0, _costs(group)
+        start = time.time() + START_SECONDS
+        order = {"call": call, "start": start, "interval": step * len(workers), "seconds": plan.seconds}
+        with ThreadPoolExecutor(len(workers)) as pool:
+            answers = [
+                pool.submit(worker.ask, "as worker", at=at, offset=step * number, **order)
+                for number, (at, worker) in enumerate(workers)
+            ]
+        result = Result.joined(Result.from_json(answer.result()) for answer in answers)
+        figure = _rate_and_costs(group, result, before)
+        # The histogram is exact to within 1 %.
+        if (fastest := result.took.quantile(0)) < 0.99 * group.terms.delay:
+            raise Failed(f"A call took only {1000 * fastest:.2f} ms, so it did not wait for a delayed round trip.")
+        return replace(figure, value=1000 * result.took.quantile(0.5)) if low_rate else figure
+
+    return measure
+
+
+def _warm_up_workers(group: Group, plan: Plan) -> None:
+    for at, workers in group.workers.items():
+        for worker in workers:
+            worker.ask("closed loop", at=at, call="put", callers=1, seconds=0.02)
+
+
+def _script(group: Group, plan: Plan) -> Figure:
+    """Measure the median time of the system's script, from the start of the interpreter to its exit."""
+    # Installed packages have bytecode. A checkout may not, so the first run compiles it and is not measured.
+    environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(group.directory / "pyc")}
+
+    def run() -> float:
+        began, command = time.perf_counter(), [sys.executable, "-c", group.script()]
+        try:
+            done = subprocess.run(
+                command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=ANSWER_SECONDS
+            )
+        except subprocess.TimeoutExpired:
+            raise Failed(f"The script did not exit within {ANSWER_SECONDS:g} s.") from None
+        if done.returncode:
+            raise Failed(f"The script exited with code {done.returncode}:\n{done.stderr}")
+        return time.perf_counter() - began
+
+    run()
+    before, times = _children_cpu_seconds(), [run()]
+    while sum(times) < plan.seconds:
+        times.append(run())
+    result = Result(sum(times), Histogram())
+    result.took.add(times)
+    return Figure(median(times), result, (_children_cpu_seconds() - before) / len(times))
+
+
+def _children_cpu_seconds() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
 
 
 def _spread(group: Group, do: str, callers: int, **order: Any) -> Result:
@@ -224,6 +310,28 @@ def _nothing(group: Group, leader: str) -> None:
 
 _IMPATIENT = Terms(patience=1.0)
 
+#: The tables of the deployed setup: their headings and terms, by name.
+DEPLOYED = {
+    "3x3": ("3 hosts with 3 workers each", Terms(workers=3, encrypted=True)),
+    "3x8": ("3 hosts with 8 workers each", Terms(workers=8, encrypted=True)),
+    "slow": ("3 hosts with 3 workers each, 1 ms added per round trip", Terms(workers=3, encrypted=True, delay=0.001)),
+}
+
+
+def _deployed(table: str) -> dict[str, Workload]:
+    row = partial(Workload, terms=DEPLOYED[table][1], prepare=_warm_up_workers, table=table, peer="etcd")
+    rows = {
+        "paced-put": row("put at a low rate, p50", _all_workers("put", low_rate=True), "ms"),
+        "paced-lock": row("acquire and release at a low rate, p50", _all_workers("worker lock", low_rate=True), "ms"),
+        "put": row("puts, all workers", _all_workers("put")),
+        "lock": row("acquire and release, a lock each", _all_workers("worker lock")),
+        "hand-off": row("hand-offs of one lock", _all_workers("shared lock")),
+    }
+    if table == "3x3":
+        rows["script"] = row("script: start, take a lock, stop", _script, "s", peer="Redis")
+    return {f"{table}-{name}": workload for name, workload in rows.items()}
+
+
 WORKLOADS: dict[str, Workload] = {
     "put-1": Workload("put, 1 caller", _load("closed loop", call="put", callers=1)),
     "put-16": Workload("put, 16 callers", _load("closed loop", call="put", callers=16)),
@@ -252,7 +360,7 @@ WORKLOADS: dict[str, Workload] = {
     "busy-4": Workload("the same, 4 threads compute", _busy(4), "ms"),
     "busy-c": Workload("the same, 1 thread in long C calls", _busy(1, in_c=True), "ms"),
     "busy-hosts": Workload(
-        "put, 1 thread computes in each of 3 hosts", _busy_hosts, "ms", terms=Terms(workers=True), prepare=_keep_busy
+        "put, 1 thread computes in each of 3 hosts", _busy_hosts, "ms", terms=Terms(workers=1), prepare=_keep_busy
     ),
     "paced": Workload("paced puts, p99", _paced, "ms"),
     "idle": Workload("idle, processor time of a member", _idle, "%"),
@@ -285,4 +393,5 @@ WORKLOADS: dict[str, Workload] = {
         long=True,
     ),
     "memory": Workload("memory of a million keys", _memory, "MiB", terms=Terms(patience=60.0), long=True, once=True),
+    **{name: workload for table in DEPLOYED for name, workload in _deployed(table).items()},
 }

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -80,8 +81,12 @@ class Terms:
     patience: float = 10.0
     #: Whether the log is kept whole, rather than cut off at snapshots.
     whole_log: bool = False
-    #: Each member has a worker process beside it, which uses it as workers do by default.
-    workers: bool = False
+    #: Worker processes per member. Each calls the member of its own host; coord's use `coord.open`.
+    workers: int = 0
+    #: Whether traffic between members is encrypted.
+    encrypted: bool = False
+    #: Seconds that a relay adds to each round trip between members.
+    delay: float = 0.0
 
 
 class Group(ABC):
@@ -102,6 +107,12 @@ class Group(ABC):
         self.directory = directory
         self.terms = terms
         self.running: dict[str, Process] = {}
+        #: The worker processes of each member, if the terms ask for any.
+        self.workers: dict[str, list[LoadProcess]] = {}
+        #: The port on which each member listens for the others, and the port that they connect to.
+        self.listen_ports = {member: ports.take() for member in self.members}
+        self.advertised_ports = {member: ports.take() for member in self.members} if terms.delay else self.listen_ports
+        self._relay: Process | None = None
 
     @classmethod
     @abstractmethod
@@ -116,17 +127,29 @@ class Group(ABC):
     def ask(self, at: str, do: str, **order: Any) -> Any:
         """Have load made on member `at`, or something else of `benchmarks.load`."""
 
+    def script(self) -> str:
+        """Return the source of a program that starts, takes a lock and stops."""
+        raise NotImplementedError
+
     def start(self) -> None:
+        if self.terms.delay:
+            routes = [f"{self.advertised_ports[member]}:{self.listen_ports[member]}" for member in self.members]
+            command = [sys.executable, "-m", "benchmarks.relay", str(self.terms.delay / 2), *routes]
+            self._relay = Process(command, self.directory / "relay.log")
         for member in self.members:
             self.running[member] = self.launch(member)
 
     def stop(self) -> None:
+        for worker in itertools.chain(*self.workers.values()):
+            worker.stop()
         for member in list(self.running):
             self.kill(member)
+        if self._relay is not None:
+            self._relay.stop()
 
     def processes(self) -> list[Process]:
         """All that the system and its callers run in."""
-        return list(self.running.values())
+        return list({*self.running.values(), *itertools.chain(*self.workers.values())})
 
     def leader(self) -> str:
         """Who leads, once all members that run say the same."""
@@ -155,8 +178,17 @@ class Embedded(Group):
     def settings(self, member: str) -> dict[str, Any]:
         raise NotImplementedError
 
-    def launch(self, member: str) -> Process:
+    def launch(self, member: str) -> LoadProcess:
         return LoadProcess(self.module, self.settings(member), self.directory / f"{member}.log")
+
+    def start(self) -> None:
+        super().start()
+        if self.terms.workers:
+            # The first worker of each host must run the member before the others start, because it reports the syncs.
+            self.leader()
+            for member, first in self.running.items():
+                assert isinstance(first, LoadProcess)
+                self.workers[member] = [first, *(self.launch(member) for _ in range(self.terms.workers - 1))]
 
     def ask(self, at: str, do: str, **order: Any) -> Any:
         process = self.running[at]
@@ -177,8 +209,11 @@ class Served(Group):
         super().start()
         settings = {"addresses": self.addresses, "patience": self.terms.patience}
         # The operator asks what is no load, also while the callers are busy.
-        for name in ("callers", "operator", *(self.members if self.terms.workers else ())):
+        for name in ("callers", "operator"):
             self._clients[name] = LoadProcess(self.module, settings, self.directory / f"{name}.log")
+        for member in self.members:
+            log = self.directory / f"workers-{member}.log"
+            self.workers[member] = [LoadProcess(self.module, settings, log) for _ in range(self.terms.workers)]
 
     def stop(self) -> None:
         super().stop()
@@ -189,5 +224,5 @@ class Served(Group):
         return [*super().processes(), self._clients["callers"]]
 
     def ask(self, at: str, do: str, **order: Any) -> Any:
-        callers = at if self.terms.workers else "callers"
-        return self._clients[callers if order else "operator"].ask(do, at=at, **order)
+        callers = self.workers[at][0] if self.terms.workers else self._clients["callers"]
+        return (callers if order else self._clients["operator"]).ask(do, at=at, **order)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -27,7 +28,8 @@ class CoordClient(CoordTarget, MemberClient):
 def connect(settings: dict[str, Any], at: str) -> Client:
     options = coord.Options(**settings["options"])
     if settings.get("workers"):
-        return CoordClient(coord.open(at, **settings["node"], options=options))
+        keys = coord.Keys(settings["secret"]) if settings["secret"] else None
+        return CoordClient(coord.open(at, **settings["node"], keys=keys, options=options))
     node = coord.Node(at, **settings["node"], metrics=settings.get("metrics"), options=options)
     return CoordClient(node.start())
 
@@ -40,7 +42,8 @@ class Coord(Embedded):
 
     def __init__(self, directory: Path, ports: Ports, terms: Terms) -> None:
         super().__init__(directory, ports, terms)
-        self._peers = {member: f"tcp://127.0.0.1:{ports.take()}" for member in self.members}
+        self._peers = {member: f"tcp://127.0.0.1:{port}" for member, port in self.advertised_ports.items()}
+        self._secret = secrets.token_hex(32) if terms.encrypted else None
 
     @classmethod
     def missing(cls) -> str:
@@ -51,8 +54,17 @@ class Coord(Embedded):
         if self.terms.whole_log:
             options["snapshot_entries"] = 1 << 30
             options["snapshot_bytes"] = 1 << 40
-        node = {"bind": self._peers[member], "peers": self._peers, "data_dir": str(self.directory / member)}
-        return {"at": member, "node": node, "options": options, "workers": self.terms.workers}
+        node = {
+            "bind": f"tcp://127.0.0.1:{self.listen_ports[member]}",
+            "advertise": self._peers[member],
+            "peers": self._peers,
+            "data_dir": str(self.directory / member),
+        }
+        return {"at": member, "node": node, "options": options, "workers": self.terms.workers, "secret": self._secret}
+
+    def script(self) -> str:
+        data_dir = str(self.directory / "script")
+        return f"import coord\nwith coord.open(data_dir={data_dir!r}) as here, here.lock('script'): pass"
 
 
 class CoordWithLeases(Coord):

@@ -178,7 +178,8 @@ class Etcd(Served):
 
     def __init__(self, directory: Path, ports: Ports, terms: Terms) -> None:
         super().__init__(directory, ports, terms)
-        self._peers = {member: f"http://127.0.0.1:{ports.take()}" for member in self.members}
+        self._host = "https://127.0.0.1" if terms.encrypted else "http://127.0.0.1"
+        self._peers = {member: f"{self._host}:{port}" for member, port in self.advertised_ports.items()}
 
     @classmethod
     def missing(cls) -> str:
@@ -192,7 +193,8 @@ class Etcd(Served):
             "data-dir": str(self.directory / member),
             "listen-client-urls": f"http://{self.addresses[member]}",
             "advertise-client-urls": f"http://{self.addresses[member]}",
-            "listen-peer-urls": self._peers[member],
+            "listen-peer-urls": f"{self._host}:{self.listen_ports[member]}",
+            "peer-auto-tls": str(self.terms.encrypted).lower(),
             "initial-advertise-peer-urls": self._peers[member],
             "initial-cluster": ",".join(f"{name}={url}" for name, url in self._peers.items()),
             "log-level": "error",

@@ -71,6 +71,10 @@ class Redis(Served):
             return "apt-get install redis-server"
         return "" if importlib.util.find_spec("redis") else "pip install redis"
 
+    def script(self) -> str:
+        url = f"redis://{self.addresses['a']}"
+        return f"import redis\nwith redis.Redis.from_url({url!r}) as here, here.lock('script'): pass"
+
     def launch(self, member: str) -> Process:
         directory = self.directory / member
         directory.mkdir(exist_ok=True)

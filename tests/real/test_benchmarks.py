@@ -65,6 +65,34 @@ def test_a_quick_run_of_coord_alone(tmp_path: Path) -> None:
     assert left_behind(tmp_path) == []
 
 
+def test_the_deployed_setup_is_compared_with_etcd_on_a_slow_network(tmp_path: Path) -> None:
+    results = tmp_path / "results.json"
+    names = ["slow-paced-put", "slow-lock", "slow-hand-off"]
+    arguments = ["--peers", "etcd", "--workloads", ",".join(names), "--seconds", "0.1", "--json", str(results)]
+    run = start(tmp_path, *arguments)
+    output, progress = run.communicate(timeout=2 * PATIENCE)
+    assert run.returncode == 0, progress
+    systems = {"coord"} if "etcd is left out" in progress else {"coord", "etcd"}
+    found = json.loads(results.read_text())["workloads"]
+    assert list(found) == names
+    for workload in found.values():
+        assert set(workload["systems"]) == systems
+        for result in workload["systems"].values():
+            assert result["calls"] > 0 and result["syncs"] > 0
+            # A call cannot be faster than the relay's round trip.
+            assert result["seconds"]["p50"] >= 0.001
+    assert re.search(r"\| hand-offs of one lock +\| +[\d.,]+/s \|", output)
+    assert left_behind(tmp_path) == []
+
+
+def test_the_script_is_timed(tmp_path: Path) -> None:
+    run = start(tmp_path, "--workloads", "3x3-script", "--seconds", "0.01")
+    output, progress = run.communicate(timeout=2 * PATIENCE)
+    assert run.returncode == 0, progress
+    assert re.search(r"\| script: start, take a lock, stop +\| +[\d.]+ s \|", output)
+    assert left_behind(tmp_path) == []
+
+
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=["interrupted", "killed"])
 @pytest.mark.parametrize("measuring", [False, True], ids=["while-it-starts", "while-it-measures"])
 def test_what_it_started_ends_with_it(tmp_path: Path, number: signal.Signals, measuring: bool) -> None:

@@ -27,6 +27,8 @@ _BUFFERS_MAX = 1024
 _JOIN_BYTES_MAX = 64 << 10
 #: Written at a time to set room aside.
 _ZEROS_BYTES = 1 << 20
+#: Small appends initialize a preallocated file in chunks of this size. For larger ones, too few fit in a chunk to gain.
+_CHUNK_BYTES, _PADDED_BYTES_MAX = 128 << 10, 32 << 10
 _DSYNC: int = getattr(os, "RWF_DSYNC", 0)
 _READ = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
@@ -68,7 +70,8 @@ class Files(Protocol):
         ...
 
     def write_synced(self, handle: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
-        """As `write`, and what is written is durable. What was written before and not synced may not be."""
+        """As `write`, and what is written is durable. What was written before and not synced may not be.
+        For appending only: nothing may have been written beyond `offset` yet."""
         ...
 
     def sync(self, handle: int) -> None:
@@ -200,7 +203,7 @@ class OsFiles:
     def write_synced(self, handle: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
         # One call into the kernel, and not two: after each, this thread has to get the interpreter back.
         data = b"".join(buffers) if sum(map(len, buffers)) <= _JOIN_BYTES_MAX else b""
-        if data and _writes_through(handle, offset, data):
+        if data and _writes_through(handle, offset, data + _padding(handle, offset, offset + len(data))):
             return
         self.write(handle, offset, buffers)
         self.sync(handle)
@@ -249,6 +252,17 @@ def _write_all(descriptor: int, offset: int, buffers: Sequence[bytes | memoryvie
             raise OSError(errno.EIO, "the disk takes no more bytes and gives no reason")
         offset += written
         buffers = [memoryview(b"".join(buffers))[written:]]
+
+
+def _padding(descriptor: int, start: int, end: int) -> bytes:
+    """Return the zeros to add to an append from `start` to `end`: up to the end of a chunk that it enters.
+
+    The first write to each preallocated block changes the file's extents, so its sync must also commit the file
+    system's journal. With the padding that happens once per chunk. The file's content and size stay the same.
+    """
+    if (start - 1) // _CHUNK_BYTES == (end - 1) // _CHUNK_BYTES or end - start > _PADDED_BYTES_MAX:
+        return b""
+    return bytes(max(0, min(-end % _CHUNK_BYTES, os.fstat(descriptor).st_size - end)))
 
 
 def _writes_through(descriptor: int, offset: int, data: bytes) -> bool:

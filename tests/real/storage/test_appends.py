@@ -1,0 +1,40 @@
+"""Synced appends to a preallocated file on a real disk."""
+
+from __future__ import annotations
+
+import os
+import random
+
+import pytest
+
+from coord.storage import files
+from coord.storage.files import OsFiles
+
+CHUNK = files._CHUNK_BYTES
+
+
+@pytest.mark.parametrize("size", [2 * CHUNK, 2 * CHUNK + 1000])
+def test_padding_changes_neither_content_nor_size(tmp_path, size):
+    disk, path, content = OsFiles(), tmp_path / "segment", random.Random(1).randbytes(size)
+    handle = disk.create(str(path), size)
+    ends = [10, CHUNK - 10, CHUNK, CHUNK + 1, CHUNK + 50, 2 * CHUNK - 10, size - 5, size]
+    for start, end in zip([0, *ends], ends, strict=False):
+        disk.write_synced(handle, start, [content[start:end]])
+        assert path.read_bytes() == content[:end].ljust(size, b"\0")
+    disk.close(handle)
+
+
+@pytest.mark.skipif(not files._DSYNC, reason="needs RWF_DSYNC")
+def test_only_a_small_append_that_enters_a_chunk_is_padded(tmp_path, monkeypatch):
+    disk, written = OsFiles(), []
+    handle = disk.create(str(tmp_path / "segment"), 4 * CHUNK)
+
+    def record(descriptor, buffers, offset, flags):
+        written.append((offset, offset + len(buffers[0])))
+        return len(buffers[0])
+
+    monkeypatch.setattr(os, "pwritev", record)
+    for offset, size in [(CHUNK - 10, 100), (CHUNK + 90, 100), (2 * CHUNK - 10, 50_000)]:
+        disk.write_synced(handle, offset, [b"x" * size])
+    disk.close(handle)
+    assert written == [(CHUNK - 10, 2 * CHUNK), (CHUNK + 90, CHUNK + 190), (2 * CHUNK - 10, 2 * CHUNK + 49_990)]

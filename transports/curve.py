@@ -113,13 +113,21 @@ class Door:
             dealer.setsockopt(zmq.CURVE_PUBLICKEY, self._keys.public)
             dealer.setsockopt(zmq.CURVE_SECRETKEY, self._keys.secret)
 
-    def believes_caller(self, route: bytes, frame: zmq.Frame) -> bool:
-        """Whether a frame that came in is from the sender that it names. A process of this host needs no key, but can
-        then only be a client."""
-        key = self.callers.get(route)
-        if key is None:
-            key = self.callers[route] = _caller(frame)
-        return self.believes(key, frame.bytes) if key else "~" in self._name_of(frame.bytes)
+    def identify(self, route: bytes, frame: zmq.Frame) -> None:
+        """Record the public key of the connection that delivered `frame`, unless it is in `callers` already."""
+        if self.locked and route not in self.callers:
+            self.callers[route] = _caller(frame)
+
+    def accepts(self, route: bytes, frame: bytes) -> bool:
+        """Return whether a frame is from the sender that it names, and count it if not. `identify` comes first.
+        A process of this host needs no key, but can then only be a client."""
+        if self._keys is None:
+            return True
+        key, name = self.callers[route], self._name_of(frame)
+        if self._keys.may_speak_as(key, name) if key else "~" in name:
+            return True
+        self._dropped["forged"] += 1
+        return False
 
     def of_clients(self, arrived: list[Arrival]) -> list[Arrival]:
         """Of frames that came without a key, those that clients sent. The others are counted."""

@@ -37,7 +37,7 @@ FLOOD_FRAMES = 8192
 REPLIES_QUEUED = 1024
 
 _EVENTS, _POLLIN, _NOBLOCK = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.NOBLOCK)
-_SEND_MORE = int(zmq.SNDMORE | zmq.NOBLOCK)
+_SEND_MORE, _RECEIVE_MORE = int(zmq.SNDMORE | zmq.NOBLOCK), int(zmq.RCVMORE)
 
 
 class Router:
@@ -57,6 +57,9 @@ class Router:
         """longest: bytes of a frame at most. dropped: where frames are counted that are thrown away."""
         self._socket, self._callers, self._door = router, callers, door
         self._dropped, self._clock = dropped, clock
+        # Past pyzmq's own layer in Python, which takes longer than these calls do.
+        plain: Any = super(zmq.Socket, router)
+        self._receive, self._get = plain.recv, plain.get
         #: It may hold something. Its descriptor is edge-triggered, so this stays true until all is read.
         self.readable = True
         #: Since when it has held more than was taken.
@@ -106,9 +109,7 @@ class Router:
         frames: list[Arrival] = []
         if self._clock() - self._behind_since > FLOOD_AFTER:
             return self._receive_flood(limit)
-        # Past pyzmq's own layer in Python, which takes longer than these calls do.
-        plain: Any = super(zmq.Socket, self._socket)
-        receive, get, door, heard = plain.recv, plain.get, self._door, self._callers.heard
+        receive, get, door, heard = self._receive, self._get, self._door, self._callers.heard
         size = 0
         try:
             for _ in range(limit * PARTS_PER_FRAME):
@@ -116,23 +117,17 @@ class Router:
                     self._discarding = receive(_NOBLOCK, False).more
                 else:
                     route = receive(_NOBLOCK)  # libzmq's id of the connection, which does not say who sent this
-                    frame = receive(_NOBLOCK, False)
-                    if route not in heard:
-                        heard[route] = source_of(frame)
-                    if frame.more:
+                    # A `zmq.Frame` costs more than the copy, and is needed only to identify the connection.
+                    is_known = route in heard and (route in door.callers or not door.locked)
+                    data = receive(_NOBLOCK) if is_known else self._identify(route).bytes
+                    if get(_RECEIVE_MORE):
                         self._dropped["parts"] += 1
                         self._discarding = True
-                        continue
-                    data = frame.bytes
-                    if data == BESIDE:
-                        continue
-                    if door.locked and not door.believes_caller(route, frame):
-                        self._dropped["forged"] += 1
-                        continue
-                    frames.append((route, data))
-                    size += len(data)
-                    if len(frames) == limit or size >= RECEIVE_BYTES:
-                        break
+                    elif data != BESIDE and door.accepts(route, data):
+                        frames.append((route, data))
+                        size += len(data)
+                        if len(frames) == limit or size >= RECEIVE_BYTES:
+                            break
                 # Cheaper than running into Again, and without releasing the GIL.
                 if not self._discarding and not get(_EVENTS) & _POLLIN:
                     self._all_read()
@@ -144,13 +139,21 @@ class Router:
             self._behind_since = min(self._behind_since, self._clock())
         return frames
 
+    def _identify(self, route: bytes) -> zmq.Frame:
+        """Receive the frame that follows `route`, and record its connection's file descriptor and public key."""
+        frame: zmq.Frame = self._receive(_NOBLOCK, False)
+        if route not in self._callers.heard:
+            self._callers.heard[route] = source_of(frame)
+        self._door.identify(route, frame)
+        return frame
+
     def _all_read(self) -> None:
         self.readable = False
         self._behind_since = math.inf
 
     def _receive_flood(self, limit: int) -> list[Arrival]:
         """As `receive`, but with a share for each connection. Frames that are thrown away are not even copied."""
-        receive, door, heard = self._socket.recv, self._door, self._callers.heard
+        receive = self._receive
         frames: list[Arrival] = []
         taken: dict[bytes, int] = {}
         size = 0
@@ -160,22 +163,14 @@ class Router:
                     self._discarding = receive(_NOBLOCK, False).more
                     continue
                 route = receive(_NOBLOCK)
-                frame = receive(_NOBLOCK, False)
                 number = taken[route] = taken.get(route, 0) + 1
-                if route not in heard:
-                    heard[route] = source_of(frame)
+                frame = self._identify(route) if number == 1 else receive(_NOBLOCK, False)
                 if frame.more:
                     self._dropped["parts"] += 1
                     self._discarding = True
                 elif number > FLOOD_SHARE:
                     self._dropped["flood"] += 1
-                else:
-                    data = frame.bytes
-                    if data == BESIDE:
-                        continue
-                    if door.locked and not door.believes_caller(route, frame):
-                        self._dropped["forged"] += 1
-                        continue
+                elif (data := frame.bytes) != BESIDE and self._door.accepts(route, data):
                     frames.append((route, data))
                     size += len(data)
                     if len(frames) == limit or size >= RECEIVE_BYTES:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from hashlib import blake2b
 
-import msgpack
+from coord.machine.values import pack
 
 MASK = (1 << 64) - 1
 
@@ -40,7 +40,7 @@ def record_digest(
 def session_digest(row: tuple[object, ...]) -> int:
     """Digest of a live session: its attributes, low water and remembered replies, in sequence order."""
     hasher = _SESSION_HASH.copy()
-    hasher.update(msgpack.packb(row))
+    hasher.update(pack(row))
     return int.from_bytes(hasher.digest(), "little")
 
 
@@ -54,19 +54,19 @@ def ended_digest(session: int, index: int) -> int:
 def lock_digest(row: tuple[object, ...]) -> int:
     """Digest of a lock: its permits, delays, holders and waiters, in their order."""
     hasher = _LOCK_HASH.copy()
-    hasher.update(msgpack.packb(row))
+    hasher.update(pack(row))
     return int.from_bytes(hasher.digest(), "little")
 
 
 def transaction_digest(row: tuple[object, ...]) -> int:
     """Digest of the record of a two-phase commit, or of the numbers that sessions have closed."""
     hasher = _TRANSACTION_HASH.copy()
-    hasher.update(msgpack.packb(row))
+    hasher.update(pack(row))
     return int.from_bytes(hasher.digest(), "little")
 
 
 def state_digest(row: tuple[object, ...]) -> int:
     """The state hash: a digest of the tables' sums, and of single values such as the time."""
     hasher = _STATE_HASH.copy()
-    hasher.update(msgpack.packb(row))
+    hasher.update(pack(row))
     return int.from_bytes(hasher.digest(), "little")

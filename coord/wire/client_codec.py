@@ -21,6 +21,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Callable
 from dataclasses import dataclass, fields
+from functools import lru_cache
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -28,6 +29,7 @@ import msgpack
 
 from coord.machine.commands import KEY_BYTES_MAX, LOCK_NAME_BYTES_MAX, LOCK_VALUE_BYTES_MAX, OWNER_BYTES_MAX
 from coord.machine.replies import is_reply
+from coord.machine.values import pack
 from coord.raft.membership import ANY, NAME_BYTES_MAX
 from coord.wire.client_messages import (
     ASK,
@@ -79,11 +81,13 @@ from coord.wire.frame import (
     CRC_END,
     CRC_START,
     FRAME_BYTES_MAX,
+    HEADERS_KEPT,
     KIND_AT,
     NUMBER_LIMIT,
     PREAMBLE_CRCS,
     PREAMBLES,
     BadFrame,
+    Header,
     Identity,
     read_header,
     same_cluster,
@@ -362,7 +366,7 @@ def encode(
     values = kind.values(message)
     if type(message) is Welcome:
         values = tuple([tuple(value.items()) if type(value) is dict else value for value in values])
-    body = msgpack.packb(values)
+    body = pack(values)
     summed = write_header(kind.number, sender, recipient, recipient_incarnation, 0, len(body)) + body
     return b"".join((PREAMBLES[version], CRC.pack(zlib.crc32(summed, PREAMBLE_CRCS[version])), summed))
 
@@ -372,49 +376,51 @@ def decode_from_client(frame: bytes, receiver: Identity) -> Envelope:
     for it, and never another error, whatever the bytes. Only a Hello may leave the fingerprint 0."""
     if len(frame) > MESSAGE_BYTES_MAX and kind_number(frame) not in (SUBMIT_KIND, _LONG_ASK_KIND):
         raise BadFrame("length", f"{len(frame)} bytes without a command")
-    return _decode(frame, receiver, _FROM_CLIENT)
+    return _decode(frame, receiver, from_home=False)
 
 
 def decode_from_home(frame: bytes, receiver: Identity) -> Envelope:
     """Decode a home's frame to the client `receiver`, likewise. While `receiver.fingerprint` is 0, before the first
     Welcome, frames of any group are accepted."""
-    return _decode(frame, receiver, _FROM_HOME)
+    return _decode(frame, receiver, from_home=True)
 
 
-def _decode(frame: bytes, receiver: Identity, kinds: dict[int, _Kind]) -> Envelope:
-    version, number, sender, recipient, recipient_incarnation, term, body = read_header(frame, receiver.speaks)
-    if zlib.crc32(memoryview(frame)[CRC_END:], PREAMBLE_CRCS[version]) != CRC.unpack_from(frame, CRC_START)[0]:
+def _decode(frame: bytes, receiver: Identity, *, from_home: bool) -> Envelope:
+    header = read_header(frame, receiver.speaks)
+    view = memoryview(frame)
+    if zlib.crc32(view[CRC_END:], PREAMBLE_CRCS[header.version]) != CRC.unpack_from(frame, CRC_START)[0]:
         raise BadFrame("checksum", "does not match")
-    kind = kinds.get(number)
-    if kind is None:
-        raise BadFrame("kind", f"no message {number} goes this way")
-    _check_parties(sender, kind, receiver)
-    if recipient not in ("", receiver.name) or recipient_incarnation not in (ANY, receiver.incarnation):
-        raise BadFrame("recipient", f"for {recipient!r}, incarnation {recipient_incarnation:016x}; this is {receiver}")
-    if sender.speaks < version or term:
-        raise BadFrame("field", f"term {term}, version {version} from one who speaks up to {sender.speaks}")
-    return Envelope(sender, _read(frame, body, kind))
-
-
-def _check_parties(sender: Identity, kind: _Kind, receiver: Identity) -> None:
-    if not is_sender(sender.name) or sender.incarnation == ANY:
-        raise BadFrame("sender", f"{sender.name!r}, incarnation {sender.incarnation}")
-    introduces = kind.number == HELLO_KIND and not sender.fingerprint
-    if not introduces and receiver.fingerprint and not same_cluster(sender, receiver):
-        raise BadFrame("cluster", f"({sender}) does not belong to the group of ({receiver})")
-
-
-def _read(frame: bytes, body: int, kind: _Kind) -> ClientMessage:
+    kind = _check_header(header, receiver, from_home)
     try:
-        values = _unpack(memoryview(frame)[body:], kind)
+        values = _unpack(view[header.body :], kind)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise BadFrame("field", f"the body is not msgpack: {error}") from error
     if type(values) is not tuple or len(values) != len(kind.readers):
         raise BadFrame("field", f"not the {len(kind.readers)} fields of message {kind.number}")
     try:
-        return kind.build(*[read(value) for read, value in zip(kind.readers, values, strict=True)])
+        message = kind.build(*[read(value) for read, value in zip(kind.readers, values, strict=True)])
     except ValueError as error:
         raise BadFrame("field", f"message {kind.number}: {error}") from error
+    return Envelope(header.sender, message)
+
+
+@lru_cache(HEADERS_KEPT)
+def _check_header(header: Header, receiver: Identity, from_home: bool) -> _Kind:
+    """Return the kind of the message. Raises BadFrame unless `receiver` accepts a frame with this header."""
+    version, number, sender, recipient, recipient_incarnation, term, _ = header
+    kind = (_FROM_HOME if from_home else _FROM_CLIENT).get(number)
+    if kind is None:
+        raise BadFrame("kind", f"no message {number} goes this way")
+    if not is_sender(sender.name) or sender.incarnation == ANY:
+        raise BadFrame("sender", f"{sender.name!r}, incarnation {sender.incarnation}")
+    introduces = number == HELLO_KIND and not sender.fingerprint
+    if not introduces and receiver.fingerprint and not same_cluster(sender, receiver):
+        raise BadFrame("cluster", f"({sender}) does not belong to the group of ({receiver})")
+    if recipient not in ("", receiver.name) or recipient_incarnation not in (ANY, receiver.incarnation):
+        raise BadFrame("recipient", f"for {recipient!r}, incarnation {recipient_incarnation:016x}; this is {receiver}")
+    if sender.speaks < version or term:
+        raise BadFrame("field", f"term {term}, version {version} from one who speaks up to {sender.speaks}")
+    return kind
 
 
 def _unpack(body: memoryview, kind: _Kind) -> Any:

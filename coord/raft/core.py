@@ -67,7 +67,9 @@ class Core(State):
             due = min(leading.heartbeat_due, leading.notices.deadline())
             if leading.transfer_state is not None:
                 due = min(due, leading.transfer_state.deadline)
-        return min(due, snapshot_transfer.due(self), self.forwarded.retry_at(self.read_retry))
+        if self.forwarded.waits:
+            due = min(due, self.forwarded.retry_at(self.read_retry))
+        return min(due, snapshot_transfer.due(self))
 
     def tick(self, now: float) -> None:
         """Time has passed. Call this at `deadline()`, but first give `step` every message that has already arrived, so

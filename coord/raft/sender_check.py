@@ -158,8 +158,7 @@ def refused_by(core: State, name: str, reason: str) -> None:
 def incarnation_of(core: State, name: str) -> int:
     """The incarnation to which messages for `name` go: the one in the membership, unless this member accepts another
     sender of that name."""
-    heard = stand_in(core, name)
-    if heard is not None:
+    if core.heard_as and (heard := stand_in(core, name)) is not None:
         return heard
     record = core.membership.members.get(name)
     return record.incarnation if record is not None else _removed_as(core, name)
@@ -177,6 +176,7 @@ def join(core: State, now: float, others: Membership) -> None:
     assert core.log.last_index == 0, f"a log to {core.log.last_index}, of no group"
     core.become_follower(core.term, None, "taken into a group")
     core.history.reset(0, others)
+    core.membership = others
     core.seen, core.heard_as, core.lone = {}, {}, False
     state.reset_timer(core)
     core.command(MembershipChange(others, 0, False))

@@ -138,6 +138,9 @@ class State:
         #: Log index up to which the driver has applied them.
         self.applied = index
         self.history = history_of(start, self.log)
+        #: The membership in force: the newest in the log, committed or not (dissertation 4.1). Equal to
+        #: `history.latest`, but not a property, because every message needs it several times.
+        self.membership = self.history.latest
         #: Log index of the newest membership known to be committed; the one a group starts with needs no commit.
         self.membership_committed = start.membership_index
         #: Whether a committed membership has named this data directory.
@@ -164,18 +167,13 @@ class State:
     # What other modules may read.
 
     @property
-    def membership(self) -> Membership:
-        """The membership in force: the newest in the log, committed or not (dissertation 4.1)."""
-        return self.history.latest
-
-    @property
     def voters(self) -> tuple[str, ...]:
-        return self.history.latest.voters
+        return self.membership.voters
 
     @property
     def quorums(self) -> tuple[tuple[str, ...], ...]:
         """The sets of voters: one, or two while they change. A majority of each must agree."""
-        return self.history.latest.quorums
+        return self.membership.quorums
 
     @property
     def others(self) -> list[str]:
@@ -324,8 +322,10 @@ class State:
     def _persist(self) -> None:
         writes = self.writes
         changed = HardState(self.term, self.vote) if self._unsaved else None
-        if changed is None and writes.reset is None and writes.truncate is None and not writes.appended:
-            if writes.riding and writes.in_flight:
+        if not writes.appended and changed is None and writes.reset is None and writes.truncate is None:
+            if not writes.riding:
+                return
+            if writes.in_flight:
                 writes.in_flight[-1][0].responses += writes.riding
             else:
                 self._out += writes.riding
@@ -345,10 +345,11 @@ class State:
         if self.handed < self.commit:
             self._out.append(Apply(self.log.between(self.handed + 1, self.commit)))
             self.handed = self.commit
-        for index, membership in self.history.between(self.membership_committed, self.commit):
-            self.membership_committed = index
-            self._out.append(MembershipChange(membership, index, True))
-            note_membership(self, index, membership)
+        if self.membership_committed < self.history.latest_index:
+            for index, membership in self.history.between(self.membership_committed, self.commit):
+                self.membership_committed = index
+                self._out.append(MembershipChange(membership, index, True))
+                note_membership(self, index, membership)
         if self.removed and self.role != LEADER:
             self.halt(self.removed)
 
@@ -457,6 +458,7 @@ class State:
 
 def came_into_force(core: State, before: Membership) -> None:
     """The membership in force has changed from `before`: by an entry appended or truncated, or by a snapshot."""
+    core.membership = core.history.latest
     members, leading = core.membership.members, core.leading
     for name, record in members.items():
         old = before.members.get(name)

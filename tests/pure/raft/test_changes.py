@@ -265,6 +265,7 @@ def test_a_founder_that_leaves_unheard_stays_who_it_is() -> None:
     before = Membership({**known, "c": MemberRecord("ipc://c")}, 7)
     member = Member("a", "abc")
     member.core.history.reset(0, before)
+    member.core.membership = before
     member.receive("c", VoteRequest(1, 0, 0, pre=True), incarnation=77)
     assert member.core.seen == {"c": 77}
     member.core.history.append(1, changed_by(before, Change(REMOVE, "c", 0)))

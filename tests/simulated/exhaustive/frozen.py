@@ -152,7 +152,7 @@ KNOWN_FIELDS: dict[type, set[str]] = {
         *("older_snapshot", "log", "commit", "handed", "applied", "history", "membership_committed", "seen", "gone"),
         *("leading", "election", "writes", "refusing", "forwarded", "clock_base", "led_since", "belonged", "handouts"),
         *("heard_as", "removed", "speaks", "speaker", "overslept", "verified", "answered_round", "pull"),
-        *("leader_contact", "lone", "_out", "looked", "_told", "reason", "halted"),
+        *("leader_contact", "lone", "_out", "looked", "_told", "reason", "halted", "membership"),
     },
     LeaderState: {
         *("term_start", "heartbeat_due", "progress", "notices", "rounds", "reads", "proposed", "lease_not_before"),

@@ -307,6 +307,10 @@ class Outbox:
             proposal.queued = True
         self._waiting.append(proposal)
 
+    def encoded_bytes(self) -> int:
+        """Return the size of the entries that were added as bytes or sent, and that the leader has yet to take."""
+        return sum(len(item) for item in (*self._waiting, *self._sent) if isinstance(item, bytes))
+
     def prune(self) -> None:
         """Forget the proposals whose callers gave up. Needed while there is no leader to take the rest."""
         self._waiting = deque(item for item in self._waiting if isinstance(item, bytes) or not item.abandoned)

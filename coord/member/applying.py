@@ -137,9 +137,10 @@ class Applying(ReplicaStatus):
         if events and self.leader_tasks is not None:
             for event in events:
                 # Others wait for their own locks, and may observe any election.
-                is_here = event.session == self.numbering.session or event.session in self.service.sessions
-                if not is_here or event.name.startswith(ELECTION):
+                if event.name.startswith(ELECTION):
                     self.core.tell_commit(self.now)
+                elif event.session != self.numbering.session and event.session not in self.service.sessions:
+                    self.core.tell_commit(self.now, self.leader_tasks.renewed_through.get(event.session))
         if self.service.clients:
             self.service.publish(changed, events)
         if self.reads.ready:

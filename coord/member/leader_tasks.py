@@ -18,7 +18,7 @@ What must not live here: Raft's own timers (`coord.raft`), or what these command
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
@@ -71,6 +71,8 @@ class LeaderTasks:
         self._look_at = core.now
         #: Sessions that were renewed in this term: of the others, the owners' leases may be over already.
         self._known: set[int] = set()
+        #: By session: the follower that forwarded its last renewal, and so serves its lock requests.
+        self.renewed_through: dict[int, str] = {}
         #: Renewals that wait for the next heartbeat.
         self.unhurried: list[Confirmation] = []
 
@@ -116,6 +118,12 @@ class LeaderTasks:
         """As `renew`, for several sessions with one confirmation. `answer` gets those for which there is an answer."""
         received_at = self._core.now
         self._confirm_renewal(sessions, partial(self._renewed_all, sessions, received_at, answer))
+
+    def note_follower(self, sessions: Iterable[int], follower: str) -> None:
+        """Record that `follower` has forwarded renewals of these sessions."""
+        for session in sessions:
+            if session in self._due:
+                self.renewed_through[session] = follower
 
     def _confirm_renewal(self, sessions: Sequence[int], done: Callable[[Any], None]) -> None:
         """A round of its own wakes every member. So sessions that have time wait for that of the next heartbeat."""
@@ -169,6 +177,7 @@ class LeaderTasks:
             self._due = {session: due for session, due in self._due.items() if session in sessions}
             self._expiring &= sessions.keys()
             self._known &= sessions.keys()
+            self.renewed_through = {key: name for key, name in self.renewed_through.items() if key in sessions}
         for session, found in sessions.items():
             due = self._due.get(session)
             if due is None:

@@ -413,6 +413,7 @@ class Replica(Applying):
             self.joining.step(sender, message)  # type: ignore[arg-type]
         elif isinstance(message, Keepalive):
             if message.term == self.core.term and self.leader_tasks is not None:
+                self.leader_tasks.note_follower([message.session], sender.name)
                 self.leader_tasks.renew(message.session, partial(self.freshness.answer_renewal, sender.name, message))
         elif isinstance(message, KeepaliveResponse):
             self.freshness.renewal_answered(message)

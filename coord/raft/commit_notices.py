@@ -1,41 +1,41 @@
-"""When a leader tells its followers of a commit that no append has told them of.
+"""Decides when a leader sends a follower the commit index in a message of its own.
 
-Every append carries the commit index. While writes follow each other, the next append comes soon, and a separate
-message for a commit would only cost every member a turn. And after a single write, its caller would wait while the
-message is sent. So the leader waits a moment, unless a caller on another member waits for this commit.
+Every append carries the commit index. Under load the next append follows soon, and a separate message would only cost
+both members a wake-up. After a single write, sending it would delay the caller's reply. So the leader waits briefly,
+except for a follower on which a caller is waiting for the commit.
 
 What must not live here: what is sent (`coord.raft.leader`).
 """
 
 from __future__ import annotations
 
+from collections import deque
+
 
 class Notices:
-    """The notices of one leader."""
+    """The commit notices of one leader."""
 
-    __slots__ = ("_asked_for", "_pause", "due", "waiting")
+    __slots__ = ("_pause", "awaited", "due", "forwarded", "waiting")
 
     def __init__(self, pause: float) -> None:
         """`pause`: seconds that a new commit index may wait for an append to carry it."""
         self._pause = pause
-        #: When to tell the followers of the present commit index.
+        #: When to send the current commit index to every follower.
         self.due = float("-inf")
-        #: Some followers have not been told of it.
+        #: Whether a follower has yet to be sent it.
         self.waiting = False
-        #: Log index of the last entry from another member. Its caller waits until that member knows of the commit.
-        self._asked_for = 0
+        #: (last log index, sender) of each uncommitted `Propose`, oldest first.
+        self.forwarded: deque[tuple[int, str]] = deque()
+        #: By follower: a committed log index for which one of its callers waits. It is sent without a pause.
+        self.awaited: dict[str, int] = {}
 
-    def asked_for(self, index: int) -> None:
-        """Another member has proposed the entries up to `index`."""
-        self._asked_for = index
-
-    def committed(self, now: float, before: int) -> None:
-        """The commit index, which was `before`, has risen."""
-        self.due = now + self._pause if self._asked_for <= before else now
-
-    def hurry(self) -> None:
-        """A caller on another member waits for the present commit index: tell the followers at once."""
-        self.due = float("-inf")
+    def committed(self, now: float, commit: int) -> None:
+        """Record that the commit index has risen to `commit`."""
+        self.due = now + self._pause
+        forwarded = self.forwarded
+        while forwarded and forwarded[0][0] <= commit:
+            index, name = forwarded.popleft()
+            self.awaited[name] = index
 
     def deadline(self) -> float:
         return self.due if self.waiting else float("inf")

@@ -105,11 +105,16 @@ class Core(State):
         else:
             self.forwarded.add(read_id)
 
-    def tell_commit(self, now: float) -> None:
-        """What has committed concerns a caller on another member: if this one leads, it tells the others at once."""
-        if self.leading is not None and self.leading.notices.due > now:
-            self.begin(now)
-            self.leading.notices.hurry()
+    def tell_commit(self, now: float, to: str | None = None) -> None:
+        """If this member leads, send the commit index immediately to the follower `to`, where a caller waits for it, or
+        to all followers."""
+        leading = self.leading
+        if leading is None:
+            return
+        for name, progress in leading.progress.items():
+            if to in (None, name) and progress.sent_commit < self.commit:
+                self.begin(now)
+                leading.notices.awaited[name] = self.commit
 
     def transfer_leadership(self, now: float, to: str | None = None) -> str:
         """Hand leadership to `to`, or to the best follower. "" when begun, else why not. The transfer has worked when

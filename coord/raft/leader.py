@@ -33,6 +33,8 @@ from coord.raft.state import State
 
 #: Streams of proposals remembered for each member.
 _STREAMS_KEPT = 4
+#: A stream is acknowledged each time it passes a multiple of this many entries, long before its sender's window fills.
+_ENTRIES_PER_RESPONSE = 128
 
 
 def lead(core: State) -> None:
@@ -64,6 +66,7 @@ def tick_leader(core: State, leading: LeaderState) -> None:
         _mind_the_host(core, leading, core.now - leading.heartbeat_due)
         leading.rounds.begin(core.now)
         leading.heartbeat_due = core.now + core.settings.heartbeat
+        _acknowledge_proposals(core, leading)
         membership_changes.drop_departed(core, leading)
         _settle_members(core, leading)
         if core.leading is None:
@@ -102,14 +105,15 @@ def replicate_all(core: State, leading: LeaderState) -> None:
         confirm_reads(core, leading)
     built: dict[tuple[int, int], Append] = {}
     notices, newest, last = leading.notices, leading.rounds.newest, core.log.last_index
-    told, notices.waiting = core.now >= notices.due, False
+    due, notices.waiting = core.now >= notices.due, False
     for name, progress in leading.progress.items():
         if progress.next <= last or progress.state != REPLICATE:
             _replicate(core, leading, name, progress, built)
         if progress.sent_round == newest and progress.sent_commit >= core.commit:
             continue
         commit = progress.match if progress.match < core.commit else core.commit
-        if progress.sent_round < newest or (told and progress.sent_commit < commit):
+        urgent = due or progress.sent_commit < notices.awaited.get(name, 0)
+        if progress.sent_round < newest or (urgent and progress.sent_commit < commit):
             core.send(name, Heartbeat(core.term, core.commit, newest))
             progress.sent_round = newest
             progress.sent_commit = max(progress.sent_commit, commit)
@@ -204,25 +208,42 @@ def on_read_request(core: State, sender: str, message: ReadRequest) -> None:
 
 
 def on_propose(core: State, sender: str, message: Propose) -> None:
-    """Take a member's entries in order and without a gap, whatever was lost or repeated on the way."""
+    """Take a member's entries in order and without a gap, whatever was lost or repeated on the way.
+
+    No caller waits for the response, which only stops the sender from retrying after several heartbeats. So unless
+    something went wrong, one response with the next heartbeat covers all messages until then.
+    """
     leading = core.leading
     if leading is None or message.term != core.term:
         core.send(sender, ProposeResponse(core.term, message.stream, 0, False))
         return
     # Several streams are remembered: a late message of an older one must not make the leader forget the newest.
     streams = leading.proposed.setdefault(sender, {})
-    expected = streams.get(message.stream, 0)
+    before = expected = streams.get(message.stream, 0)
     if message.number <= expected < message.number + len(message.entries):
         fresh = message.entries[expected - message.number :]
         # No correct member sends an entry too large for a batch. Once appended, it could never be sent to any follower.
         fitting = [entry for entry in fresh if len(entry) <= core.settings.max_batch_bytes]
-        if not fitting or core.propose(core.now, fitting):
+        if not fitting:
             expected += len(fresh)
-            leading.notices.asked_for(core.log.last_index)
+        elif core.propose(core.now, fitting):
+            expected += len(fresh)
+            leading.notices.forwarded.append((core.log.last_index, sender))
     streams[message.stream] = expected
     if len(streams) > _STREAMS_KEPT:
         del streams[next(iter(streams))]
-    core.send(sender, ProposeResponse(core.term, message.stream, expected, core.accepting))
+    in_order = message.number == before < expected
+    if in_order and before // _ENTRIES_PER_RESPONSE == expected // _ENTRIES_PER_RESPONSE:
+        leading.unacknowledged[sender, message.stream] = expected
+    else:
+        leading.unacknowledged.pop((sender, message.stream), None)
+        core.send(sender, ProposeResponse(core.term, message.stream, expected, core.accepting))
+
+
+def _acknowledge_proposals(core: State, leading: LeaderState) -> None:
+    for (name, stream), expected in leading.unacknowledged.items():
+        core.send(name, ProposeResponse(core.term, stream, expected, core.accepting))
+    leading.unacknowledged.clear()
 
 
 def add_read(core: State, leading: LeaderState, reader: Reader) -> None:
@@ -251,7 +272,7 @@ def advance_commit(core: State, leading: LeaderState) -> bool:
     before, index = core.commit, held_by_all(core.quorums, core.match)
     if index <= before or core.log.term_at(index) != core.term:
         return False
-    leading.notices.committed(core.now, before)
+    leading.notices.committed(core.now, index)
     core.commit = index
     leading.reads.unpark()
     if leading.term_start > before or core.history.latest_index > before:
@@ -368,7 +389,7 @@ def _answer_read(core: State, leading: LeaderState, index: int, readers: list[Re
             local.append(reader)
         else:
             follower, number = reader
-            leading.notices.hurry()
+            leading.notices.awaited[follower] = core.commit
             core.send(follower, ReadResponse(core.term, number, index))
     if local:
         core.command(ReadOk(local, index))

@@ -30,6 +30,8 @@ class LeaderState:
     reads: PendingReads = field(default_factory=PendingReads)
     #: The number of the next expected entry, by member and by stream of `Propose` messages.
     proposed: dict[str, dict[int, int]] = field(default_factory=dict)
+    #: Those numbers that the next heartbeat reports in a `ProposeResponse`, by (member, stream).
+    unacknowledged: dict[tuple[str, int], int] = field(default_factory=dict)
 
     #: There is no read lease before this time (trap 32).
     lease_not_before: float

@@ -48,6 +48,7 @@ class Renewals:
         replica = self._replica
         if message.term == replica.core.term and replica.leader_tasks is not None:
             numbers = dict(message.renewals)
+            replica.leader_tasks.note_follower(numbers, home)
             replica.leader_tasks.renew_all(list(numbers), partial(self._acknowledge, home, numbers))
 
     def on_responses(self, sender: str, message: KeepaliveResponses) -> None:

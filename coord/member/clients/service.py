@@ -379,7 +379,7 @@ class Service:
         if self.sessions.get(client.session) is client:
             del self.sessions[client.session]
         self._send_back(client)
-        # The client's entries stay in the outbox, and `_bytes` counts them until that is empty.
+        # The client's entries stay in the outbox, and `_bytes` counts them until `housekeep` finds them gone.
         client.session = client.bytes = client.news = 0
         client.attach, client.seen_open = None, False
         client.subscriptions.clear()
@@ -492,8 +492,9 @@ class Service:
         replica = self._replica
         for client in list(self._taken):
             self._tell_taken(client)
-        if not replica.outbox:
-            self._bytes = sum(client.bytes for client in self.clients.values())
+        attached = sum(client.bytes for client in self.clients.values())
+        if self._bytes > attached:
+            self._bytes = min(self._bytes, attached + replica.outbox.encoded_bytes())
         if replica.now >= self._silence_due:
             self._silence_due = replica.now + self._options.keepalive
             self._look_after_sessions()

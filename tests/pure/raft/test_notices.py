@@ -3,8 +3,18 @@
 from __future__ import annotations
 
 from cluster import Member, messages
+from coord.machine.commands import WINDOW
 from coord.raft.batch import encode_entry
-from coord.raft.messages import Append, AppendResponse, Heartbeat, Propose, ReadRequest, ReadResponse, Send
+from coord.raft.messages import (
+    Append,
+    AppendResponse,
+    Heartbeat,
+    Propose,
+    ProposeResponse,
+    ReadRequest,
+    ReadResponse,
+    Send,
+)
 from coord.raft.settings import Settings
 
 PAUSE = 0.001
@@ -63,3 +73,32 @@ def test_nobody_elsewhere_waits_for_the_pause() -> None:
     sent = member.receive("b", ReadRequest(term, 1))
     assert [response.index for response in messages(sent, ReadResponse)] == [member.core.commit]
     assert len(messages(sent, Heartbeat)) == 1
+
+
+def test_only_the_follower_with_a_waiting_caller_is_notified_immediately() -> None:
+    member = leader()
+    member.receive("b", Propose(1, 7, 0, [encode_entry(b"theirs")]))
+    assert acknowledge(member, "c") == []
+    assert [send.to for send in acknowledge(member, "b")] == ["b"]
+    assert [send.to for send in member.wait(PAUSE)] == ["c"]
+
+    member.propose("three")
+    member.acknowledged_by("b", "c")
+    member.core.tell_commit(member.now, "c")
+    assert [send.to for send in member.work()] == ["c"]
+
+
+def test_one_response_with_the_next_heartbeat_covers_all_proposals() -> None:
+    member = leader()
+    for number in range(3):
+        assert messages(member.receive("b", Propose(1, 7, number, [encode_entry(b"x")])), ProposeResponse) == []
+    heartbeat = member.core.settings.heartbeat
+    assert messages(member.wait(heartbeat), ProposeResponse, "b") == [ProposeResponse(1, 7, 3, True)]
+    assert messages(member.wait(heartbeat), ProposeResponse) == []
+
+
+def test_a_busy_stream_is_acknowledged_before_its_window_fills() -> None:
+    member = leader()
+    for number in range(WINDOW // 2):
+        member.receive("b", Propose(1, 7, number, [encode_entry(b"x")]))
+    assert messages(member.outbox, ProposeResponse)[-1].expected > WINDOW // 4

@@ -428,9 +428,8 @@ def test_trap_54_forwarded_proposals_are_taken_in_order_and_once() -> None:
     entries = [encode_entry(text.encode()) for text in "uvwx"]
 
     def put(number: int, count: int, stream: int = 1) -> ProposeResponse:
-        return message(
-            leader.receive("b", Propose(1, stream, number, entries[number : number + count])), ProposeResponse
-        )
+        sent = leader.receive("b", Propose(1, stream, number, entries[number : number + count]))
+        return message(sent + leader.wait(leader.core.settings.heartbeat), ProposeResponse)
 
     assert put(2, 1).expected == 0
     assert put(0, 2).expected == 2

@@ -157,7 +157,7 @@ KNOWN_FIELDS: dict[type, set[str]] = {
     LeaderState: {
         *("term_start", "heartbeat_due", "progress", "notices", "rounds", "reads", "proposed", "lease_not_before"),
         *("lease_after_index", "transfer_state", "transfer_failure", "stall_handled", "woke_at", "asked_for"),
-        *("removed_members", "awaited"),
+        *("removed_members", "awaited", "unacknowledged"),
     },
     ElectionState: {
         *("due", "granted", "refused", "attempts", "vetoes", "needed", "haste", "fate", "expect", "patient_until"),

@@ -44,12 +44,25 @@ def test_a_read_is_answered_with_the_first_quorum(seed):
 def test_a_waiter_elsewhere_does_not_wait_for_the_next_append(seed):
     with Group(members=3, virtual=True, seed=seed) as group:
         leader, follower = group.leader(), group.followers()[0]
-        hold, notices = leader.lock("x").acquire(), engine(leader).core.leading.notices
+        hold, core = leader.lock("x").acquire(), engine(leader).core
+        notices = core.leading.notices
         notices._pause = 100.0
-        due = []
-        group.after(1.0, lambda: (hold.release(), due.append(notices.due)))
+        told = []
+        group.after(1.0, lambda: (hold.release(), told.append(notices.awaited[follower.name] - core.commit)))
         assert follower.lock("x").acquire(timeout=5)
-        assert due[0] < 100.0
+        assert told == [0]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_lock_on_one_follower_sends_the_other_no_urgent_notice(seed):
+    with Group(members=3, virtual=True, seed=seed) as group:
+        leader, (follower, other) = group.leader(), group.followers()
+        group.run(3)
+        awaited = engine(leader).core.leading.notices.awaited
+        before = awaited.get(other.name)
+        follower.lock("x").acquire().release()
+        group.run(0.01)
+        assert awaited.get(other.name) == before
 
 
 @pytest.mark.parametrize("seed", SEEDS)

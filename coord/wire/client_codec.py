@@ -62,6 +62,7 @@ from coord.wire.client_messages import (
     LockNews,
     LongAsk,
     Observe,
+    Outcomes,
     Renew,
     Renewed,
     RenewedWithAge,
@@ -319,6 +320,7 @@ _FROM_HOME: dict[int, _Kind] = {
         _kind(73, Sighted, _count, _count, _holder),
         _kind(74, Busy, _one_of(FRAME, SUBMIT, ASK, WATCH), _unsigned, _one_of(*REASONS)),
         _kind(75, RenewedWithAge, _session, _count, _flag, _count, _count, _count),
+        _kind(76, Outcomes, _session, _count, _count, _locks, _replies, _unsigned, _count),
     )
 }
 _KIND_OF: dict[type[Any], _Kind] = {

@@ -363,6 +363,31 @@ class LockNews:
 
 
 @dataclass(slots=True)
+class Outcomes:
+    """LockNews, Replies and Taken in one frame, so that a command costs one write and one wake-up. Since version 3."""
+
+    session: int
+    index: int
+    #: As in LockNews; there is none if `locks` is empty.
+    after: int
+    locks: list[LockRow]
+    #: As in Replies.
+    replies: list[tuple[int, tuple[Any, ...]]]
+    #: As in a Taken that is `accepting`; there is none if `expected` is 0.
+    stream: int
+    expected: int
+
+    def parts(self) -> list[LockNews | Replies | Taken]:
+        """Return the messages that this one replaces, in order."""
+        parts: list[LockNews | Replies | Taken] = [Replies(self.session, self.index, self.replies)]
+        if self.locks:
+            parts.insert(0, LockNews(self.session, self.after, self.index, self.locks))
+        if self.expected:
+            parts.append(Taken(self.stream, self.expected, True))
+        return parts
+
+
+@dataclass(slots=True)
 class Renewed:
     """The leader has acknowledged the renewal `number`, or (`alive` False) says that the session is over."""
 
@@ -462,6 +487,7 @@ FromHome = (
     | Replies
     | Attached
     | LockNews
+    | Outcomes
     | Renewed
     | RenewedWithAge
     | Answer

@@ -32,6 +32,7 @@ from coord.wire.client_messages import (
     Leader,
     LockNews,
     Observe,
+    Outcomes,
     Renew,
     Renewed,
     RenewedWithAge,
@@ -113,6 +114,7 @@ FROM_HOME: st.SearchStrategy[ClientMessage] = st.one_of(
         Attached, session, count, st.sampled_from(["open", "over"]), numbered, st.lists(lock, max_size=4), count, flag
     ),
     st.builds(LockNews, session, count, count, st.lists(lock, max_size=4)),
+    st.builds(Outcomes, session, count, count, st.lists(lock, max_size=4), numbered, unsigned, count),
     st.builds(Renewed, session, count, flag, count, count),
     st.builds(RenewedWithAge, session, count, flag, count, count, count),
     st.builds(Answer, count, count, st.sampled_from(client_messages.STATUSES), value),

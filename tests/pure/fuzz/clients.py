@@ -34,6 +34,7 @@ from coord.wire.client_messages import (
     FromClient,
     Hello,
     Observe,
+    Outcomes,
     Renew,
     Seen,
     Submit,
@@ -155,7 +156,7 @@ class World:
             answer = client_codec.decode_from_home(frame, self.client).message
             if isinstance(answer, Changes):
                 self.told = answer.upto
-            elif isinstance(answer, Taken) and answer.stream == 1:
+            elif isinstance(answer, Taken | Outcomes) and answer.stream == 1:
                 self.number = answer.expected
         return True
 

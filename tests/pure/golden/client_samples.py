@@ -31,6 +31,7 @@ from coord.wire.client_messages import (
     LockNews,
     LongAsk,
     Observe,
+    Outcomes,
     Renew,
     Renewed,
     RenewedWithAge,
@@ -90,4 +91,5 @@ FROM_HOME: dict[str, FromHome] = {
     "sighted": Sighted(4, 95, ("web~00ab12cd", 99, b"host", 1_000)),
     "busy": Busy(SUBMIT, 0xABCD << 48, BYTES),
     "renewed with age": RenewedWithAge(SESSION, 77, True, 123_000, 93, 2_000_000),
+    "outcomes": Outcomes(SESSION, 93, 92, [(7, HELD, 99, 0, False)], [(7, (replies.GRANTED, 99, 0))], 0xABCD << 48, 9),
 }

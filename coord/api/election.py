@@ -3,7 +3,7 @@
 An election is an exclusive lock. The code here runs in callers' threads, which say what they want and wait for it; the
 loop's thread decides what follows.
 
-What must not live here: how a term of office begins and ends (`coord.api.election_term`), the objects that an election
+What must not live here: how a term of office begins and ends (`coord.api.candidate`), the objects that an election
 gives its users (`coord.api.leadership`).
 """
 
@@ -12,22 +12,21 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from coord.api.callables import Decorated
-from coord.api.checks import check_name, check_number, check_ttl, patience
-from coord.api.election_term import (
+from coord.api.caller import caller_of
+from coord.api.candidate import (
     CLOSED,
     FOR_EVER,
     RESIGNED,
     Candidate,
     ElectedHook,
     RevokedHook,
-    Term,
-    await_answer,
     registering,
 )
+from coord.api.checks import check_name, check_number, check_ttl, patience
+from coord.api.election_term import Term
 from coord.api.hold import why_not_held
 from coord.api.leadership import Leader, Leadership, Observation, encode, read
 from coord.api.lock import ELECTION, check_delay
@@ -43,7 +42,6 @@ from coord.errors import (
 )
 from coord.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_MAX
 from coord.system.callbacks import check_result, check_sync
-from coord.system.green_threads import instead_of_threads
 from coord.system.logs import Log
 from coord.system.scopes import Scope
 from coord.system.threads import fresh
@@ -61,7 +59,7 @@ _PRIORITY_MAX = 1000
 _FIRST_SECONDS = 5.0
 
 
-class Election(Candidate):
+class Election:
     """A candidate for one election. Two candidates in one process exclude each other. Usable by any thread.
 
     Hooks run one after the other on a thread of their own: those for `on_elected` when a term of office begins, and
@@ -88,21 +86,26 @@ class Election(Candidate):
         ttl: float | None = None,
     ) -> None:
         """See `Coordinator.election`."""
-        name = check_name(name, "election", LOCK_NAME_BYTES_MAX - len(ELECTION))
+        self.name = check_name(name, "election", LOCK_NAME_BYTES_MAX - len(ELECTION))
         check_number("priority", priority, -_PRIORITY_MAX, _PRIORITY_MAX)
         check_delay(lock_delay)
         check_ttl(ttl)
         _check_stopping(stop_timeout, on_stuck)
-        super().__init__(
-            coordinator,
-            name,
+        self.priority = priority
+        #: How many hooks have raised.
+        self.failures = 0
+        self._caller = caller_of(coordinator)
+        self._candidate = Candidate(
+            self,
+            self._caller,
             value=encode(value),
-            priority=priority,
             stop_timeout=float(stop_timeout),
             on_stuck=on_stuck,
             lock_delay=lock_delay,
             ttl=ttl,
         )
+        #: `close` was called.
+        self._closed = False
         #: A thread is in `run` or `lead`.
         self._occupied = False
         #: The coordinator has closed this candidate because it stops. A restart opens it again.
@@ -117,7 +120,7 @@ class Election(Candidate):
     def on_elected(self, fn: ElectedHook) -> ElectedHook:
         """Call `fn(leadership)` at the beginning of each term, from the next one on. Returns `fn`."""
         check_sync(fn, "on_elected")
-        self._elected_hooks.append(fn)
+        self._candidate.elected_hooks.append(fn)
         return fn
 
     def on_revoked(self, fn: RevokedHook) -> RevokedHook:
@@ -128,14 +131,14 @@ class Election(Candidate):
         `Hold.on_lost`.
         """
         check_sync(fn, "on_revoked")
-        self._revoked_hooks.append(fn)
+        self._candidate.revoked_hooks.append(fn)
         return fn
 
     def on_jeopardy(self, fn: ElectedHook) -> ElectedHook:
         """Call `fn(leadership)`, on another thread than the other hooks, when the group has acknowledged no renewal for
         some time. Nobody else can lead for another `leadership.remaining()` seconds. Returns `fn`."""
         check_sync(fn, "on_jeopardy")
-        self._jeopardy_hooks.append(fn)
+        self._candidate.jeopardy_hooks.append(fn)
         return fn
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -144,17 +147,18 @@ class Election(Candidate):
     def volunteer(self) -> None:
         """Stand for election until `resign` or `close`; if the coordinator is not started yet, from its start on, and
         again after each restart. Idempotent. Does not block; ClosedError after `close`."""
+        candidate = self._candidate
         if self._caller.loop is not None:
             self._caller.running_loop().check()
-        with self._condition:
+        with candidate.condition:
             self._check_open()
-            self._volunteered = True
+            candidate.volunteered = True
             if self._caller.loop is None:
                 self._make_lasting()
-            if self._wanted:
+            if candidate.wanted:
                 return
-            self._want()
-        self._caller.when_started(self._attach, f"election {self.name!r}")
+            candidate.want()
+        self._caller.when_started(candidate.attach, f"election {self.name!r}")
 
     def resign(self, to: str | None = None) -> bool:
         """Stop leading, and do not stand again until `volunteer` is called. `to`: the member whose candidate is to lead
@@ -167,12 +171,12 @@ class Election(Candidate):
         if to is not None:
             to = check_name(to, "member", OWNER_BYTES_MAX)
         self._lasting = False
-        return self._give_up(RESIGNED, to or "", self._stop_timeout)
+        return self._candidate.give_up(RESIGNED, to or "")
 
     def close(self) -> bool:
         """Resign for good; otherwise as `resign`. Idempotent. `run` then returns, but not before its function."""
         self._closed, self._lasting = True, False
-        return self._give_up(CLOSED, "", self._stop_timeout)
+        return self._candidate.give_up(CLOSED, "")
 
     def run(self, fn: Callable[..., T], *args: Any, **kwargs: Any) -> T | None:
         """Stand for election, and call `fn(leadership, *args, **kwargs)` in this thread when elected. If the leadership
@@ -219,7 +223,7 @@ class Election(Candidate):
                     lost = why_not_held(term.leadership)
                 self._finish_body(loop, term)
             finally:
-                self._leave_body(loop, term)
+                self._candidate.leave_body(loop, term)
             if lost is not None:
                 raise lost
         finally:
@@ -232,7 +236,7 @@ class Election(Candidate):
     def is_leader(self) -> bool:
         """Whether this candidate leads now, by the clock. False from `resign` on, in a forked child, before the
         coordinator's start and after its end. Never blocks."""
-        return self._leadership() is not None
+        return self._candidate.leadership() is not None
 
     def leader(self) -> Leader | None:
         """Who leads, as far as this member knows; None if nobody does. May block for a turn of the background thread,
@@ -250,18 +254,12 @@ class Election(Candidate):
 
     def __repr__(self) -> str:
         closed = self._closed or self._halted
-        state = "leads" if self.is_leader else "closed" if closed else "stands" if self._wanted else "does not stand"
+        idle = "stands" if self._candidate.wanted else "does not stand"
+        state = "leads" if self.is_leader else "closed" if closed else idle
         return f"<coord.Election {self.name!r} of {self._caller.name!r}, {state}>"
 
     # ----------------------------------------------------------------------------------------------------------------
     # In callers' threads.
-
-    def _leadership(self) -> Leadership | None:
-        """The present leadership; None if this candidate does not lead."""
-        term = self._term
-        if term is None or not term.elected or term.leadership.stopping.is_set() or not term.leadership.held():
-            return None
-        return term.leadership
 
     def _make_lasting(self) -> None:
         self._lasting = True
@@ -274,54 +272,58 @@ class Election(Candidate):
     def _occupy(self) -> Loop:
         loop = self._caller.running_loop()
         loop.check()
-        with self._condition:
+        with self._candidate.condition:
             self._check_open()
             if self._occupied:
                 raise AlreadyHeld(f"election {self.name!r}: this candidate is in run() or lead() already; make another")
             self._occupied = True
-            self._want()
-        self._attach(loop)
+            self._candidate.want()
+        self._candidate.attach(loop)
         return loop
 
     def _vacate(self, loop: Loop) -> None:
         """`run` or `lead` ends, for whatever reason: resign, and leave nothing behind."""
-        with self._condition:
+        candidate = self._candidate
+        with candidate.condition:
             self._occupied = False
-            term = self._term
+            term = candidate.term
         if term is not None:
-            self._leave_body(loop, term)
-        self._renounce_all(RESIGNED, "")
+            candidate.leave_body(loop, term)
+        candidate.renounce_all(RESIGNED, "")
 
     def _await_term(self, loop: Loop, seconds: float) -> Term | None:
         """Wait until this candidate is elected, and return its term; None if that takes too long, or if it was
         resigned. Raises Moved, or the error that stopped the member."""
+        candidate = self._candidate
 
         def known() -> bool:
-            term = self._term
+            term = candidate.term
             elected = term is not None and term.elected and not term.ending and not term.leadership.stopping.is_set()
-            return elected or not self._wanted or self._error is not None or isinstance(self._refusal, Moved)
+            return (
+                elected or not candidate.wanted or candidate.error is not None or isinstance(candidate.refusal, Moved)
+            )
 
         if not seconds and loop.engine.own.refusal is None:
             # As for a lock, `timeout=0` does not wait in the queue, but does wait for the group's response.
-            await_answer(self, loop, self._caller.default_timeout)
-        with self._condition:
-            if not self._wait_for(loop, known, seconds):
+            candidate.await_answer(loop, self._caller.default_timeout)
+        with candidate.condition:
+            if not candidate.wait_for(loop, known, seconds):
                 return None
-            if self._error is not None and self._wanted:
-                raise fresh(self._error)
-            if isinstance(self._refusal, Moved) and self._wanted:
-                raise fresh(self._refusal)
-            term = self._term
-            if not self._wanted or term is None:
+            if candidate.error is not None and candidate.wanted:
+                raise fresh(candidate.error)
+            if isinstance(candidate.refusal, Moved) and candidate.wanted:
+                raise fresh(candidate.refusal)
+            term = candidate.term
+            if not candidate.wanted or term is None:
                 return None
             term.tasks += 1
             term.body = Scope(sys._getframe(1))
             return term
 
     def _not_elected(self, seconds: float) -> CoordError:
-        if not self._wanted:
+        if not self._candidate.wanted:
             return LockTimeout(f"election {self.name!r}: resigned or closed before it was won")
-        refusal = self._caller.running_loop().engine.own.refusal or self._refusal
+        refusal = self._caller.running_loop().engine.own.refusal or self._candidate.refusal
         why = f"; it was refused: {refusal}" if refusal is not None else ""
         return LockTimeout(f"election {self.name!r} was not won within {seconds:g} s{why}")
 
@@ -337,86 +339,41 @@ class Election(Candidate):
                     self._finish_body(loop, term)
                     raise
                 _log.warning("%s: leader of %r stopped: %r", loop.name, self.name, error)
-                self._renounce_now(loop, term)
+                self._candidate.renounce_now(loop, term)
                 return True, None
             if self._ended_meanwhile(term):
-                self._renounce_now(loop, term)
+                self._candidate.renounce_now(loop, term)
                 return True, None
             self._finish_body(loop, term)
             return False, result
         finally:
-            self._leave_body(loop, term)
+            self._candidate.leave_body(loop, term)
 
     def _ended_meanwhile(self, term: Term) -> bool:
         """Whether the function that `run` called has ended because the term did, and not the other way round."""
-        return not term.leadership.held() or (bool(term.ending) and self._wanted)
-
-    def _renounce_now(self, loop: Loop, term: Term) -> None:
-        """Mark the term at once, so that `run` does not serve in it again before the loop's thread has ended it."""
-        term.leadership.stopping.set()
-        loop.post(partial(self._decide, self._renounce, term))
+        return not term.leadership.held() or (bool(term.ending) and self._candidate.wanted)
 
     def _finish_body(self, loop: Loop, term: Term) -> None:
         """The body has done its work: resign, and wait for the release of the lock."""
-        self._leave_body(loop, term)
-        self._give_up(RESIGNED, "", self._stop_timeout)
-
-    def _leave_body(self, loop: Loop, term: Term) -> None:
-        """Note that the body of `run` or `lead` has ended. Harmless to repeat."""
-        with self._condition:
-            if term.body is None:
-                return
-            term.body = None
-        loop.post(partial(self._decide, self._task_done, term))
+        self._candidate.leave_body(loop, term)
+        self._candidate.give_up(RESIGNED, "")
 
     def _carry_over(self, forked: bool) -> None:
         """A candidate that stood or led in the parent stands in a forked child too, except for `run` and `lead`, which
         are the parent's calls. After a restart, only a lasting candidate stands."""
-        stands = self._wanted and not self._occupied if forked else self._lasting
+        candidate = self._candidate
+        stands = candidate.wanted and not self._occupied if forked else self._lasting
         if forked:
-            self._forget_parent()
-        self._wanted = self._halted = False
+            candidate.forget_parent()
+            self._occupied, self.failures = False, 0
+        candidate.wanted = self._halted = False
         if stands:
-            self._want()
-            self._caller.when_started(self._attach, f"election {self.name!r}")
-
-    def _forget_parent(self) -> None:
-        if (term := self._term) is not None:
-            term.inherited = True
-            if instead_of_threads():
-                term.leadership.stopping.set()  # the greenlets of its work continue in the child
-        closed, volunteered = self._closed, self._volunteered
-        hooks = self._elected_hooks, self._revoked_hooks, self._jeopardy_hooks
-        Candidate.__init__(
-            self,
-            self._caller,
-            self.name,
-            value=self._value,
-            priority=self.priority,
-            stop_timeout=self._stop_timeout,
-            on_stuck=self._on_stuck,
-            lock_delay=self._lock_delay,
-            ttl=self._ttl,
-        )
-        self._elected_hooks, self._revoked_hooks, self._jeopardy_hooks = hooks
-        self._closed, self._volunteered, self._occupied = closed, volunteered, False
+            candidate.want()
+            self._caller.when_started(candidate.attach, f"election {self.name!r}")
 
     def _begin_close(self) -> Term | None:
         self._halted = True
-        return self._renounce_all(CLOSED, "")[1]
-
-    def _has_stopped(self, term: Term | None, patience: float) -> bool:
-        """Wait until the work has stopped; the release of the lock is then on its way. False if that takes too long."""
-        loop = self._loop
-        if term is None or loop is None or not term.elected:
-            return True
-        if self._is_called_by_work(term) or loop.engine.failure is not None:
-            # Do not wait if this thread does the work, nor if the member has stopped: its lock is lost anyway.
-            return term.finished
-        if self._wait_for(loop, lambda: term.finished, max(0.0, patience)):
-            return True
-        self._say_stuck(term, f"goes on {patience:g} s after it was to stop, so the lock is kept", loop.name)
-        return False
+        return self._candidate.renounce_all(CLOSED, "")[1]
 
 
 def _check_stopping(stop_timeout: object, on_stuck: object) -> None:
@@ -459,7 +416,7 @@ def leader_only(
             # Wait for the result of a new campaign, or the first calls would be skipped in every process.
             for handle in handles:
                 if (seconds := first[1] - loop.clock()) > 0:
-                    await_answer(handle, loop, seconds)
+                    handle._candidate.await_answer(loop, seconds)
         return _leadership_of(handles)
 
     def decorate(fn: Callable[..., T]) -> Callable[..., T | None]:
@@ -482,8 +439,8 @@ def leader_only(
     return decorate
 
 
-def _leadership_of(candidates: list[Election]) -> Leadership | None:
-    return next((found for candidate in candidates if (found := candidate._leadership()) is not None), None)
+def _leadership_of(handles: list[Election]) -> Leadership | None:
+    return next((found for handle in handles if (found := handle._candidate.leadership()) is not None), None)
 
 
 def on_leader(caller: Caller, fn: Callable[..., T]) -> Callable[..., T]:
@@ -508,7 +465,7 @@ class _Shared(Election):
 
 def is_campaigning(election: Election) -> bool:
     """Return whether the candidate wants to lead: it has not been resigned or closed since it last campaigned."""
-    return election._wanted
+    return election._candidate.wanted
 
 
 def close_all(caller: Caller, timeout: float) -> bool:
@@ -521,5 +478,5 @@ def close_all(caller: Caller, timeout: float) -> bool:
     closing = [(election, election._begin_close()) for election in elections]
     stopped = True
     for election, term in closing:
-        stopped &= election._has_stopped(term, deadline - loop.clock())
+        stopped &= election._candidate.has_stopped(term, deadline - loop.clock())
     return stopped

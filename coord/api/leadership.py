@@ -1,6 +1,6 @@
 """What an election gives its users: a `Leadership`, the present `Leader`, and an `Observation` of who leads.
 
-What must not live here: how a term of office begins and ends (`coord.api.election_term`); what every hold does
+What must not live here: how a term of office begins and ends (`coord.api.candidate`); what every hold does
 (`coord.api.hold`).
 """
 

@@ -180,7 +180,8 @@ async def async_on_jeopardy(node, fn, called):
     election.volunteer()
     await asyncio.to_thread(until, lambda: election.is_leader)
     loop = caller_of(node.sync).running_loop()
-    loop.post(partial(election.sync._decide, election.sync._lease_changed, loop.engine.lease, JEOPARDY))
+    candidate = election.sync._candidate
+    loop.post(partial(candidate._decide, candidate._lease_changed, loop.engine.lease, JEOPARDY))
     await called.wait()
 
 
@@ -250,7 +251,7 @@ NOT_AWAITED = {
     "aio.Transactions.register(work)": lambda node, fn, called: node.transactions.register("db", connect=list, work=fn),
 }
 #: Only coord calls these.
-INTERNAL = re.compile(r"(aio\.)?(Candidate|Hold|Leadership|Observation|RegisterUnknown|Watch|Watch\.when_over)\(")
+INTERNAL = re.compile(r"(aio\.)?(Hold|Leadership|Observation|RegisterUnknown|Watch|Watch\.when_over)\(")
 
 
 @pytest.fixture

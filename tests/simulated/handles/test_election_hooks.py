@@ -30,7 +30,7 @@ def test_hooks_come_in_order_and_say_why(group: Group) -> None:
     election = group["a"].election("job", lock_delay=0)
     diary = Diary(election)
     assert election.on_elected(diary.elected) == diary.elected, "usable as a decorator"
-    election._elected_hooks.pop()
+    election._candidate.elected_hooks.pop()
     election.volunteer()
     group.wait_until(lambda: len(diary.lines) == 1)
     election.resign()

@@ -1,0 +1,579 @@
+"""A candidate in an election: how it stands, leads, and ends its work, as decided on the loop's thread.
+
+It is a state machine that follows its request for the election's lock; it has no thread of its own before its first
+hook is called. A term of office ends for good when the lease does, even if the session comes back. The work stops
+first, and then the lock is released: while a hook or the body of `run` or `lead` is running, the candidate keeps the
+lock, and does not stand for another term.
+
+What must not live here: the calls of users, and their waiting (`coord.api.election`); requests for locks
+(`coord.engine.lock_requests`).
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+import traceback
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal, Protocol
+
+from coord.api.caller import Caller
+from coord.api.election_term import Term
+from coord.api.hold import lapse, request_of, retire
+from coord.api.leadership import SUSPENDED, Leadership
+from coord.api.lock import ELECTION, lock_delay
+from coord.engine.lease import JEOPARDY
+from coord.engine.lease import SUSPENDED as LEASE_SUSPENDED
+from coord.engine.lock_requests import GRANTED, WAITING
+from coord.errors import CoordError, Moved, Unavailable
+from coord.system import forks, logs
+from coord.system.callbacks import check_ignored
+from coord.system.green_threads import instead_of_threads
+from coord.system.threads import BRIEFLY, needs_caller
+
+if TYPE_CHECKING:
+    from coord.engine.lease import Lease
+    from coord.engine.lock_requests import Request
+    from coord.engine.loop import Loop
+    from coord.system.threads import Dispatcher
+
+_log = logs.Log("coord.locks")
+
+ElectedHook = Callable[[Leadership], object]
+RevokedHook = Callable[[Leadership, str], object]
+
+#: Why a term ended, besides `SUSPENDED` and the reasons for which any hold is lost.
+RESIGNED, CLOSED, FAILED = "resigned", "closed", "failed"
+
+#: Exit status of a process that ends because its leader's work did not stop; EX_SOFTWARE.
+_EXIT_STATUS = 70
+#: Seconds that a candidate waits after a refusal, such as a full queue, before it stands again.
+_REFUSED_SECONDS = 1.0
+#: Seconds that `on_stuck="abort"` waits for its last message to reach the log.
+_LAST_WORDS_SECONDS = 1.0
+#: The longest wait in seconds, and the value that stands for no limit.
+_WAIT_SECONDS_MAX, FOR_EVER = 1e6, float("inf")
+
+#: Guards the `elections` of every `Caller`.
+registering = forks.Guard()
+
+
+class Handle(Protocol):
+    """The `Election` that holds a candidate."""
+
+    name: str
+    priority: int
+    failures: int
+
+
+class Candidate:
+    """The state machine that an `Election` holds."""
+
+    def __init__(
+        self,
+        handle: Handle,
+        caller: Caller,
+        *,
+        value: bytes,
+        stop_timeout: float,
+        on_stuck: Literal["log", "abort"] | Callable[[Leadership], object],
+        lock_delay: float | None,
+        ttl: float | None,
+    ) -> None:
+        """`handle` is listed in `caller.elections` while this candidate campaigns or leads."""
+        self.name = handle.name
+        self._handle = handle
+        self._caller = caller
+        self._value = value
+        self._stop_timeout = stop_timeout
+        self._on_stuck = on_stuck
+        self._lock_delay = lock_delay
+        self._ttl = ttl
+        self.elected_hooks: list[ElectedHook] = []
+        self.revoked_hooks: list[RevokedHook] = []
+        self.jeopardy_hooks: list[ElectedHook] = []
+        #: `volunteer` was called, so `leader_only` does not stand for election by itself.
+        self.volunteered = False
+        self._reset()
+
+    def _reset(self) -> None:
+        """Set the state that a forked child does not inherit."""
+        self._loop: Loop | None = None
+        #: Guards all below. The loop's thread takes the decisions; other threads say what they want, and wait.
+        self.condition = threading.Condition()
+        #: What the session calls when its lease has changed.
+        self._watcher = partial(self._decide, self._lease_changed)
+        self.wanted = False
+        self.term: Term | None = None
+        #: It has to wait a while before it stands again.
+        self._cooling = False
+        #: Why the group last refused it, and why its member has stopped.
+        self.refusal: CoordError | None = None
+        self.error: CoordError | None = None
+        #: The threads that run its hooks now.
+        self._working: list[int] = []
+        self._executors: dict[str, Dispatcher] = {}
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # Common to all threads.
+
+    def leadership(self) -> Leadership | None:
+        """Return the current leadership, or None if this candidate does not lead."""
+        term = self.term
+        if term is None or not term.elected or term.leadership.stopping.is_set() or not term.leadership.held():
+            return None
+        return term.leadership
+
+    def forget_parent(self) -> None:
+        """Drop the parent's state in a forked child. The settings and hooks stay."""
+        if (term := self.term) is not None:
+            term.inherited = True
+            if instead_of_threads():
+                term.leadership.stopping.set()  # the greenlets of its work continue in the child
+        self._reset()
+
+    def want(self) -> None:
+        self.wanted = True
+        with registering.lock:
+            handles = self._caller.elections.setdefault(self.name, [])
+            if self._handle not in handles:
+                handles.append(self._handle)
+
+    def attach(self, loop: Loop) -> None:
+        if self._loop not in (None, loop) and not self._leave_old_loop():
+            loop.later(_REFUSED_SECONDS, partial(self.attach, loop))
+            return
+        self._loop = loop
+        # If the first hook crashes the process, the metrics must already know that this election needs a leader.
+        loop.engine.counters.changed(urgent=True)
+        loop.post(partial(self._decide, self._advance))
+
+    def _leave_old_loop(self) -> bool:
+        """After a restart, drop the state of the previous run. Return False if the work of its last term still runs."""
+        with self.condition:
+            if self.term is not None:
+                return False
+            self.error = self.refusal = None
+            self._cooling, self._executors = False, {}
+            return True
+
+    def wait_for(self, loop: Loop, condition: Callable[[], bool], seconds: float) -> bool:
+        with self.condition:
+            loop.wait_for(self.condition, condition, None if seconds == FOR_EVER else min(seconds, _WAIT_SECONDS_MAX))
+            return condition()
+
+    def await_answer(self, loop: Loop, seconds: float) -> None:
+        """Wait until the group has answered whether this candidate leads, or has to wait in the queue."""
+
+        def answered() -> bool | None:
+            term = self.term
+            if term is None:
+                # It has yet to ask, unless it rests after a refusal, or never will.
+                return self._cooling or not self.wanted or self.error is not None or None
+            return term.elected or request_of(term.leadership).state == WAITING or None
+
+        with suppress(Unavailable):
+            loop.when(answered, loop.clock() + seconds)
+
+    def give_up(self, reason: str, successor: str) -> bool:
+        """Resign. Returns whether the work has stopped and the lock was released within `stop_timeout`."""
+        loop, term = self.renounce_all(reason, successor)
+        return loop is None or term is None or self._wait_out(loop, term, self._stop_timeout)
+
+    def renounce_all(self, reason: str, successor: str) -> tuple[Loop | None, Term | None]:
+        """Resign, without waiting."""
+        if os.getpid() != self._caller.pid:
+            # Raises ForkedError: the candidate belongs to the parent.
+            self._caller.running_loop()
+        with self.condition:
+            self.wanted = False
+            term, loop = self.term, self._loop
+            if term is not None and term.elected:
+                # Set at once, so that the work begins nothing new.
+                term.leadership.stopping.set()
+            if loop is None:
+                self._unregister()
+            self.condition.notify_all()
+        if loop is not None:
+            loop.post(partial(self._decide, self._withdraw, term, reason, successor))
+        return loop, term
+
+    def _wait_out(self, loop: Loop, term: Term, patience: float) -> bool:
+        """Wait until nothing is left of the term. False after `patience` seconds, or immediately if its own work calls
+        this."""
+        if self._is_called_by_work(term):
+            return False
+        if self.wait_for(loop, lambda: self.term is not term, patience):
+            return True
+        if not term.finished:
+            self._say_stuck(term, f"goes on {patience:g} s after it was to stop, so the lock is kept", loop.name)
+        return False
+
+    def has_stopped(self, term: Term | None, patience: float) -> bool:
+        """Wait until the work has stopped; the release of the lock is then on its way. False if that takes too long."""
+        loop = self._loop
+        if term is None or loop is None or not term.elected:
+            return True
+        if self._is_called_by_work(term) or loop.engine.failure is not None:
+            # Do not wait if this thread does the work, nor if the member has stopped: its lock is lost anyway.
+            return term.finished
+        if self.wait_for(loop, lambda: term.finished, max(0.0, patience)):
+            return True
+        self._say_stuck(term, f"goes on {patience:g} s after it was to stop, so the lock is kept", loop.name)
+        return False
+
+    def leave_body(self, loop: Loop, term: Term) -> None:
+        """Record that the body of `run` or `lead` has ended. Idempotent."""
+        with self.condition:
+            if term.body is None:
+                return
+            term.body = None
+        loop.post(partial(self._decide, self._task_done, term))
+
+    def renounce_now(self, loop: Loop, term: Term) -> None:
+        """Mark the term at once, so that `run` does not serve in it again before the loop's thread has ended it."""
+        term.leadership.stopping.set()
+        loop.post(partial(self._decide, self._renounce, term))
+
+    def _is_called_by_work(self, term: Term) -> bool:
+        """Return whether the caller would wait for itself if it waited for the work of `term`."""
+        body = term.body
+        if body is not None and (body.needs_this_thread() or needs_caller(body.thread.ident)):
+            return True
+        return any(thread == threading.get_ident() or needs_caller(thread) for thread in self._working[:])
+
+    def _say_stuck(self, term: Term, what: str, member: str) -> None:
+        frames, body = sys._current_frames(), term.body
+        threads = self._working if body is None else [*self._working, body.thread.ident]
+        stacks = ["".join(traceback.format_stack(frames[thread])) for thread in threads if thread in frames]
+        _log.error("%s: the work of leader %r %s; it is here:\n%s", member, self.name, what, "\n".join(stacks))
+
+    def _decide(self, act: Callable[..., None], *arguments: Any, patience: float = BRIEFLY) -> None:
+        """On the loop's thread: call `act`, which has the condition for itself throughout. If a signal handler has
+        interrupted the thread that holds it, and waits for this thread, then a little later."""
+        loop = self._loop
+        if loop is None or (arguments and isinstance(arguments[0], Term) and arguments[0].inherited):
+            return  # under gevent, the parent's loop and hooks continue in a forked child until they end
+        if self.condition.acquire(timeout=patience):
+            try:
+                act(*arguments)
+            finally:
+                self.condition.release()
+        elif loop.engine.failure is not None:
+            # Nothing comes later any more.
+            loop.dispatcher.run(partial(self._decide, act, *arguments, patience=-1))
+        else:
+            # From now on without waiting: several of these would leave the thread no time for anything else.
+            loop.later(BRIEFLY, partial(self._decide, act, *arguments, patience=0))
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # On the loop's thread: standing.
+
+    def _advance(self) -> None:
+        """Stand for election if that is wanted, and tidy up if it is not. Does nothing while there is a term."""
+        with self.condition:
+            if self.term is not None:
+                return
+            if not self.wanted:
+                self._unregister()
+            elif not self._cooling and self.error is None:
+                self.term = self._stand()
+            term = self.term
+        if term is not None:
+            self._the_loop.engine.requests.ask(request_of(term.leadership))
+
+    def _stand(self) -> Term:
+        term, loop = Term(), self._the_loop
+        term.leadership = Leadership(
+            self._caller,
+            loop,
+            self.name,
+            partial(self._decide, self._answered, term),
+            partial(self._decide, self._over, term),
+            self._release,
+            name=ELECTION + self.name,
+            priority=self._handle.priority,
+            delay=lock_delay(self._lock_delay, False, loop, self._ttl),
+            ttl=self._ttl,
+            value=self._value,
+        )
+        return term
+
+    def _release(self) -> None:
+        """Resign, because the leadership was released like a lock."""
+        self.give_up(RESIGNED, "")
+
+    def _answered(self, term: Term, request: Request) -> None:
+        """The request for the lock was answered: it is granted, or refused, and then nothing is held."""
+        if request.outcome != GRANTED:
+            self._refused(term, request.error)
+            return
+        with self.condition:
+            if term is not self.term or not self.wanted:
+                # A caller has resigned meanwhile, and `_withdraw` has not run yet.
+                withdrawn = True
+            else:
+                withdrawn, term.elected = False, True
+            self.condition.notify_all()
+        if withdrawn:
+            self._abandon(term)
+            return
+        replica = self._the_loop.engine
+        replica.own.watchers.append(self._watcher)
+        said = self._the_loop.name, self.name, request.token
+        _log.info("%s: elected leader of %r, token %d", *said, election=self.name, token=request.token)
+        if self.elected_hooks:
+            self._run_hooks(term, "", self._call_elected)
+        if request.lease is not None:
+            self._lease_changed(request.lease, request.lease.state(replica.now))
+
+    def _refused(self, term: Term, error: CoordError | None) -> None:
+        loop = self._the_loop
+        with self.condition:
+            if term is not self.term:
+                return
+            self.term, self.refusal = None, error
+            if loop.engine.failure is not None:
+                self.error = loop.engine.failure
+            self.condition.notify_all()
+        if self.error is None:
+            _log.warning("%s: refused as a candidate for %r, and will try again: %s", loop.name, self.name, error)
+            self._cool(_REFUSED_SECONDS)
+        self._advance()
+
+    def _withdraw(self, term: Term | None, reason: str, successor: str) -> None:
+        """A caller has resigned: end the term, or the candidacy if the term has not begun."""
+        if term is not None and term is self.term:
+            if term.elected:
+                if not term.ending:
+                    term.successor = successor
+                self._end_term(term, reason)
+            elif not self.wanted:
+                self._abandon(term)
+        self._advance()
+
+    def _abandon(self, term: Term) -> None:
+        """Drop a term that has not begun, and its request."""
+        self._the_loop.engine.requests.abandon(request_of(term.leadership))
+        retire(term.leadership)
+        with self.condition:
+            term.finished = True
+            if self.term is term:
+                self.term = None
+            self.condition.notify_all()
+        self._advance()
+
+    def _cool(self, seconds: float) -> None:
+        self._cooling = True
+        self._the_loop.later(seconds, partial(self._decide, self._cooled))
+
+    def _cooled(self) -> None:
+        self._cooling = False
+        if isinstance(self.refusal, Moved):
+            self.refusal = None  # the move may have been undone
+        self._advance()
+
+    def _unregister(self) -> None:
+        """Strike this candidate from its coordinator's list: it neither stands nor leads."""
+        loop, seconds = self._loop, -1.0 if self._loop is None else BRIEFLY
+        lock = registering.lock
+        if not lock.acquire(timeout=seconds):
+            # See `_decide`.
+            assert loop is not None
+            loop.later(BRIEFLY, partial(self._decide, self._advance, patience=0))
+            return
+        try:
+            elections = self._caller.elections
+            handles = elections.get(self.name, [])
+            if self._handle in handles:
+                handles.remove(self._handle)
+            # An empty list tells `leader_only` that this process has volunteered for the election, and resigned.
+            if not handles and not self.volunteered:
+                elections.pop(self.name, None)
+        finally:
+            lock.release()
+        executors, self._executors = self._executors, {}
+        for executor in executors.values():
+            executor.close()
+
+    @property
+    def _the_loop(self) -> Loop:
+        assert self._loop is not None, "not started"
+        return self._loop
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # On the loop's thread: in office.
+
+    def _lease_changed(self, lease: Lease, state: str) -> None:
+        term = self.term
+        if term is None or not term.elected or term.over or lease is not request_of(term.leadership).lease:
+            return
+        if state == LEASE_SUSPENDED:
+            self._over(term, SUSPENDED)
+        elif state == JEOPARDY and self.jeopardy_hooks and not term.ending:
+            self._run_hooks(term, " in jeopardy", self._call_jeopardy)
+
+    def _renounce(self, term: Term) -> None:
+        """End a term whose work has ended because the leadership was lost, or seemed to be."""
+        if term is self.term:
+            if term.leadership.held():
+                self._end_term(term, FAILED)
+            else:
+                self._the_loop.engine.requests.end_if_run_out(request_of(term.leadership), self._the_loop.clock())
+                self._over(term, SUSPENDED)
+
+    def _over(self, term: Term, reason: str) -> None:
+        """End a term whose lease is over: another candidate may lead from now on."""
+        if term.over or term.finished:
+            return
+        term.over = True
+        lapse(term.leadership, SUSPENDED)
+        self._end_term(term, reason)
+        if not term.finished:
+            self._watch(term)
+
+    def _end_term(self, term: Term, reason: str) -> None:
+        """Tell the work to stop; `_finish` follows once it has."""
+        with self.condition:
+            if term.ending:
+                return
+            term.ending = reason
+            term.leadership.stopping.set()
+            self.condition.notify_all()
+        if self.revoked_hooks:
+            self._run_hooks(term, "", self._call_revoked)
+        if not term.tasks:
+            self._finish(term)
+
+    def _task_done(self, term: Term) -> None:
+        with self.condition:
+            term.tasks -= 1
+            stopped = not term.tasks and bool(term.ending)
+        if stopped:
+            self._finish(term)
+
+    def _finish(self, term: Term) -> None:
+        """All work has stopped: release the lock."""
+        with self.condition:
+            if term.finished:
+                return
+            term.finished = True
+            self.condition.notify_all()
+        leadership, requests = term.leadership, self._the_loop.engine.requests
+        retire(leadership)
+        if term.over:
+            # If only the lease was lost, the session may have come back, and hold the lock again.
+            requests.abandon(request_of(leadership))
+            self._left(term)
+        else:
+            requests.release(request_of(leadership), lambda reply: self._decide(self._left, term), term.successor)
+
+    def _left(self, term: Term) -> None:
+        """The lock is released or lost, so the term is over: stand again if that is wanted."""
+        loop = self._the_loop
+        watchers = loop.engine.own.watchers
+        if self._watcher in watchers:
+            watchers.remove(self._watcher)
+        _log.info("%s: leads %r no more: %s", loop.name, self.name, term.ending, election=self.name, reason=term.ending)
+        with self.condition:
+            if self.term is not term:
+                return
+            self.term = None
+            if loop.engine.failure is not None:
+                self.error = loop.engine.failure
+            self.condition.notify_all()
+        if term.failed:
+            self._cool(loop.engine.options.session_ttl)
+        self._advance()
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # Hooks, and work that does not stop.
+
+    def _run_hooks(self, term: Term, order: str, call: Callable[[Term], None]) -> None:
+        with self.condition:
+            term.tasks += 1
+            if order not in self._executors:
+                self._executors[order] = self._the_loop.executor(f"election {self.name}{order}")
+            executor = self._executors[order]
+        executor.run(partial(self._work, term, call))
+
+    def _work(self, term: Term, call: Callable[[Term], None]) -> None:
+        """On the hooks' thread."""
+        thread, working, loop = threading.get_ident(), self._working, self._the_loop
+        with self.condition:
+            working.append(thread)
+        try:
+            call(term)
+        finally:
+            with self.condition:
+                working.remove(thread)
+            loop.post(partial(self._decide, self._task_done, term))
+
+    def _call_elected(self, term: Term) -> None:
+        with self.condition:
+            term.skipped = bool(term.ending) or term.leadership.stopping.is_set()
+        if not term.skipped and not self._call_all(self.elected_hooks, term.leadership):
+            term.failed = True
+            self._the_loop.post(partial(self._decide, self._end_term, term, FAILED))
+
+    def _call_revoked(self, term: Term) -> None:
+        if not term.skipped:
+            for hook in self.revoked_hooks:
+                self._call_all([hook], term.leadership, term.ending)
+
+    def _call_jeopardy(self, term: Term) -> None:
+        if not term.ending:
+            self._call_all(self.jeopardy_hooks, term.leadership)
+
+    def _call_all(self, hooks: list[Any], *arguments: Any) -> bool:
+        """Call the hooks in order. False: one raised, and the rest were not called."""
+        for hook in hooks:
+            try:
+                check_ignored(hook(*arguments), "an election hook")
+            except KeyboardInterrupt:
+                raise
+            except BaseException:
+                self._handle.failures += 1
+                self._the_loop.engine.counters.hook_failed()
+                _log.exception("%s: a hook of election %r raised", self._the_loop.name, self.name)
+                return False
+        return True
+
+    def _watch(self, term: Term) -> None:
+        """Check whether the work stops in time, now that another candidate may lead."""
+        loop = self._the_loop
+        if loop.engine.failure is None:
+            loop.later(self._stop_timeout, partial(self._watch_apart, term, 0.0))
+        elif (self._working or term.body) and not self._is_called_by_work(term):
+            # The member stops, so nothing can be called later: wait now, on another thread.
+            self._watch_apart(term, self._stop_timeout)
+
+    def _watch_apart(self, term: Term, patience: float) -> None:
+        """Wait on a thread for this alone: the hooks' thread may hang, and the loop's thread must not wait."""
+        if not term.finished:
+            executor = self._the_loop.executor(f"election {self.name} stopping")
+            executor.run(partial(self._watch_on, term, patience))
+            executor.close()
+
+    def _watch_on(self, term: Term, patience: float) -> None:
+        if not self.wait_for(self._the_loop, lambda: term.finished, patience):
+            self._check_stopped(term)
+
+    def _check_stopped(self, term: Term) -> None:
+        loop, on_stuck = self._the_loop, self._on_stuck
+        self._say_stuck(term, f"goes on {self._stop_timeout:g} s after the leadership was lost", loop.name)
+        if on_stuck == "abort":
+            logs.flush(_LAST_WORDS_SECONDS)
+            os._exit(_EXIT_STATUS)
+        elif callable(on_stuck):
+            loop.dispatcher.run(lambda: _call_stuck(on_stuck, term.leadership))
+
+
+def _call_stuck(on_stuck: Callable[[Leadership], object], leadership: Leadership) -> None:
+    try:
+        check_ignored(on_stuck(leadership), "on_stuck")
+    except Exception:
+        _log.exception("on_stuck of election %r raised", leadership.name)

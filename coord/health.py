@@ -113,18 +113,18 @@ class Health(ABC):
 class MemberHealth(Health):
     def _why_not_ready(self, loop: Loop) -> str:
         replica = member_of(loop)
-        if not replica.quorum_ok():
+        if not replica.status.quorum_ok():
             if replica.core.role == LEADER:
                 return "there is no quorum"
             refusal = replica.refusals.reason or next(iter(replica.refusals.elsewhere.values()), "")
             return f"it knows no leader; {refusal}" if refusal else "it knows no leader"
-        age = replica.age(loop.clock())
+        age = replica.status.age(loop.clock())
         return "" if age <= _OLD_SECONDS else f"its state is {age:.0f} s old" if age < float("inf") else "it catches up"
 
     def _why_not_leader(self, loop: Loop) -> str:
         replica = member_of(loop)
         if replica.core.role == LEADER:
-            return "" if replica.quorum_ok() else "there is no quorum"
+            return "" if replica.status.quorum_ok() else "there is no quorum"
         return f"{replica.core.leader} leads" if replica.core.leader else "it knows no leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:

@@ -109,10 +109,10 @@ class LocalView:
 
     def is_ready(self) -> bool:
         replica = self._replica
-        return replica.core.leader is not None and replica.age(self._loop.clock()) < float("inf")
+        return replica.core.leader is not None and replica.status.age(self._loop.clock()) < float("inf")
 
     def lacks_majority(self) -> bool:
-        return self._replica.lacks_majority()
+        return self._replica.status.lacks_majority()
 
     def _first_copy(self, deadline: float) -> Reader:
         """Return the copy. After a start it is old or empty, so first wait for the group if possible."""
@@ -137,8 +137,8 @@ class LocalView:
         if not replica.freshness.is_blank or is_awaited():
             return
         deadline = self._caller.deadline(loop, None) if deadline is None else deadline
-        if replica.is_loading(loop.clock()) and not loop.when(
-            lambda: not replica.is_loading(loop.clock()) or None, deadline
+        if replica.status.is_loading(loop.clock()) and not loop.when(
+            lambda: not replica.status.is_loading(loop.clock()) or None, deadline
         ):
             why = "it is still catching up with its leader" if replica.core.leader else _absent(replica)
             raise Unavailable(
@@ -151,7 +151,7 @@ class LocalView:
             _log.warning("%s: no majority has answered since the start, so reads see an empty copy", loop.name)
 
     def age(self) -> float:
-        return self._replica.age(self._loop.clock())
+        return self._replica.status.age(self._loop.clock())
 
     def group_time(self) -> int:
         return self._replica.group_time()
@@ -195,11 +195,11 @@ class LocalView:
         def look() -> None:
             if replica.failure is not None:
                 ended(replica.failure)
-            elif not replica.is_loading(loop.clock()):
+            elif not replica.status.is_loading(loop.clock()):
                 news(sighting_of(queries.election_leader(replica, name)))
 
         def look_first() -> None:
-            if is_open and replica.failure is None and replica.is_loading(loop.clock()):
+            if is_open and replica.failure is None and replica.status.is_loading(loop.clock()):
                 loop.later(replica.options.heartbeat, look_first)
             elif is_open:
                 look()
@@ -344,7 +344,7 @@ def _absent(replica: Replica) -> str:
     """Why a member knows no leader: who is silent, and what others have answered in the place of members."""
     if why := replica.seeking.why():
         return why
-    silent, refusals = replica.silent_members(), replica.refusals
+    silent, refusals = replica.status.silent_members(), replica.refusals
     why = f"nothing heard from {', '.join(silent)}" if silent else "an election is under way"
     denied = [f"cannot connect to {peer}: {reason}" for peer, reason in refusals.denied.items()]
     return "; ".join([why, *denied[:1], *list(refusals.elsewhere.values())[:1]])

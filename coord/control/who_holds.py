@@ -21,7 +21,7 @@ from coord.wire.owner_names import shown
 def has_quorum(caller: Caller) -> bool:
     """Whether the group has one, as far as is known here."""
     loop = caller.running_loop()
-    return member_of(loop).quorum_ok() if isinstance(caller.view, LocalView) else loop.engine.may_decide()
+    return member_of(loop).status.quorum_ok() if isinstance(caller.view, LocalView) else loop.engine.may_decide()
 
 
 def list_sessions(caller: Caller, timeout: float) -> list[dict[str, Any]]:

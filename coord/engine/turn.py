@@ -18,6 +18,9 @@ from coord.options import Options
 #: If a loop iteration is this many heartbeats late, the engine's view of its session may be out of date.
 LATE_HEARTBEATS = 5
 
+#: (done, reply): `done(reply)` is called at the end of the loop iteration, after its messages were sent.
+Answers = list[tuple[Callable[[Any], None], Any]]
+
 
 class SendQueue(Protocol):
     """Holds proposals until the engine sends them."""
@@ -37,8 +40,8 @@ class Turn(ABC):
     now: float
     #: Why this member or client stopped for good, or None.
     failure: CoordError | None
-    #: (done, reply): `done(reply)` is called at the end of the turn, after the turn's messages were sent.
-    _answers: list[tuple[Callable[[Any], None], Any]]
+    #: Parts of an engine may append to this list, so it is never replaced.
+    _answers: Answers
     #: A command was submitted while callers were answered, so this turn has more to send.
     _submitted: bool
 
@@ -137,6 +140,7 @@ class Turn(ABC):
     def _answer(self) -> None:
         """Wake callers last: each one woken may take the interpreter from this thread."""
         while self._answers:
-            answers, self._answers = self._answers, []
+            answers = self._answers.copy()
+            self._answers.clear()
             for done, reply in answers:
                 done(reply)

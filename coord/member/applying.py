@@ -6,23 +6,29 @@ What must not live here: when an entry is committed (`coord.raft`), what a comma
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 from coord.engine.counters import Counters
 from coord.engine.lock_requests import Requests
+from coord.engine.proposals import Numbering
 from coord.engine.reads import REFUSED, Confirmation, Reads
+from coord.engine.session import OwnSession
+from coord.engine.turn import Answers
 from coord.engine.watches import Watches
 from coord.errors import CoordError, StorageError
 from coord.machine.replies import SESSION_ENDED
-from coord.machine.state_machine import is_plain_put
+from coord.machine.state_machine import Machine, is_plain_put
 from coord.member.clients.service import Service
 from coord.member.divergence import Comparison
+from coord.member.freshness import Freshness
 from coord.member.leader_history import LeaderHistory
 from coord.member.leader_tasks import LeaderTasks
+from coord.member.registers import Registers
 from coord.member.snapshots import Snapshots
-from coord.member.status import ReplicaStatus
+from coord.options import Options
 from coord.raft.batch import COMMANDS, Batch
-from coord.raft.messages import Apply, InstallSnapshot, ReadFailed, ReadOk
+from coord.raft.core import Core
+from coord.raft.messages import Apply, Command, InstallSnapshot, ReadFailed, ReadOk
 from coord.security.permissions import ELECTION
 
 #: Batches applied at a time, before watches and callers that wait for the state are told.
@@ -31,27 +37,67 @@ _BATCHES_TOLD = 64
 _ENTRIES_REPLAYED = 20_000
 
 
-class Applying(ReplicaStatus):
-    """The part of a replica that applies."""
+class Owner(Protocol):
+    """The part of a `Replica` that its applier uses."""
 
-    counters: Counters
-    watches: Watches
-    snapshots: Snapshots
-    requests: Requests
-    service: Service
-    reads: Reads
-    #: The rest of a replica has it.
-    fail: Callable[[CoordError], None]
-    leaders: LeaderHistory
-    #: None unless this member leads.
+    now: float
     leader_tasks: LeaderTasks | None
-    _comparison: Comparison
-    #: `Machine.eventful` at the last `_publish`.
-    _published = -1
+    counters: Counters
+    options: Options
+    core: Core
+    machine: Machine
+    snapshots: Snapshots
+    watches: Watches
+    numbering: Numbering
+    own: OwnSession
+    requests: Requests
+    reads: Reads
+    service: Service
+    freshness: Freshness
+    registers: Registers
+    leaders: LeaderHistory
+
+    def fail(self, error: CoordError) -> None: ...
+
+
+class Applier:
+    """Applies committed entries and snapshots, and completes the writes, reads and watches that wait for them."""
+
+    def __init__(self, replica: Owner, comparison: Comparison, answers: Answers) -> None:
+        """`answers` receives the results for callers. The replica delivers them at the end of its loop iteration."""
+        self._replica = replica
+        self._comparison = comparison
+        self._answers = answers
+        # The replica never replaces these parts.
+        self._counters = replica.counters
+        self._options = replica.options
+        self._core = replica.core
+        self._machine = replica.machine
+        self._snapshots = replica.snapshots
+        self._watches = replica.watches
+        self._numbering = replica.numbering
+        self._own = replica.own
+        self._requests = replica.requests
+        self._reads = replica.reads
+        self._service = replica.service
+        self._freshness = replica.freshness
+        self._registers = replica.registers
+        self._leaders = replica.leaders
+        #: `Machine.eventful` at the last `publish`.
+        self._published = -1
+
+    def handlers(self) -> dict[type[Command], Callable[[Any], None]]:
+        """Return the handlers for the core's commands that concern the applied state."""
+        return {
+            Apply: self.on_apply,
+            InstallSnapshot: self.on_install,
+            ReadOk: self.on_read_ok,
+            ReadFailed: self.on_read_failed,
+        }
 
     def on_apply(self, command: Apply) -> None:
         batches = command.batches
-        if self.counters.turns == 1 and not (len(self.numbering) or len(self.watches) or self.service.clients):
+        if self._counters.turns == 1 and not (len(self._numbering) or len(self._watches) or self._service.clients):
             batches = batches[self._replay(batches) :]
         # In pieces: gathering the changes of a long log all at once would make a start take long.
         last, untold = batches[-1], 0
@@ -60,37 +106,37 @@ class Applying(ReplicaStatus):
             untold += 1
             if batch is last or untold == _BATCHES_TOLD:
                 untold = 0
-                self.core.applied_to(batch.last)
-                self._publish()
-        if self.counters.turns == 1 and self.machine.store.revision:
-            self.freshness.recovered_data = True
+                self._core.applied_to(batch.last)
+                self.publish()
+        if self._counters.turns == 1 and self._machine.store.revision:
+            self._freshness.recovered_data = True
 
     def _replay(self, batches: Sequence[Batch]) -> int:
         """At the start, while nobody looks on: apply those batches whose changes the history would not keep anyway, the
         quick way. Returns how many they are."""
         end, later = len(batches), 0
-        while end and later <= self.options.history_revisions:
+        while end and later <= self._options.history_revisions:
             end -= 1
             later += sum(map(is_plain_put, batches[end].payloads()))
         start = 0
         while start < end:
-            stop, before = start, min(self.snapshots.next_cut, batches[start].first + _ENTRIES_REPLAYED)
+            stop, before = start, min(self._snapshots.next_cut, batches[start].first + _ENTRIES_REPLAYED)
             while stop < end - 1 and batches[stop].kind == COMMANDS and batches[stop].last < before:
                 stop += 1
-            self.machine.replay((batch.term, batch.time, batch.payloads()) for batch in batches[start:stop])
-            self.counters.entries_applied += batches[stop].first - batches[start].first
+            self._machine.replay((batch.term, batch.time, batch.payloads()) for batch in batches[start:stop])
+            self._counters.entries_applied += batches[stop].first - batches[start].first
             self._apply(batches[stop])
-            self.core.applied_to(batches[stop].last)
-            self._publish()
+            self._core.applied_to(batches[stop].last)
+            self.publish()
             start = stop + 1
         return end
 
     def _apply(self, batch: Batch) -> None:
-        machine, session, clients = self.machine, self.numbering.session, self.service.sessions
+        machine, session, clients = self._machine, self._numbering.session, self._service.sessions
         if batch.kind != COMMANDS:
             machine.skip(batch.last, batch.time)
-            self.leaders.applied(batch)
-            machine.protocol = self.core.history.at(batch.last)[1].protocol
+            self._leaders.applied(batch)
+            machine.protocol = self._core.history.at(batch.last)[1].protocol
         else:
             index, term, time = batch.first, batch.term, batch.time
             for payload in batch.payloads():
@@ -100,85 +146,86 @@ class Applying(ReplicaStatus):
                 elif outcome is not None and outcome[0] in clients:
                     clients[outcome[0]].outcomes.append((outcome[1], outcome[2]))
                 index += 1
-            self.counters.entries_applied += index - batch.first
-            if self.leader_tasks is not None and term == self.core.term:
-                self.counters.commit.add((self.core.cluster_time() - time) / 1e9)
-        self.snapshots.applied(batch)
+            self._counters.entries_applied += index - batch.first
+            if self._replica.leader_tasks is not None and term == self._core.term:
+                self._counters.commit.add((self._core.cluster_time() - time) / 1e9)
+        self._snapshots.applied(batch)
 
     def settle(self, sequence: int, reply: Any) -> None:
         if sequence == 0:
-            self.own.opened(reply)
+            self._own.opened(reply)
             return
         if reply[0] == SESSION_ENDED:
             return  # no answer yet: the proposal had no effect, and goes again in the next session
-        proposal = self.numbering.end(sequence)
+        proposal = self._numbering.end(sequence)
         if proposal is not None:
-            self.counters.write_answered()
+            self._counters.write_answered()
             self._answers.append((proposal.done, reply))
 
-    def _publish(self) -> None:
+    def publish(self) -> None:
         """After each step of the state: tell watches and clients, and see to our session and to reads that waited."""
-        if len(self.watches):
-            changes = self.snapshots.changes(len(self.watches), self.now)
+        if len(self._watches):
+            changes = self._snapshots.changes(len(self._watches), self._replica.now)
             changed = bool(changes)
-            self.watches.publish(changes)
+            self._watches.publish(changes)
         else:
-            changed = self.snapshots.drop_changes()
-        eventful, self._published = self._published != self.machine.eventful, self.machine.eventful
+            changed = self._snapshots.drop_changes()
+        eventful, self._published = self._published != self._machine.eventful, self._machine.eventful
         if eventful:
-            was_open = self.own.is_open
-            self.own.applied()
-            if self.own.is_open and not was_open:
+            was_open = self._own.is_open
+            self._own.applied()
+            if self._own.is_open and not was_open:
                 # Opening a session is a round trip through the log, and the first one after a start.
-                self.freshness.confirm(self.own.lease.confirmed_at)
-        if self.freshness.pending:
-            self.freshness.advance(self.machine.applied_index)
-        self.requests.publish(events := self.machine.take_lock_events() if eventful else ())
-        if events and self.leader_tasks is not None:
+                self._freshness.confirm(self._own.lease.confirmed_at)
+        if self._freshness.pending:
+            self._freshness.advance(self._machine.applied_index)
+        self._requests.publish(events := self._machine.take_lock_events() if eventful else ())
+        if events and self._replica.leader_tasks is not None:
             for event in events:
                 # Others wait for their own locks, and may observe any election.
                 if event.name.startswith(ELECTION):
-                    self.core.tell_commit(self.now)
-                elif event.session != self.numbering.session and event.session not in self.service.sessions:
-                    self.core.tell_commit(self.now, self.leader_tasks.renewed_through.get(event.session))
-        if self.service.clients:
-            self.service.publish(changed, events)
-        if self.reads.ready:
+                    self._core.tell_commit(self._replica.now)
+                elif event.session != self._numbering.session and event.session not in self._service.sessions:
+                    follower = self._replica.leader_tasks.renewed_through.get(event.session)
+                    self._core.tell_commit(self._replica.now, follower)
+        if self._service.clients:
+            self._service.publish(changed, events)
+        if self._reads.ready:
             self._release_reads()
         if eventful:
             self._comparison.look()
-            if self.machine.roster.epoch:
-                self.registers.start()
+            if self._machine.roster.epoch:
+                self._registers.start()
 
     def on_install(self, command: InstallSnapshot) -> None:
         meta = command.meta
-        if meta.index <= self.machine.applied_index:
+        if meta.index <= self._machine.applied_index:
             return
-        before = self.machine.store.revision
+        before = self._machine.store.revision
         try:
-            self.snapshots.restore(meta)
+            self._snapshots.restore(meta)
         except StorageError as error:
-            self.fail(error)
+            self._replica.fail(error)
             return
-        self.watches.jumped(before, meta.index)
-        for proposal in self.numbering.unanswered():
+        self._watches.jumped(before, meta.index)
+        for proposal in self._numbering.unanswered():
             # The state remembers, with the session, each reply that this member has not taken yet.
-            if (reply := self.machine.remembered_reply(self.numbering.session, proposal.sequence)) is not None:
+            if (reply := self._machine.remembered_reply(self._numbering.session, proposal.sequence)) is not None:
                 self.settle(proposal.sequence, reply)
-        self.own.jumped()
-        self._publish()
-        self.requests.jumped()
+        self._own.jumped()
+        self.publish()
+        self._requests.jumped()
 
     def on_read_ok(self, command: ReadOk) -> None:
-        self.reads.answered(command.ids, command.index)
+        self._reads.answered(command.ids, command.index)
         self._release_reads()
 
     def on_read_failed(self, command: ReadFailed) -> None:
-        for read in self.reads.refused(command.ids, self.now + self.options.heartbeat):
+        for read in self._reads.refused(command.ids, self._replica.now + self._options.heartbeat):
             read.done(REFUSED)
 
     def _release_reads(self) -> None:
-        for read in self.reads.applied(self.machine.applied_index):
+        for read in self._reads.applied(self._machine.applied_index):
             if isinstance(read, Confirmation):
                 read.done(None)
             else:

@@ -17,6 +17,26 @@ from coord.wire.frame import Identity
 from coord.wire.peer_messages import AnyMessage
 
 
+class Status(Protocol):
+    """The queries of `coord.member.status` that other parts use."""
+
+    def quorum_ok(self) -> bool:
+        """As far as this member knows: there is a leader, and if it is this one, a majority follows it."""
+        ...
+
+    def age(self, now: float) -> float:
+        """Return an upper bound on the staleness of the local state, in seconds."""
+        ...
+
+    def is_loading(self, now: float) -> bool:
+        """Return whether reads must wait: this member has no data yet, and its group can be reached."""
+        ...
+
+    def silence(self, name: str) -> float:
+        """Seconds since member `name` was last heard from; infinite when never."""
+        ...
+
+
 class MemberContext(Protocol):
     now: float
 
@@ -38,6 +58,9 @@ class MemberContext(Protocol):
     @property
     def outbox(self) -> Outbox: ...
 
+    @property
+    def status(self) -> Status: ...
+
     def send(self, to: str, message: AnyMessage) -> None:
         """To another member."""
         ...
@@ -48,20 +71,4 @@ class MemberContext(Protocol):
 
     def group_time(self) -> int:
         """Cluster time as this member knows it now, nanoseconds."""
-        ...
-
-    def quorum_ok(self) -> bool:
-        """As far as this member knows: there is a leader, and if it is this one, a majority follows it."""
-        ...
-
-    def age(self, now: float) -> float:
-        """Return an upper bound on the staleness of the local state, in seconds."""
-        ...
-
-    def is_loading(self, now: float) -> bool:
-        """Return whether reads must wait: this member has no data yet, and its group can be reached."""
-        ...
-
-    def silence(self, name: str) -> float:
-        """Seconds since member `name` was last heard from; infinite when never."""
         ...

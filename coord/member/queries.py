@@ -85,7 +85,7 @@ def members(replica: QueriedMember) -> list[MemberRow]:
             match, silence = core.log.persisted if leads else 0, 0.0
         else:
             progress = core.progress_of(name)
-            match, silence = progress.match if progress is not None else 0, replica.silence(name)
+            match, silence = progress.match if progress is not None else 0, replica.status.silence(name)
         rows.append(
             MemberRow(
                 name=name,

@@ -22,16 +22,17 @@ from coord.engine.loop import Loop
 from coord.engine.proposals import Numbering, Outbox, Proposal
 from coord.engine.reads import Read, Reads
 from coord.engine.session import OwnSession
-from coord.engine.turn import LATE_HEARTBEATS
+from coord.engine.turn import LATE_HEARTBEATS, Turn
 from coord.engine.watches import Watches
 from coord.errors import CoordError, IdentityError, StorageError
 from coord.machine.state_machine import Machine
 from coord.member import joining
 from coord.member.absence import Absence
-from coord.member.applying import Applying
+from coord.member.applying import Applier
 from coord.member.clients.service import Service
 from coord.member.divergence import Comparison
 from coord.member.freshness import Freshness
+from coord.member.full_disk import FullDisk
 from coord.member.jobs import JobIndex
 from coord.member.joining import Joining
 from coord.member.leader_history import LeaderHistory
@@ -44,6 +45,7 @@ from coord.member.registers import Registers
 from coord.member.schedules import ScheduleIndex
 from coord.member.seeking import Seeds, Seeking
 from coord.member.snapshots import Background, Snapshots
+from coord.member.status import ReplicaStatus
 from coord.options import Options
 from coord.raft import sender_check
 from coord.raft.core import CORE_MESSAGES, Core
@@ -51,14 +53,11 @@ from coord.raft.messages import (
     Apply,
     Command,
     Halt,
-    InstallSnapshot,
     Introduce,
     MembershipChange,
     Persist,
     ProposalsTaken,
     Propose,
-    ReadFailed,
-    ReadOk,
     Refused,
     RenewSnapshot,
     RoleChange,
@@ -71,7 +70,6 @@ from coord.raft.messages import (
 from coord.raft.roles import LEADER
 from coord.raft.settings import Settings
 from coord.storage.base import Storage
-from coord.storage.wal import is_full
 from coord.system.logs import Log
 from coord.transports.base import Arrival, PeerEvent
 from coord.wire import version as protocol
@@ -92,12 +90,15 @@ _raft_log, _net_log, _wal_log = Log("coord.raft"), Log("coord.net"), Log("coord.
 
 #: Commands that give the core nothing new.
 _LAST = {Send}
-#: A full disk is no failure: the member still reads and follows, gives up leadership, and recovers once there is room.
-_NO_ROOM = "there is no room for the log on the disk, or no descriptor for it; until there is, nothing is acknowledged"
 
 
-class Replica(Applying):
+class Replica(Turn):
     outbox: Outbox
+    #: The end of a leader's read lease: until then the local state is the group's newest, for a reader that checks the
+    #: clock first and then the state. Not while entries wait to be applied, which other members may learn of first.
+    reads_until = -math.inf
+    #: The simulation substitutes a subclass that observes what is applied.
+    applier_class = Applier
 
     def __init__(
         self,
@@ -133,7 +134,8 @@ class Replica(Applying):
         self.storage = storage
         self.send_frame = send
         self._set_peers = set_peers
-        self._keep_group_number = keep_group_number
+        self._full_disk = FullDisk(self, keep_group_number)
+        self.status = ReplicaStatus(self)
 
         recovered = storage.recover()
         for note in recovered.notes:
@@ -143,9 +145,9 @@ class Replica(Applying):
         self.machine = Machine(history_revisions=options.history_revisions, history_bytes=options.history_bytes)
         self.job_index = JobIndex(self.machine.store)
         self.schedule_index = ScheduleIndex(self.machine.store)
-        self._comparison = Comparison(self)
+        comparison = Comparison(self)
         self.snapshots = Snapshots(
-            identity.name, options, storage, self.machine, self.counters, background, self._comparison.report
+            identity.name, options, storage, self.machine, self.counters, background, comparison.report
         )
         if start.snapshot is not None:
             self.snapshots.restore(start.snapshot)
@@ -172,14 +174,15 @@ class Replica(Applying):
         self.outbox = Outbox(lambda: rng.getrandbits(64), 4 * options.heartbeat, options.max_batch_bytes)
         self._outbox_term = 0
         self._housekeeping_due = now
-        self._disk_full = self._identity_due = False
-        self.reads, self.freshness, self._heard = Reads(), Freshness(self), {}
+        self.reads, self.freshness = Reads(), Freshness(self)
         self._epoch = epoch
         self.leader_tasks: LeaderTasks | None = None
         #: When the next turn is due.
         self._due = self._core_due = now
         self._submitted = False
         self._answers = []
+        self.applier = self.applier_class(self, comparison, self._answers)
+        self._handlers = self._command_handlers()
         self.connect()
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -244,6 +247,34 @@ class Replica(Applying):
         """Begin to hand leadership over. False: this member does not lead, or no other can take over."""
         return self.core.role == LEADER and not self.transfer(None)
 
+    def handed_over(self) -> str | None:
+        return self.status.transfer_result()
+
+    def may_decide(self) -> bool:
+        return self.status.may_decide()
+
+    @property
+    def can_send(self) -> bool:
+        return self.core.leader is not None
+
+    @property
+    def is_lone(self) -> bool:
+        return self.core.lone
+
+    @property
+    def under_way(self) -> int:
+        """How many commands are expected to be decided soon."""
+        core = self.core
+        own, uncommitted = self.unanswered, core.log.last_index - core.commit
+        if (paxos := self.registers.paxos) is not None and paxos.proposer.active:
+            return own + len(paxos.proposer.active)
+        return 0 if core.leader is None else own if own > uncommitted else uncommitted
+
+    def group_time(self) -> int:
+        """Cluster time as this member knows it now, nanoseconds; a follower may be a keepalive behind."""
+        core = self.core
+        return max(self.machine.time, core.cluster_time() if core.role == LEADER else core.clock_base)
+
     def close(self, patience: float = 0.0) -> None:
         """Close the storage, after the last turn. `patience`: seconds for what makes the next start quicker."""
         self.snapshots.close(0.0 if self.service.clients else patience)
@@ -306,7 +337,7 @@ class Replica(Applying):
             if heartbeat and self.leader_tasks is not None:
                 self.leader_tasks.with_heartbeat()
             if self.snapshots.due() <= now:
-                self._publish()
+                self.applier.publish()
 
     def _work(self) -> None:
         """Work until nothing more follows. Each pass performs one batch of commands and checks what is durable."""
@@ -335,7 +366,7 @@ class Replica(Applying):
 
     def _perform(self, command: Command) -> None:
         """Perform a command of the core. A simulation watches here, and may let the process die before any of them."""
-        _PERFORM[type(command)](self, command)
+        self._handlers[type(command)](command)
 
     def _flush(self) -> None:
         """Give the core the proposals and reads of callers, if there is a leader for them."""
@@ -406,7 +437,7 @@ class Replica(Applying):
             self.send(sender.name, Unknown(self.core.term, reason))
         elif type(message) in CORE_MESSAGES:
             if membership.has(sender.name, sender.incarnation):
-                self._heard[sender.name] = self.now
+                self.status.last_contact[sender.name] = self.now
                 self.core.speaks[sender.name] = sender.speaks
             else:
                 self.refusals.spoke(sender)
@@ -445,6 +476,21 @@ class Replica(Applying):
 
     # ----------------------------------------------------------------------------------------------------------------
     # The core's commands.
+
+    def _command_handlers(self) -> dict[type[Command], Callable[[Any], None]]:
+        return self.applier.handlers() | {
+            Send: self._on_send,
+            Persist: self._on_persist,
+            RoleChange: self._on_role,
+            MembershipChange: self._on_membership,
+            Introduce: lambda command: self.send(command.to, self.joining.introduction()),
+            SendSnapshot: self._on_send_snapshot,
+            RenewSnapshot: lambda command: self.snapshots.renew(),
+            StoreSnapshot: self.snapshots.store,
+            ProposalsTaken: self._on_taken,
+            Refused: lambda command: self.refusals.heard(command.by, command.reason),
+            Halt: self._on_halt,
+        }
 
     def _on_send(self, command: Send) -> None:
         self.send(command.to, command.message)
@@ -486,20 +532,7 @@ class Replica(Applying):
         """From now on, also after a restart, this member belongs to that group."""
         if number and (number, fingerprint) != (self.identity.group_number, self.identity.fingerprint):
             self.identity = self.identity._replace(group_number=number, fingerprint=fingerprint)
-            self._write_identity()
-
-    def _write_identity(self) -> None:
-        """Without room for it, try again later: a restart before that is as one before the group was heard of."""
-        self._identity_due = False
-        try:
-            self._keep_group_number(self.identity.group_number, self.identity.fingerprint)
-        except OSError as error:
-            self._identity_due = is_full(error)
-            if not self._identity_due:
-                self.fail(StorageError(f"the member's identity could not be written: {error}"))
-
-    def _on_introduce(self, command: Introduce) -> None:
-        self.send(command.to, self.joining.introduction())
+            self._full_disk.write_identity()
 
     def _on_send_snapshot(self, command: SendSnapshot) -> None:
         data = self.snapshots.read(command.index, command.offset)
@@ -508,18 +541,9 @@ class Replica(Applying):
         else:
             self.core.snapshot_unreadable(self.now, command.to, command.index)
 
-    def _on_renew_snapshot(self, command: RenewSnapshot) -> None:
-        self.snapshots.renew()
-
-    def _on_store_snapshot(self, command: StoreSnapshot) -> None:
-        self.snapshots.store(command)
-
     def _on_taken(self, command: ProposalsTaken) -> None:
         if not self.outbox.taken(command.stream, command.expected, self.now):
             self.restart_outbox()
-
-    def _on_refused(self, command: Refused) -> None:
-        self.refusals.heard(command.by, command.reason)
 
     def _on_halt(self, command: Halt) -> None:
         if self.core.removed:
@@ -533,12 +557,7 @@ class Replica(Applying):
     def _housekeep(self) -> None:
         """What costs too much for every turn: once a heartbeat while anything is under way."""
         self._housekeeping_due = self.now + self.options.heartbeat
-        if self._identity_due:
-            self._write_identity()
-        if self.storage.full != self._disk_full:
-            self._disk_full = self.storage.full
-            self.counters.disk_full += self._disk_full
-            _wal_log.warning("%s: %s", self.identity.name, _NO_ROOM if self._disk_full else "there is room again")
+        self._full_disk.housekeep()
         self._expire_proposals()
         if self.core.leader is None:
             self.outbox.prune()
@@ -568,22 +587,3 @@ def member_of(loop: Loop) -> Replica:
     member = loop.engine
     assert isinstance(member, Replica), "a client runs there"
     return member
-
-
-_PERFORM: dict[type[Command], Callable[[Replica, Any], None]] = {
-    Send: Replica._on_send,
-    Persist: Replica._on_persist,
-    Apply: Replica.on_apply,
-    ReadOk: Replica.on_read_ok,
-    ReadFailed: Replica.on_read_failed,
-    RoleChange: Replica._on_role,
-    MembershipChange: Replica._on_membership,
-    Introduce: Replica._on_introduce,
-    SendSnapshot: Replica._on_send_snapshot,
-    RenewSnapshot: Replica._on_renew_snapshot,
-    StoreSnapshot: Replica._on_store_snapshot,
-    InstallSnapshot: Replica.on_install,
-    ProposalsTaken: Replica._on_taken,
-    Refused: Replica._on_refused,
-    Halt: Replica._on_halt,
-}

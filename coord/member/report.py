@@ -66,7 +66,7 @@ def report_of(replica: Reported) -> dict[str, Any]:
         "role": queries.role(replica),
         "term": core.term,
         "leader": core.leader,
-        "quorum_ok": replica.quorum_ok(),
+        "quorum_ok": replica.status.quorum_ok(),
         "quorum": majority(len(core.voters)),
         "commit_index": core.commit,
         "applied_index": machine.applied_index,

@@ -91,4 +91,6 @@ class RosterChanges:
     def _can_decide(self, acceptors: list[Who]) -> bool:
         member, patience = self._member, self._member.options.election_timeout[1]
         there = [who[0] for who in acceptors if member.core.membership.has(*who)]
-        return 2 * sum(name == member.core.name or member.silence(name) <= patience for name in there) > len(acceptors)
+        return 2 * sum(name == member.core.name or member.status.silence(name) <= patience for name in there) > len(
+            acceptors
+        )

@@ -71,7 +71,7 @@ _SIDE_CALL_SECONDS = 0.25
 class Remote(Turn):
     """The engine of a client. It sends requests only while `connection.address` is set."""
 
-    #: See `ReplicaStatus`: a client has no read lease.
+    #: See `Replica`: a client has no read lease.
     reads_until = float("-inf")
     is_lone = False
 

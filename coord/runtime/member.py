@@ -227,7 +227,7 @@ class MemberBackend:
             first_index=core.log.first_index,
             state_hash=f"{state_hash:016x}",
             members=tuple(Member(*row) for row in queries.members(replica)),
-            quorum_ok=replica.quorum_ok(),
+            quorum_ok=replica.status.quorum_ok(),
             loop_lag=loop.lag,
             started_at=loop.started_at,
         )

@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from coord.engine.proposals import Maker, Proposal
 from coord.engine.reads import Read
 from coord.errors import ClosedError, CoordError
+from coord.member.applying import Applier
 from coord.member.replica import Replica
 from coord.options import Options
 from coord.raft.batch import Batch
@@ -70,9 +71,26 @@ class Watcher:
         """A turn is over."""
 
 
+class WatchedApplier(Applier):
+    """The real applier, which also reports to the watcher."""
+
+    _replica: WatchedReplica
+
+    def _apply(self, batch: Batch) -> None:
+        super()._apply(batch)
+        process = self._replica.process
+        process.watcher.applied(process, batch)
+
+    def settle(self, sequence: int, reply: Any) -> None:
+        process = self._replica.process
+        process.watcher.settling(process, sequence, reply)
+        super().settle(sequence, reply)
+
+
 class WatchedReplica(Replica):
     """The real replica, which also tells the watcher what it does."""
 
+    applier_class = WatchedApplier
     process: Process
 
     def _step(self, sender: Identity, message: AnyMessage) -> None:
@@ -99,14 +117,6 @@ class WatchedReplica(Replica):
         self.process.check_alive()
         self.process.watcher.sending(self.process, to, message)
         super().send(to, message)
-
-    def _apply(self, batch: Batch) -> None:
-        super()._apply(batch)
-        self.process.watcher.applied(self.process, batch)
-
-    def settle(self, sequence: int, reply: Any) -> None:
-        self.process.watcher.settling(self.process, sequence, reply)
-        super().settle(sequence, reply)
 
 
 class Surroundings(Protocol):

@@ -177,7 +177,7 @@ class QueryService:
             self._release()
 
     def _release(self) -> None:
-        if not self._replica.is_loading(self._replica.now):
+        if not self._replica.status.is_loading(self._replica.now):
             for pending in list(self._held):
                 self._try(pending)
 
@@ -211,7 +211,7 @@ class QueryService:
             self._answer(pending, DENIED, denied)
             return
         is_plain_read = ask.question in _READS and ask.number <= PINGS and not ask.linearizable
-        if is_plain_read and self._replica.is_loading(self._replica.now):
+        if is_plain_read and self._replica.status.is_loading(self._replica.now):
             self._held[pending] = None
             return
         answer = _ANSWERS.get(ask.question)
@@ -249,7 +249,7 @@ class QueryService:
 
     def age(self) -> int:
         """Of this member's copy, as clients are told it; nanoseconds."""
-        age = self._replica.age(self._replica.now)
+        age = self._replica.status.age(self._replica.now)
         return min(int(age * NANOSECONDS), (1 << 62)) if age != float("inf") else 1 << 62
 
     def _revision(self, pending: _Pending) -> Reply:
@@ -350,7 +350,7 @@ class QueryService:
         core, machine = replica.core, replica.machine
         return OK, (
             *(core.name, core.role, core.term, core.leader or "", core.commit, machine.applied_index),
-            *(core.log.last_index, core.log.first_index, machine.state_hash, replica.quorum_ok(), self.age()),
+            *(core.log.last_index, core.log.first_index, machine.state_hash, replica.status.quorum_ok(), self.age()),
             len(self._serving.clients),
         )
 

@@ -211,13 +211,13 @@ class SubscriptionService:
             self._serving.refuse(client, WATCH, number, WATCHES)
             return False
         client.watches.add(number)
-        if self._replica.is_loading(self._replica.now):
+        if self._replica.status.is_loading(self._replica.now):
             self._held[client.route, number] = retry
             return False
         return True
 
     def _release(self) -> None:
-        if not self._replica.is_loading(self._replica.now):
+        if not self._replica.status.is_loading(self._replica.now):
             for retry in list(self._held.values()):
                 retry()
 

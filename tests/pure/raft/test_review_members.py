@@ -429,7 +429,7 @@ def test_a_disk_without_room_for_the_groups_number_stops_nobody() -> None:
             raise OSError(errno.ENOSPC, "no room")
         kept.append((number, fingerprint))
 
-    replica._keep_group_number = keep
+    replica._full_disk._keep_group_number = keep
     replica.keep_group(77, 78)
     replica._housekeep()
     assert replica.failure is None and not kept

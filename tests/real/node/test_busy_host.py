@@ -14,7 +14,7 @@ import coord
 from coord.engine import loop as loops
 from coord.engine.counters import Counters
 from coord.engine.loop import Loop
-from coord.member.status import ReplicaStatus
+from coord.member.replica import Replica
 from coord.remote.engine import Remote
 from coord.system import interpreter
 from coord.system.interpreter import FEW
@@ -103,11 +103,11 @@ def test_what_is_under_way():
     core = SimpleNamespace(leader="b", commit=3, log=SimpleNamespace(last_index=5))
     member = SimpleNamespace(core=core, unanswered=1, registers=SimpleNamespace(paxos=None))
     client = SimpleNamespace(core=core, unanswered=1, queries=[2, 3])
-    assert (ReplicaStatus.under_way.fget(member), Remote.under_way.fget(client)) == (2, 3)
+    assert (Replica.under_way.fget(member), Remote.under_way.fget(client)) == (2, 3)
     core.leader = None
-    assert (ReplicaStatus.under_way.fget(member), Remote.under_way.fget(client)) == (0, 0)
+    assert (Replica.under_way.fget(member), Remote.under_way.fget(client)) == (0, 0)
     member.registers.paxos = SimpleNamespace(proposer=SimpleNamespace(active={"a register": None}))
-    assert ReplicaStatus.under_way.fget(member) == 2, "registers need no leader"
+    assert Replica.under_way.fget(member) == 2, "registers need no leader"
 
 
 def test_a_call_after_the_end(tmp_path):

@@ -83,7 +83,9 @@ class Machines(Simulation):
         return self
 
     def serving(self):
-        return "".join(name for name in self.names if self.living(name) and self.processes[name].replica.quorum_ok())
+        return "".join(
+            name for name in self.names if self.living(name) and self.processes[name].replica.status.quorum_ok()
+        )
 
     def refusing(self):
         return "".join(
@@ -227,7 +229,7 @@ def test_a_group_that_reuses_addresses_from_a_stale_list_stops_nobody():
 def test_a_member_that_waits_to_be_added_does_not_answer_from_its_empty_copy():
     machines = Machines().up("a", "a").expect("a").up("bc", "abc", join=True).wait(10)
     waiting = machines.processes["b"]
-    assert waiting.replica.is_loading(waiting.local())
+    assert waiting.replica.status.is_loading(waiting.local())
     assert "coord member add" in waiting.replica.refusals.elsewhere["a"]
 
 

@@ -12,6 +12,7 @@ from coord.engine.session import OwnSession
 from coord.machine import lock_commands
 from coord.machine.lock_table import LockRecord, LockTable
 from coord.machine.state_machine import Machine
+from coord.member.applying import Applier
 from coord.member.leader_tasks import LeaderTasks
 from coord.member.replica import Replica
 from coord.options import Options
@@ -312,7 +313,7 @@ CALLERS = [
         "waiting requests are not looked up after a snapshot",
         "etcd's watches",
         (LockTable, "become", "self._events.extend(self._differences(other))", "pass"),
-        (Replica, "on_install", "self.requests.jumped()", "pass"),
+        (Applier, "on_install", "self._requests.jumped()", "pass"),
         world=locks_in_snapshots,
     ),
     mutant(

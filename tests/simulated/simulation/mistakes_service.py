@@ -16,6 +16,7 @@ from coord.machine.history import Difference, History
 from coord.machine.sessions import Session
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import Cut
+from coord.member.applying import Applier
 from coord.member.freshness import Freshness
 from coord.member.leader_tasks import LeaderTasks
 from coord.member.replica import Replica
@@ -144,9 +145,9 @@ EXACTLY_ONCE = [
         "nobody looks for replies in a snapshot",
         "trap 54",
         (
-            Replica,
+            Applier,
             "on_install",
-            "if (reply := self.machine.remembered_reply(self.numbering.session, proposal.sequence)) is not None:",
+            "if (reply := self._machine.remembered_reply(self._numbering.session, proposal.sequence)) is not None:",
             "if False:",
         ),
         world=pulled_snapshots,

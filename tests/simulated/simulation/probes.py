@@ -20,6 +20,7 @@ from coord.machine.config_store import ConfigStore
 from coord.machine.lock_table import LockTable
 from coord.machine.overwrites import Overwrites
 from coord.machine.state_machine import Machine
+from coord.member.applying import Applier
 from coord.member.joining import Joining
 from coord.member.leader_tasks import LeaderTasks
 from coord.member.membership_requests import MembershipRequests
@@ -220,7 +221,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("a kept snapshot is gone", Snapshots, "read", 'return b""'),
     # Callers.
     ("a member's session ended", OwnSession, "renew", "self.is_open = False"),
-    ("a snapshot skipped the answer to a proposal", Replica, "on_install", "self.settle("),
+    ("a snapshot skipped the answer to a proposal", Applier, "on_install", "self.settle("),
     ("a session ended within a snapshot", OwnSession, "lose_sent", "self.lose("),
     ("a leader lost the thread of a stream", Replica, "_on_taken", "self.restart_outbox("),
     ("a proposal is sent again", Outbox, "remote", "self._on_the_way ="),

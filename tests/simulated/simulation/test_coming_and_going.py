@@ -282,7 +282,7 @@ def test_of_five_voters_three_may_stop_at_once(seed):
         hosts.stop(place)
     hosts.wait(15)
     assert [process.name for process in hosts.alive()] == ["d", "e"]
-    assert hosts.replica("d").quorum_ok()
+    assert hosts.replica("d").status.quorum_ok()
     hosts.up("abc").vote("abcde")
 
 

@@ -120,7 +120,7 @@ class Truth:
         """A1: `age()` is an upper bound on the staleness of the member's copy, measured by the member's own clock."""
         replica = process.replica
         stale = self.staleness(replica.machine.applied_index) * self.world.clocks[process.name].rate
-        age = replica.age(process.local())
+        age = replica.status.age(process.local())
         if age + _ROUNDING < stale:
             self.require(False, f"A1: reports an age of {age:.4f} s, but its copy is {stale:.4f} s stale", process)
 

@@ -17,10 +17,8 @@ from coord.errors import ClosedError, CoordError, OutcomeUnknown, QuotaExceeded
 from coord.machine import commands, replies, sessions
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.raft.batch import encode_entry
-from coord.raft.roles import LEADER
 from coord.system.logs import Log
 from coord.wire.owner_names import shown
-from coord.wire.peer_messages import KeepaliveResponse
 
 if TYPE_CHECKING:
     from coord.engine.context import Context
@@ -196,13 +194,9 @@ class OwnSession:
             del self._sent[next(iter(self._sent))]
         self._context.send_renewal(session, self._number)
 
-    def on_response(self, sender: str, message: KeepaliveResponse) -> None:
-        """Handle the leader's response to a renewal of a member's own session."""
-        core = self._context.core  # type: ignore[attr-defined]
-        asked = message.session == self.lease.session and message.number in self._sent
-        if asked and (sender, message.term) == (core.leader, core.term) and core.role != LEADER:
-            core.clock_base = max(core.clock_base, message.time)
-        self.answered(message.session, message.number, message.alive)
+    def is_pending(self, session: int, number: int) -> bool:
+        """Return whether renewal `number` of `session` was sent for the current lease and has no response yet."""
+        return session == self.lease.session and number in self._sent
 
     def answered(self, session: int, number: int, alive: bool) -> None:
         """The leader's answer to renewal `number`."""

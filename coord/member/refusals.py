@@ -155,7 +155,8 @@ class Refusals:
         core = replica.core
         record = core.membership.members.get(sender.name)
         if not self._had_leader and record is not None and record.incarnation == sender.incarnation:
-            self._yields, core.election.due = True, float("inf")
+            self._yields = True
+            core.schedule_election(float("inf"))
             self.reason = (
                 f"refused by {sender.name}, which `coord recover` has moved to a new group {self._group!r}. Move this "
                 "member's data directory away, start it with join=True, and add it with `coord member add`"

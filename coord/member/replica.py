@@ -156,7 +156,7 @@ class Replica(Turn):
             self.machine.take_session_events()
         self.core = Core(identity.name, identity.incarnation, Settings.of(options), rng, start, now)
         protocol.check(self.core.membership.protocol, identity.speaks)
-        self.core.speaks[identity.name] = identity.speaks
+        self.core.note_version(identity.name, identity.speaks)
         self.core.found(now)
         self.snapshots.attach(self.core)
         self._durable, self._awaits_disk = 0, True
@@ -199,7 +199,8 @@ class Replica(Turn):
         """Do all that follows from what arrived by `now`. Returns when the next turn is due at the latest."""
         core, own, registers = self.core, self.own, self.registers
         # Also if nothing arrived for the core: cluster time, and what is due by it, depend on its clock.
-        self.now = self.core.now = now
+        core.set_time(now)
+        self.now = now
         self.counters.turns += 1
         # Before the lease may be given up, which cancels requests: first in, first out.
         if proposals:
@@ -438,7 +439,8 @@ class Replica(Turn):
         elif type(message) in CORE_MESSAGES:
             if membership.has(sender.name, sender.incarnation):
                 self.status.last_contact[sender.name] = self.now
-                self.core.speaks[sender.name] = sender.speaks
+                if self.core.speaks.get(sender.name) != sender.speaks:
+                    self.core.note_version(sender.name, sender.speaks)
             else:
                 self.refusals.spoke(sender)
             self.joining.step(sender, message)  # type: ignore[arg-type]
@@ -448,7 +450,9 @@ class Replica(Turn):
                 self.leader_tasks.renew(message.session, partial(self.freshness.answer_renewal, sender.name, message))
         elif isinstance(message, KeepaliveResponse):
             self.freshness.renewal_answered(message)
-            self.own.on_response(sender.name, message)
+            if self.own.is_pending(message.session, message.number):
+                self.core.note_cluster_time(sender.name, message.term, message.time)
+            self.own.answered(message.session, message.number, message.alive)
         elif isinstance(message, Introduction):
             self.joining.introduced(sender, message)
         elif isinstance(message, SeedMessage):

@@ -80,7 +80,7 @@ class Rivals:
         self._election_due = replica.core.election.due
         self._holds_election = replica.core.lone and bool(self._current_outsiders())
         if self._holds_election:
-            replica.core.election.due = math.inf
+            replica.core.schedule_election(math.inf)
 
     def remember(self, previous: str, record: Callable[[str], None]) -> None:
         """Keep conflicts across restarts; call this before the first loop iteration. `previous` is the conflict that
@@ -111,7 +111,7 @@ class Rivals:
             self._checking_until, self._stopped_before = None, False
             self._record("")
             if self._holds_election:
-                core.election.due = self._election_due
+                core.schedule_election(self._election_due)
 
     def hurry(self) -> None:
         """Probe at every heartbeat for a while: another group may be about to elect a leader."""

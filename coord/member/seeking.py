@@ -229,8 +229,7 @@ class Seeking:
             self._exists = True
             replica.refusals.heard(sender.name, message.text)
         elif standing == Standing.REMOVED and replica.core.belonged and same_cluster(sender, replica.identity):
-            replica.core.begin(replica.now)
-            replica.core.removed = message.text
+            replica.core.note_removal(replica.now, message.text)
 
     def _heard_of_group(self, leader: str) -> None:
         self._exists = True

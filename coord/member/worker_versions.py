@@ -63,7 +63,7 @@ class WorkerVersions:
             if version < NEWEST:
                 _log.info("%s: stays at protocol version %d for older workers", replica.identity.name, version)
             replica.identity = replica.identity._replace(speaks=version)
-            replica.core.speaks[replica.identity.name] = version
+            replica.core.note_version(replica.identity.name, version)
 
     def overhear(self, frame: bytes) -> None:
         """Raise the limit if a rejected frame shows that the group has raised its version already. Otherwise the member

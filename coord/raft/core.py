@@ -71,6 +71,10 @@ class Core(State):
             due = min(due, self.forwarded.retry_at(self.read_retry))
         return min(due, snapshot_transfer.due(self))
 
+    def set_time(self, now: float) -> None:
+        """Advance the clock without running timers. Cluster time and the read lease are computed from it."""
+        self.now = now
+
     def tick(self, now: float) -> None:
         """Time has passed. Call this at `deadline()`, but first give `step` every message that has already arrived, so
         that a pause of a busy host does not look like a silent member."""
@@ -174,6 +178,24 @@ class Core(State):
         self.begin(now)
         if not self.halted and self.membership.has(name, incarnation):
             sender_check.refused_by(self, name, reason)
+
+    def note_removal(self, now: float, reason: str) -> None:
+        """Record that the group has removed this member, as another member reported. The next `take` halts it."""
+        self.begin(now)
+        self.removed = reason
+
+    def note_version(self, name: str, version: int) -> None:
+        """Record the newest protocol version that member `name` supports. `name` may be this member."""
+        self.speaks[name] = version
+
+    def note_cluster_time(self, sender: str, term: int, time: int) -> None:
+        """Record the cluster time that `sender` reported in `term`. Ignored unless it is this follower's leader."""
+        if (sender, term) == (self.leader, self.term) and self.leading is None:
+            self.clock_base = max(self.clock_base, time)
+
+    def schedule_election(self, at: float) -> None:
+        """Set when the election timer expires. Infinity stops it until a rule of Raft restarts it."""
+        self.election.due = at
 
     def snapshot_taken(self, meta: SnapshotMeta) -> None:
         """A snapshot of the applied state at `meta.index` is durable. Entries up to the previous snapshot may go."""

@@ -52,9 +52,7 @@ class Renewals:
             replica.leader_tasks.renew_all(list(numbers), partial(self._acknowledge, home, numbers))
 
     def on_responses(self, sender: str, message: KeepaliveResponses) -> None:
-        core = self._replica.core
-        if (sender, message.term) == (core.leader, core.term) and core.role != LEADER:
-            core.clock_base = max(core.clock_base, message.time)
+        self._replica.core.note_cluster_time(sender, message.term, message.time)
         self._tell(message.time, message.renewals)
 
     def _acknowledge(self, home: str | None, numbers: dict[int, int], alive: dict[int, bool]) -> None:

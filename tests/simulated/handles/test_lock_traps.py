@@ -52,13 +52,13 @@ def test_only_what_was_asked_of_the_leader_moves_cluster_time(group: Group) -> N
     term, session, far = replica.core.term, lone.session.id, (1 << 63) - 1
     before = replica.core.clock_base
     for sender, message in (
-        (other.name, KeepaliveResponse(term, session, replica.own._number, far, True)),
-        (leader.name, KeepaliveResponse(term, session, replica.own._number + 100, far, True)),
-        (leader.name, KeepaliveResponse(term + 1, session, replica.own._number, far, True)),
-        (leader.name, KeepaliveResponse(term, session ^ 1, replica.own._number, far, True)),
+        (other, KeepaliveResponse(term, session, replica.own._number, far, True)),
+        (leader, KeepaliveResponse(term, session, replica.own._number + 100, far, True)),
+        (leader, KeepaliveResponse(term + 1, session, replica.own._number, far, True)),
+        (leader, KeepaliveResponse(term, session ^ 1, replica.own._number, far, True)),
     ):
         replica.own._sent.setdefault(replica.own._number, replica.now)
-        replica.own.on_response(sender, message)
+        replica._step(replica_of(sender).identity, message)
         assert replica.core.clock_base == before, message
 
 

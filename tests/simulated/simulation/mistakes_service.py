@@ -235,7 +235,7 @@ SESSIONS = [
     mutant(
         "what falls due is looked at by a clock that stands still",
         "found here",
-        (Replica, "turn", "self.now = self.core.now = now", "self.now = now"),
+        (Replica, "turn", "core.set_time(now)", "pass"),
         story=falls_due_in_an_idle_group,
     ),
 ]

@@ -102,9 +102,9 @@ def test_who_is_late_says_whether_its_own_turn_took_the_time(hurrying, monkeypat
 def test_what_is_under_way():
     core = SimpleNamespace(leader="b", commit=3, log=SimpleNamespace(last_index=5))
     member = SimpleNamespace(core=core, unanswered=1, registers=SimpleNamespace(paxos=None))
-    client = SimpleNamespace(core=core, unanswered=1, queries=[2, 3])
+    client = SimpleNamespace(connection=SimpleNamespace(address="ipc://b"), unanswered=1, queries=[2, 3])
     assert (Replica.under_way.fget(member), Remote.under_way.fget(client)) == (2, 3)
-    core.leader = None
+    core.leader = client.connection.address = None
     assert (Replica.under_way.fget(member), Remote.under_way.fget(client)) == (0, 0)
     member.registers.paxos = SimpleNamespace(proposer=SimpleNamespace(active={"a register": None}))
     assert Replica.under_way.fget(member) == 2, "registers need no leader"

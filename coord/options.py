@@ -134,7 +134,8 @@ class Options:
     #: Bytes a log file is preallocated with; 16 MiB.
     wal_segment_bytes: int = 16 * MIB
     #: Where the log is synced: "inline" in the background thread, "thread" in one of its own, "auto" in the first as
-    #: long as a sync takes under 1 ms (5 ms for a write after a pause), else in the second; "auto".
+    #: long as syncs average under 5 ms and either the fastest take under 1 ms or the write follows a pause, else in the
+    #: second; "auto".
     fsync: Literal["auto", "thread", "inline"] = "auto"
 
     # Metrics.

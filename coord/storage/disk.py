@@ -29,11 +29,11 @@ from coord.storage.wal import NoRoom, Reserve, WriteAheadLog, end_of, is_full
 from coord.system.threads import awaited
 
 SEGMENT_BYTES = 16 << 20
-#: While a write and its sync usually take less than this, the caller of `sync` does them. Handing them to the sync
-#: thread and being woken by it can take longer than the disk does, and the interpreter changes threads four times.
+#: While the disk needs less than this for a write and its sync, the caller of `sync` does them. Handing them to the
+#: sync thread and being woken by it can take longer than the disk does, and the interpreter changes threads four times.
 INLINE_SYNC_SECONDS = 1e-3
-#: So many times as long after a pause: then there is no other write for the caller to work on meanwhile.
-_AFTER_A_PAUSE = 5
+#: The caller never syncs while the average is this many times as long.
+_AVERAGE_FACTOR_MAX = 5
 #: How long the sync thread waits for more before it marks on disk that the last records are there. Whoever writes a few
 #: times a second needs no marks: each record says that of those before it.
 _IDLE_SECONDS = 0.5
@@ -98,6 +98,9 @@ class DiskStorage:
         self._seen = 0
         #: Seconds that a write and its sync take, the last ones counting most.
         self._usual = 0.0
+        #: The shortest of the recent times. On a busy host the others include waiting for a CPU or the GIL, and the
+        #: sync thread would only add to that.
+        self._fastest = 0.0
         self._written_at = 0.0
         self._releasing = threading.Lock()
         # `close` gave up waiting for the thread, which then has to let go of the directory itself.
@@ -236,10 +239,10 @@ class DiskStorage:
             return True
         if self._given != self._done or self._backlog or self.fsync != "auto":
             return False
-        usual = self._usual
-        return usual < INLINE_SYNC_SECONDS or (
-            usual < _AFTER_A_PAUSE * INLINE_SYNC_SECONDS and time.monotonic() - self._written_at > usual
-        )
+        if self._usual >= _AVERAGE_FACTOR_MAX * INLINE_SYNC_SECONDS:
+            return False
+        # After a pause, there is no other write that the caller could work on meanwhile.
+        return self._fastest < INLINE_SYNC_SECONDS or time.monotonic() - self._written_at > self._usual
 
     def _leave(self, item: Group | int | None) -> None:
         self._given += 1
@@ -263,6 +266,7 @@ class DiskStorage:
         self._written_at = time.monotonic()
         took = self._written_at - began
         self._usual += (took - self._usual) / 8
+        self._fastest = min(took, self._fastest + (took - self._fastest) / 64)
         self.timed(took)
 
     @property

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -156,7 +157,24 @@ def test_a_slower_disk_is_synced_by_who_asks_after_a_pause(tmp_path, monkeypatch
     monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", PATIENCE)
     storage = open_auto(OsFiles(), tmp_path)
     storage._usual, storage._written_at = usual * PATIENCE, disk_module.time.monotonic() - pause * PATIENCE
+    storage._fastest = storage._usual
     assert storage._is_mine() is here
+    storage.close()
+
+
+@pytest.mark.parametrize(
+    ("milliseconds", "inline"),
+    [([0.4, 3, 4, 3] * 20, True), ([0.4] * 20 + [2] * 60, False), ([0.4, 20, 20] * 20, False)],
+    ids=["fast disk on a busy host", "disk has become slow", "disk stalls often"],
+)
+def test_waiting_for_a_cpu_does_not_count_as_a_slow_disk(tmp_path, monkeypatch, milliseconds, inline):
+    storage = open_auto(OsFiles(), tmp_path)
+    fake = SimpleNamespace(now=0.0, monotonic=lambda: fake.now)
+    monkeypatch.setattr(disk_module, "time", fake)
+    for took in milliseconds:
+        monkeypatch.setattr(storage, "_write_group", lambda _, end=fake.now + took / 1000: setattr(fake, "now", end))
+        storage._timed([])
+    assert storage._is_mine() is inline
     storage.close()
 
 

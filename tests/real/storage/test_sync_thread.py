@@ -128,7 +128,7 @@ def test_a_quick_disk_is_synced_by_who_asks(tmp_path: Path, monkeypatch: pytest.
 def test_only_the_first_sync_that_hangs_holds_the_caller(
     files: GatedFiles, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", 0.01)
+    monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", 0.001)
     storage = open_auto(files, tmp_path)
     progress = Progress(storage)
     files.close_gate()

@@ -33,6 +33,7 @@ from coord.member.clients.service import Service
 from coord.member.divergence import Comparison
 from coord.member.freshness import Freshness
 from coord.member.full_disk import FullDisk
+from coord.member.inbox import Inbox
 from coord.member.jobs import JobIndex
 from coord.member.joining import Joining
 from coord.member.leader_history import LeaderHistory
@@ -48,7 +49,7 @@ from coord.member.snapshots import Background, Snapshots
 from coord.member.status import ReplicaStatus
 from coord.options import Options
 from coord.raft import sender_check
-from coord.raft.core import CORE_MESSAGES, Core
+from coord.raft.core import Core
 from coord.raft.messages import (
     Apply,
     Command,
@@ -73,20 +74,14 @@ from coord.storage.base import Storage
 from coord.system.logs import Log
 from coord.transports.base import Arrival, PeerEvent
 from coord.wire import version as protocol
-from coord.wire.frame import BadFrame, Identity, is_for_one, same_cluster
-from coord.wire.peer_codec import decode, encode
+from coord.wire.frame import Identity
+from coord.wire.peer_codec import encode
 from coord.wire.peer_messages import (
     AnyMessage,
-    ChangeRequest,
-    ChangeResponse,
-    Introduction,
     Keepalive,
-    KeepaliveResponse,
-    PaxosMessages,
-    SeedMessage,
 )
 
-_raft_log, _net_log, _wal_log = Log("coord.raft"), Log("coord.net"), Log("coord.wal")
+_raft_log, _wal_log = Log("coord.raft"), Log("coord.wal")
 
 #: Commands that give the core nothing new.
 _LAST = {Send}
@@ -97,8 +92,9 @@ class Replica(Turn):
     #: The end of a leader's read lease: until then the local state is the group's newest, for a reader that checks the
     #: clock first and then the state. Not while entries wait to be applied, which other members may learn of first.
     reads_until = -math.inf
-    #: The simulation substitutes a subclass that observes what is applied.
+    #: The simulation substitutes subclasses that observe what is applied and received.
     applier_class = Applier
+    inbox_class = Inbox
 
     def __init__(
         self,
@@ -168,8 +164,6 @@ class Replica(Turn):
         self.membership_requests, self.service = MembershipRequests(self, self.registers.changes), Service(self, group)
         self.joining = Joining(self, group, addresses, volatile)
         self.seeking, self.absence = Seeking(self, group, addresses.get(identity.name, ""), seeds), Absence(self)
-        #: Called with each frame that `decode` rejects.
-        self.overhearers = [self.seeking.overhear]
         self.refusals, self.leaders, self.peer_news = Refusals(self, group), LeaderHistory(self), PeerNews(self)
         self.outbox = Outbox(lambda: rng.getrandbits(64), 4 * options.heartbeat, options.max_batch_bytes)
         self._outbox_term = 0
@@ -182,6 +176,7 @@ class Replica(Turn):
         self._submitted = False
         self._answers = []
         self.applier = self.applier_class(self, comparison, self._answers)
+        self.inbox = self.inbox_class(self)
         self._handlers = self._command_handlers()
         self.connect()
 
@@ -216,9 +211,8 @@ class Replica(Turn):
             own.give_up_if_lapsed()
             own.tell()  # before a waiting answer can renew the lease: watchers must hear that it was over
         answered_round = core.answered_round
-        for route, frame in frames:
-            if not self.service.receive(route, frame):
-                self._receive(route, frame)
+        if frames:
+            self.inbox.receive(frames)
         if events:
             self.peer_news.take(events)
         if reads:
@@ -411,60 +405,6 @@ class Replica(Turn):
         if core.role == LEADER or service.clients:
             return min(deadline, self._housekeeping_due + self.options.keepalive)
         return deadline
-
-    def _receive(self, route: bytes, frame: bytes) -> None:
-        self.counters.frames_received += 1
-        self.refusals.route = route
-        try:
-            sender, message = decode(frame, self.identity)
-        except BadFrame as error:
-            if self.counters.dropped(error.reason):
-                _net_log.warning("%s: dropped a frame: %s (first of its kind)", self.identity.name, error)
-            self.refusals.answer(error.stranger)
-            for overhear in self.overhearers:
-                overhear(frame)
-            return
-        if type(message) is Unknown and is_for_one(frame) and same_cluster(sender, self.identity):
-            self.core.refused_by(self.now, sender.name, sender.incarnation, message.reason)
-        self._step(sender, message)
-
-    def _step(self, sender: Identity, message: AnyMessage) -> None:
-        membership = self.core.membership
-        if type(message) is Unknown and not same_cluster(sender, self.identity):
-            self.refusals.heard_elsewhere(sender, message.reason)
-        elif sender.speaks < membership.protocol:
-            reason = protocol.objection(membership.protocol, sender.speaks)
-            self.refusals.spoke(sender)
-            self.send(sender.name, Unknown(self.core.term, reason))
-        elif type(message) in CORE_MESSAGES:
-            if membership.has(sender.name, sender.incarnation):
-                self.status.last_contact[sender.name] = self.now
-                if self.core.speaks.get(sender.name) != sender.speaks:
-                    self.core.note_version(sender.name, sender.speaks)
-            else:
-                self.refusals.spoke(sender)
-            self.joining.step(sender, message)  # type: ignore[arg-type]
-        elif isinstance(message, Keepalive):
-            if message.term == self.core.term and self.leader_tasks is not None:
-                self.leader_tasks.note_follower([message.session], sender.name)
-                self.leader_tasks.renew(message.session, partial(self.freshness.answer_renewal, sender.name, message))
-        elif isinstance(message, KeepaliveResponse):
-            self.freshness.renewal_answered(message)
-            if self.own.is_pending(message.session, message.number):
-                self.core.note_cluster_time(sender.name, message.term, message.time)
-            self.own.answered(message.session, message.number, message.alive)
-        elif isinstance(message, Introduction):
-            self.joining.introduced(sender, message)
-        elif isinstance(message, SeedMessage):
-            self.seeking.step(sender, message)
-        elif isinstance(message, ChangeRequest):
-            self.membership_requests.answer(sender, message)
-        elif isinstance(message, ChangeResponse):
-            self.membership_requests.on_response(message)
-        elif isinstance(message, PaxosMessages):
-            self.registers.step(sender, message)
-        else:
-            self.service.step(sender, message)
 
     def send(self, to: str, message: AnyMessage) -> None:
         self.counters.frames_sent += 1

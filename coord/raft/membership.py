@@ -69,11 +69,15 @@ class Membership:
     voters: tuple[str, ...] = field(init=False, compare=False, repr=False)
     #: The sets of voters; a majority of each must agree.
     quorums: tuple[tuple[str, ...], ...] = field(init=False, compare=False, repr=False)
+    #: The incarnation of each member for which one is recorded and `has` accepts it.
+    pinned: dict[str, int] = field(init=False, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         voters = (*(name for name, member in self.members.items() if member.voter), *self.ghosts)
         object.__setattr__(self, "voters", voters)
         object.__setattr__(self, "quorums", (voters, self.outgoing) if self.outgoing else (voters,))
+        recorded = ((name, member.incarnation) for name, member in self.members.items() if member.incarnation)
+        object.__setattr__(self, "pinned", dict(member for member in recorded if self.has(*member)))
 
     def __hash__(self) -> int:
         return hash((tuple(self.members.items()), self.group_number, self.outgoing, self.ghosts, self.protocol))

@@ -33,6 +33,8 @@ def known(core: State, sender: str, incarnation: int, message: Message) -> bool:
     if sender == core.name or incarnation == ANY:
         # Nobody else may speak for this member: its vote would count before this member's disk has it (trap 2).
         return False
+    if core.membership.pinned.get(sender) == incarnation and not core.heard_as:
+        return True
     expected = ANY
     if may_be := core.membership.has(sender, incarnation):
         expected = _expected(core, sender, incarnation, message)

@@ -101,7 +101,7 @@ class HostMember(MemberBackend):
         versions = WorkerVersions(replica, directory.path, loop.transport.is_worker, lowest)
         versions.update()  # before the first loop iteration, which may raise the cluster protocol version
         loop.chores.append(versions.update)
-        replica.overhearers.append(versions.overhear)
+        replica.inbox.overhearers.append(versions.overhear)
         return replica
 
     def prepare(self) -> bool:

@@ -15,6 +15,7 @@ from coord.engine.proposals import Maker, Proposal
 from coord.engine.reads import Read
 from coord.errors import ClosedError, CoordError
 from coord.member.applying import Applier
+from coord.member.inbox import Inbox
 from coord.member.replica import Replica
 from coord.options import Options
 from coord.raft.batch import Batch
@@ -87,18 +88,25 @@ class WatchedApplier(Applier):
         super().settle(sequence, reply)
 
 
+class WatchedInbox(Inbox):
+    """The real inbox, which also reports to the watcher."""
+
+    _replica: WatchedReplica
+
+    def _step(self, sender: Identity, message: AnyMessage) -> None:
+        process = self._replica.process
+        process.hears = sender
+        process.watcher.before_step(process, sender.name, message)
+        super()._step(sender, message)
+        process.watcher.after_step(process, sender.name, message)
+
+
 class WatchedReplica(Replica):
     """The real replica, which also tells the watcher what it does."""
 
     applier_class = WatchedApplier
+    inbox_class = WatchedInbox
     process: Process
-
-    def _step(self, sender: Identity, message: AnyMessage) -> None:
-        process, watcher = self.process, self.process.watcher
-        process.hears = sender
-        watcher.before_step(process, sender.name, message)
-        super()._step(sender, message)
-        watcher.after_step(process, sender.name, message)
 
     def _look_at_disk(self) -> None:
         super()._look_at_disk()

@@ -391,12 +391,12 @@ def test_what_was_refused_is_not_made_when_the_request_comes_again() -> None:
     answers: list[Any] = []
     leader.send = lambda to, message: answers.append(message)
     first = ChangeRequest(leader.core.term, 7, Change(REMOVE, "nobody", leader.core.history.latest_index))
-    leader._step(asked.identity, first)
+    leader.inbox._step(asked.identity, first)
     before = leader.core.history.latest_index
     # An earlier one of the same process, that took longer.
-    leader._step(asked.identity, ChangeRequest(leader.core.term, 6, Change(ADD, "e", before, address_of("e"))))
+    leader.inbox._step(asked.identity, ChangeRequest(leader.core.term, 6, Change(ADD, "e", before, address_of("e"))))
     assert [(answer.index, answer.again) for answer in answers] == [(0, False), (0, True)]
-    leader._step(asked.identity, ChangeRequest(leader.core.term, 8, Change(ADD, "e", before, address_of("e"))))
+    leader.inbox._step(asked.identity, ChangeRequest(leader.core.term, 8, Change(ADD, "e", before, address_of("e"))))
     assert answers[-1].index > before
 
 
@@ -416,7 +416,7 @@ def test_what_another_disk_of_the_name_speaks_is_not_the_members() -> None:
     world = World("abc")
     leader, name = world.leader().replica, world.follower().name
     stranger = leader.identity._replace(name=name, incarnation=12345, speaks=9)
-    leader._step(stranger, Heartbeat(leader.core.term, 0, 0))
+    leader.inbox._step(stranger, Heartbeat(leader.core.term, 0, 0))
     assert leader.core.speaks[name] == NEWEST
 
 
@@ -444,7 +444,7 @@ def test_who_is_no_member_changes_no_members() -> None:
     leader = world.leader().replica
     before = leader.core.history.latest_index
     stranger = Identity("zz", 5, leader.identity.fingerprint, leader.identity.group_number)
-    leader._step(stranger, ChangeRequest(leader.core.term, 1, Change(ADD, "zz", before, "ipc://zz")))
+    leader.inbox._step(stranger, ChangeRequest(leader.core.term, 1, Change(ADD, "zz", before, "ipc://zz")))
     assert leader.core.history.latest_index == before
 
 
@@ -462,7 +462,7 @@ def test_who_takes_this_group_for_another_is_told_but_not_each_time() -> None:
 
     def say(number: int, incarnation: int) -> None:
         sender = stranger._replace(incarnation=incarnation)
-        replica._receive(b"%d" % number, encode(sender, "x", Heartbeat(9, 0, 0)))
+        replica.inbox._receive(b"%d" % number, encode(sender, "x", Heartbeat(9, 0, 0)))
 
     for number in range(100):
         say(number, 5)
@@ -477,7 +477,7 @@ def test_who_takes_this_group_for_another_is_told_but_not_each_time() -> None:
     told.clear()
     # An answer is not answered, whether it was meant for this member or not.
     for incarnation in (replica.identity.incarnation, 77):
-        replica._receive(b"", encode(stranger, replica.identity.name, answer, recipient_incarnation=incarnation))
+        replica.inbox._receive(b"", encode(stranger, replica.identity.name, answer, recipient_incarnation=incarnation))
     assert told == []
     say(0, 5)
     assert len(told) == 1
@@ -492,7 +492,7 @@ def test_one_address_that_is_another_groups_is_not_held_against_a_member() -> No
     def told_by(name: str) -> None:
         identity = replica.identity
         answer = encode(Identity(name, 5, 1, 2), identity.name, Unknown(9, "no"), recipient_incarnation=identity[1])
-        replica._receive(b"", answer)
+        replica.inbox._receive(b"", answer)
 
     for name in others:
         told_by(name)

@@ -14,7 +14,7 @@ import pytest
 
 import coord
 from cli.lab import complaint, run, wait_until
-from coord.member.replica import Replica
+from coord.member.inbox import Inbox
 from coord.storage import offline
 
 
@@ -87,7 +87,7 @@ def test_a_write_without_a_majority_is_left_out(folder: Path) -> None:
         a.config.put("k", "committed", timeout=60.0)
         b.config.put("other", 1, timeout=60.0)
         leader = a if a.cluster.leader() == "a" else b
-        with mock.patch.object(Replica, "_receive"):  # both members drop all messages
+        with mock.patch.object(Inbox, "receive"):  # both members drop all messages
             leader.config.put_async("k", "uncommitted")
             wait_until(lambda: any(b"uncommitted" in log.read_bytes() for log in folder.glob(f"{leader.name}/wal-*")))
             image = crash_image(folder / leader.name)

@@ -58,7 +58,7 @@ def test_only_what_was_asked_of_the_leader_moves_cluster_time(group: Group) -> N
         (leader, KeepaliveResponse(term, session ^ 1, replica.own._number, far, True)),
     ):
         replica.own._sent.setdefault(replica.own._number, replica.now)
-        replica._step(replica_of(sender).identity, message)
+        replica.inbox._step(replica_of(sender).identity, message)
         assert replica.core.clock_base == before, message
 
 

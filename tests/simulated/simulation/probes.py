@@ -21,6 +21,7 @@ from coord.machine.lock_table import LockTable
 from coord.machine.overwrites import Overwrites
 from coord.machine.state_machine import Machine
 from coord.member.applying import Applier
+from coord.member.inbox import Inbox
 from coord.member.joining import Joining
 from coord.member.leader_tasks import LeaderTasks
 from coord.member.membership_requests import MembershipRequests
@@ -230,7 +231,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("proposals are encoded anew in another session", Numbering, "renew", "self.encode_again("),
     ("reads ride together", PendingReads, "ride", "self._gathering "),
     ("reads are dropped without a leader", ForwardedReads, "drop", "self._asked.clear("),
-    ("a frame is not believed", Replica, "_receive", "return\n    if type"),
+    ("a frame is not believed", Inbox, "_receive", "return\n    if type"),
     ("a duplicate command is answered from memory", Machine, "_apply_in_session", "return id, sequence, remembered"),
     (
         "a duplicate command comes after its answer was taken",

@@ -1,0 +1,129 @@
+"""Decodes the frames that a member receives, and passes each message to the part that handles it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Protocol
+
+from coord.engine.session import OwnSession
+from coord.member.clients.service import Service
+from coord.member.context import MemberContext
+from coord.member.freshness import Freshness
+from coord.member.joining import Joining
+from coord.member.leader_tasks import LeaderTasks
+from coord.member.membership_requests import MembershipRequests
+from coord.member.refusals import Refusals
+from coord.member.registers import Registers
+from coord.member.seeking import Seeking
+from coord.member.status import ReplicaStatus
+from coord.raft.core import CORE_MESSAGES
+from coord.raft.messages import (
+    Unknown,
+)
+from coord.system.logs import Log
+from coord.transports.base import Arrival
+from coord.wire import version as protocol
+from coord.wire.frame import BadFrame, Identity, is_for_one, same_cluster
+from coord.wire.peer_codec import decode
+from coord.wire.peer_messages import (
+    AnyMessage,
+    ChangeRequest,
+    ChangeResponse,
+    Introduction,
+    Keepalive,
+    KeepaliveResponse,
+    PaxosMessages,
+    SeedMessage,
+)
+
+_log = Log("coord.net")
+
+
+class Owner(MemberContext, Protocol):
+    """The part of a `Replica` that its inbox uses."""
+
+    leader_tasks: LeaderTasks | None
+    freshness: Freshness
+    joining: Joining
+    membership_requests: MembershipRequests
+    own: OwnSession
+    refusals: Refusals
+    registers: Registers
+    seeking: Seeking
+    service: Service
+
+    @property
+    def status(self) -> ReplicaStatus: ...
+
+
+class Inbox:
+    """Dispatches the frames of other members and of clients."""
+
+    def __init__(self, replica: Owner) -> None:
+        self._replica = replica
+        #: Called with each frame that `decode` rejects.
+        self.overhearers = [replica.seeking.overhear]
+
+    def receive(self, frames: Sequence[Arrival]) -> None:
+        for route, frame in frames:
+            if not self._replica.service.receive(route, frame):
+                self._receive(route, frame)
+
+    def _receive(self, route: bytes, frame: bytes) -> None:
+        replica = self._replica
+        replica.counters.frames_received += 1
+        replica.refusals.route = route
+        try:
+            sender, message = decode(frame, replica.identity)
+        except BadFrame as error:
+            if replica.counters.dropped(error.reason):
+                _log.warning("%s: dropped a frame: %s (first of its kind)", replica.identity.name, error)
+            replica.refusals.answer(error.stranger)
+            for overhear in self.overhearers:
+                overhear(frame)
+            return
+        if type(message) is Unknown and is_for_one(frame) and same_cluster(sender, replica.identity):
+            replica.core.refused_by(replica.now, sender.name, sender.incarnation, message.reason)
+        self._step(sender, message)
+
+    def _step(self, sender: Identity, message: AnyMessage) -> None:
+        replica = self._replica
+        membership = replica.core.membership
+        if type(message) is Unknown and not same_cluster(sender, replica.identity):
+            replica.refusals.heard_elsewhere(sender, message.reason)
+        elif sender.speaks < membership.protocol:
+            reason = protocol.objection(membership.protocol, sender.speaks)
+            replica.refusals.spoke(sender)
+            replica.send(sender.name, Unknown(replica.core.term, reason))
+        elif type(message) in CORE_MESSAGES:
+            if membership.has(sender.name, sender.incarnation):
+                replica.status.last_contact[sender.name] = replica.now
+                if replica.core.speaks.get(sender.name) != sender.speaks:
+                    replica.core.note_version(sender.name, sender.speaks)
+            else:
+                replica.refusals.spoke(sender)
+            replica.joining.step(sender, message)  # type: ignore[arg-type]
+        elif isinstance(message, Keepalive):
+            if message.term == replica.core.term and replica.leader_tasks is not None:
+                replica.leader_tasks.note_follower([message.session], sender.name)
+                replica.leader_tasks.renew(
+                    message.session, partial(replica.freshness.answer_renewal, sender.name, message)
+                )
+        elif isinstance(message, KeepaliveResponse):
+            replica.freshness.renewal_answered(message)
+            if replica.own.is_pending(message.session, message.number):
+                replica.core.note_cluster_time(sender.name, message.term, message.time)
+            replica.own.answered(message.session, message.number, message.alive)
+        elif isinstance(message, Introduction):
+            replica.joining.introduced(sender, message)
+        elif isinstance(message, SeedMessage):
+            replica.seeking.step(sender, message)
+        elif isinstance(message, ChangeRequest):
+            replica.membership_requests.answer(sender, message)
+        elif isinstance(message, ChangeResponse):
+            replica.membership_requests.on_response(message)
+        elif isinstance(message, PaxosMessages):
+            replica.registers.step(sender, message)
+        else:
+            replica.service.step(sender, message)

@@ -28,6 +28,7 @@ features: dict[str, int] = {
     "renewals with age": 2,
     "side calls": 2,
     "decision ttl": 3,
+    "outcomes": 3,
     "renewals with index": 3,
     "reported branches": 3,
     "transaction id prefix": 3,

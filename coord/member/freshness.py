@@ -57,7 +57,7 @@ class Freshness(Age):
         """Record the last round that a quorum has answered, if this member leads."""
         core = self._replica.core
         if core.leads_surely:
-            self.expect(core.commit, core.quorum_contact(), self._replica.machine.applied_index)
+            self.expect(core.commit_bound, core.quorum_contact(), self._replica.machine.applied_index)
 
     def answer_renewal(self, follower: str, renewal: Keepalive, alive: bool) -> None:
         """Answer a follower's renewal, which a quorum has confirmed."""

@@ -5,9 +5,9 @@ inputs the driver calls `take()` and performs the commands it returns, in order.
 there, once per turn, so that all that arrived in a turn shares one disk write and one message to each member.
 
 This file has the inputs, and what each leads to; `state` has the state, and the ways to change it. The rules are
-functions that take the state, one file for each idea: `election`, `leader`, `follower`, `membership_changes`,
-`leadership_transfer`, `snapshot_transfer`, `sender_check`; the arithmetic is in `quorum`, `progress`, `log`,
-`read_index`, `membership`.
+functions that take the state, one file for each idea: `election`, `leader`, `follower`, `follower_commit`,
+`membership_changes`, `leadership_transfer`, `snapshot_transfer`, `sender_check`; the arithmetic is in `quorum`,
+`progress`, `log`, `read_index`, `membership`.
 
 Section numbers are those of the Raft paper; "trap N" is a known mistake of other systems, for which there is a test.
 """
@@ -20,6 +20,7 @@ from typing import Any
 from coord.raft import (
     election,
     follower,
+    follower_commit,
     leader,
     leadership_transfer,
     membership_changes,
@@ -34,6 +35,7 @@ from coord.raft.messages import (
     Command,
     Heartbeat,
     HeartbeatResponse,
+    LeaderPersisted,
     Message,
     Propose,
     ProposeResponse,
@@ -137,6 +139,7 @@ class Core(State):
         self.now = now
         if self.halted:
             return
+        before = self.log.persisted
         while self.writes.in_flight and self.writes.in_flight[0][0].seq <= seq:
             persist, _, epoch, last_index = self.writes.in_flight.popleft()
             if epoch == self.log.epoch:
@@ -152,8 +155,14 @@ class Core(State):
                 # A candidate's own vote counts only once it is on disk (trap 2).
                 election.count_vote(self, self.name, True)
                 self.looked = False
-        if self.leading is not None and leader.advance_commit(self, self.leading):
+        leading = self.leading
+        if leading is None:
+            if self.leader_persisted > self.commit and follower_commit.advance(self):
+                self.looked = False
+        elif leader.advance_commit(self, leading):
             self.looked = False
+        if self.leading is not None and self.leading.notices.forwarded:
+            follower_commit.announce(self, self.leading, before)
 
     def applied_to(self, index: int) -> None:
         """The driver has applied everything up to `index`."""
@@ -261,6 +270,7 @@ _HANDLERS: dict[type, _Handler] = {
     AppendResponse: leader.on_append_response,
     Heartbeat: follower.on_heartbeat,
     HeartbeatResponse: leader.on_heartbeat_response,
+    LeaderPersisted: follower_commit.on_leader_persisted,
     ReadRequest: leader.on_read_request,
     ReadResponse: follower.on_read_response,
     Propose: leader.on_propose,

@@ -17,6 +17,7 @@ from coord.raft.messages import (
     Append,
     Heartbeat,
     Introduce,
+    LeaderPersisted,
     Message,
     ProposeResponse,
     ReadResponse,
@@ -40,7 +41,16 @@ VETOES_MAX = 3
 #: Messages that only a leader sends. A follower takes them even from a sender that it does not know, since the voters
 #: that elected it do: the follower may lack the entry that names the sender, and would never get it if it did not
 #: listen.
-_LEADERS_WORD = (Append, Heartbeat, ProposeResponse, ReadResponse, SnapshotChunk, SnapshotOffer, TimeoutNow)
+_LEADERS_WORD = (
+    Append,
+    Heartbeat,
+    LeaderPersisted,
+    ProposeResponse,
+    ReadResponse,
+    SnapshotChunk,
+    SnapshotOffer,
+    TimeoutNow,
+)
 
 
 def found(core: State) -> None:

@@ -100,7 +100,7 @@ def replicate_all(core: State, leading: LeaderState) -> None:
     """Send every follower the entries that it lacks, and a heartbeat if no append tells it of the newest round or
     commit index."""
     if leading.reads.gathering:
-        leading.reads.ride(leading.rounds.begin(core.now), core.commit)
+        leading.reads.ride(leading.rounds.begin(core.now), core.commit_bound)
     if core.quorums == ((core.name,),):
         confirm_reads(core, leading)
     built: dict[tuple[int, int], Append] = {}
@@ -262,7 +262,7 @@ def confirm_reads(core: State, leading: LeaderState) -> None:
         return progress[name].acked_round if name in progress else 0
 
     confirmed = held_by_all(core.quorums, answered)
-    for index, readers in leading.reads.confirmed(confirmed):
+    for index, readers in leading.reads.confirmed(confirmed, core.commit):
         _answer_read(core, leading, index, readers)
 
 
@@ -275,6 +275,8 @@ def advance_commit(core: State, leading: LeaderState) -> bool:
     leading.notices.committed(core.now, index)
     core.commit = index
     leading.reads.unpark()
+    if leading.announced > before and leading.reads.confirming:
+        confirm_reads(core, leading)
     if leading.term_start > before or core.history.latest_index > before:
         # Only these commits let the members be changed; with each heartbeat the leader looks anyway.
         _settle_members(core, leading)

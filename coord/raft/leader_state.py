@@ -32,6 +32,8 @@ class LeaderState:
     proposed: dict[str, dict[int, int]] = field(default_factory=dict)
     #: Those numbers that the next heartbeat reports in a `ProposeResponse`, by (member, stream).
     unacknowledged: dict[tuple[str, int], int] = field(default_factory=dict)
+    #: The highest log index sent in a `LeaderPersisted`. A follower may have committed up to here.
+    announced: int = 0
 
     #: There is no read lease before this time (trap 32).
     lease_not_before: float

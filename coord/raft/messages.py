@@ -84,6 +84,15 @@ class HeartbeatResponse:
 
 
 @dataclass(slots=True)
+class LeaderPersisted:
+    """The leader has its log on disk up to `index`, and forms a quorum with the recipient, which may commit those
+    entries once they are on its own disk. Since version 3."""
+
+    term: int
+    index: int
+
+
+@dataclass(slots=True)
 class ReadRequest:
     """A follower asks for an index at which its reads `number` and earlier are linearizable."""
 
@@ -180,6 +189,7 @@ Message = (
     | AppendResponse
     | Heartbeat
     | HeartbeatResponse
+    | LeaderPersisted
     | ReadRequest
     | ReadResponse
     | Propose

@@ -76,15 +76,16 @@ class PendingReads:
     def confirming(self) -> bool:
         return bool(self._confirming)
 
-    def ride(self, round_number: int, commit: int) -> None:
-        """The gathered reads are confirmed when `round_number` is: they may see the state as of `commit`."""
-        self._confirming.append((round_number, commit, self._gathering))
+    def ride(self, round_number: int, index: int) -> None:
+        """The gathered reads are confirmed when `round_number` is: they must see the state as of `index`."""
+        self._confirming.append((round_number, index, self._gathering))
         self._gathering = []
 
-    def confirmed(self, round_number: int) -> list[tuple[int, list[Reader]]]:
-        """Take what a quorum's answer to `round_number` confirms: (index, readers)."""
+    def confirmed(self, round_number: int, commit: int) -> list[tuple[int, list[Reader]]]:
+        """Take what a quorum's answer to `round_number` confirms: (index, readers). Reads whose index is above `commit`
+        stay: another leader could drop those entries, and the reader would wait for an index that never comes."""
         taken = []
-        while self._confirming and self._confirming[0][0] <= round_number:
+        while self._confirming and self._confirming[0][0] <= round_number and self._confirming[0][1] <= commit:
             _, index, readers = self._confirming.popleft()
             taken.append((index, readers))
         return taken

@@ -89,6 +89,8 @@ class State:
         self.leader_contact = now if settings.lease_reads else -math.inf
         #: Follower: the log is known to match that of this term's leader up to this index.
         self.verified = 0
+        #: Follower: the highest log index that this term's leader has sent in a `LeaderPersisted`.
+        self.leader_persisted = 0
         #: Follower: the newest round that it has responded to.
         self.answered_round = 0
         #: Follower: reads that wait for an index from the leader.
@@ -192,10 +194,16 @@ class State:
 
     @property
     def leads_surely(self) -> bool:
-        """Is this a leader with a committed entry of its own term? Only then does its commit index cover all that was
+        """Is this a leader with a committed entry of its own term? Only then does `commit_bound` cover all that was
         ever committed."""
         leading = self.leading
         return leading is not None and self.commit >= leading.term_start
+
+    @property
+    def commit_bound(self) -> int:
+        """Leader: no member has committed beyond this log index in this term. See `coord.raft.follower_commit`."""
+        assert self.leading is not None
+        return max(self.commit, self.leading.announced)
 
     def progress_of(self, name: str) -> Progress | None:
         """Return the replication progress of another member, or None if this member does not replicate to it. Any
@@ -245,10 +253,12 @@ class State:
 
     def awaits_disk(self) -> bool:
         """Can anything go on once the writes under way are on disk? Not for a leader whose own copy would commit
-        nothing, since too few other members have one."""
+        nothing, since too few other members have one, unless a follower waits to hear of that copy."""
         if not self.writes.in_flight:
             return False
-        if self.role != LEADER or any(persist.responses for persist, _, _, _ in self.writes.in_flight):
+        if self.leading is None or self.leading.notices.forwarded:
+            return True
+        if any(persist.responses for persist, _, _, _ in self.writes.in_flight):
             return True
         last = self.log.last_index
         return held_by_all(self.quorums, lambda name: last if name == self.name else self.match(name)) > self.commit
@@ -368,6 +378,7 @@ class State:
         self.term = term
         self.vote = ""
         self.verified = 0
+        self.leader_persisted = 0
         self.answered_round = 0
 
     def set_vote(self, name: str) -> None:

@@ -29,6 +29,7 @@ from coord.raft.messages import (
     AppendResponse,
     Heartbeat,
     HeartbeatResponse,
+    LeaderPersisted,
     Propose,
     ProposeResponse,
     ReadRequest,
@@ -307,6 +308,7 @@ _KINDS: dict[int, _Kind] = {
         _kind(28, SeekResponse, "NB", _Text(), since=2),
         _kind(29, Founding, "", _Pledge(), since=2),
         _kind(30, IndexedKeepaliveResponse, "QNN?N", since=3),
+        _kind(31, LeaderPersisted, "N", since=3),
     )
 }
 _KIND_OF: dict[Callable[..., AnyMessage], _Kind] = {kind.build: kind for kind in _KINDS.values()}

@@ -32,6 +32,7 @@ features: dict[str, int] = {
     "renewals with index": 3,
     "reported branches": 3,
     "transaction id prefix": 3,
+    "follower commit": 3,
 }
 
 

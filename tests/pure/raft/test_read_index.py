@@ -7,6 +7,8 @@ from hypothesis import strategies as st
 
 from coord.raft.read_index import ForwardedReads, PendingReads, Rounds
 
+ALL_COMMITTED = 1 << 60
+
 
 def test_rounds_rise_and_remember_when_they_were_sent() -> None:
     rounds = Rounds()
@@ -35,10 +37,10 @@ def test_reads_ride_on_the_next_round_and_see_what_was_committed_then() -> None:
     reads.add(2, parked=False)
     reads.add(("b", 1), parked=False)
     reads.ride(6, 12)
-    assert reads.confirmed(4) == []
-    assert reads.confirmed(5) == [(10, [1])]
-    assert reads.confirmed(9) == [(12, [2, ("b", 1)])]
-    assert reads.confirmed(9) == []
+    assert reads.confirmed(4, ALL_COMMITTED) == []
+    assert reads.confirmed(5, ALL_COMMITTED) == [(10, [1])]
+    assert reads.confirmed(9, ALL_COMMITTED) == [(12, [2, ("b", 1)])]
+    assert reads.confirmed(9, ALL_COMMITTED) == []
 
 
 def test_parked_reads_wait_until_their_index_can_be_known() -> None:
@@ -48,7 +50,7 @@ def test_parked_reads_wait_until_their_index_can_be_known() -> None:
     reads.unpark()
     assert reads.gathering
     reads.ride(1, 3)
-    assert reads.confirmed(1) == [(3, [1])]
+    assert reads.confirmed(1, ALL_COMMITTED) == [(3, [1])]
 
 
 def test_stepping_down_hands_back_every_unanswered_read_once() -> None:
@@ -59,7 +61,7 @@ def test_stepping_down_hands_back_every_unanswered_read_once() -> None:
     reads.add(3, parked=False)
     assert sorted(reader for reader in reads.drop() if isinstance(reader, int)) == [1, 2, 3]
     assert reads.drop() == []
-    assert reads.confirmed(9) == []
+    assert reads.confirmed(9, ALL_COMMITTED) == []
 
 
 def test_a_followers_reads_share_a_question_and_ask_again_when_it_is_overdue() -> None:
@@ -100,7 +102,7 @@ def test_every_read_is_answered_once_and_never_by_a_round_from_before_it(steps: 
         elif step == "unpark":
             reads.unpark()
         else:
-            for index, readers in reads.confirmed(newest):
+            for index, readers in reads.confirmed(newest, ALL_COMMITTED):
                 for reader in readers:
                     assert isinstance(reader, int)
                     assert index > asked_before[reader]

@@ -35,6 +35,7 @@ from coord.raft.messages import (
     HardState,
     Heartbeat,
     HeartbeatResponse,
+    LeaderPersisted,
     Message,
     Persist,
     ReadRequest,
@@ -48,6 +49,7 @@ from coord.raft.progress import Progress
 from coord.raft.read_index import Reader
 from coord.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
 from coord.raft.settings import Settings
+from coord.wire.version import NEWEST
 
 NAMES = ("a", "b", "c")
 #: What every thawed core takes for the present.
@@ -57,7 +59,9 @@ LATE = 10.0
 #: Of one life of a follower's reads to the next.
 NUMBERS_OF_A_LIFE = 1000
 #: The group knows itself: no membership entry is ever written, a leader's first entry is a no-op.
-MEMBERSHIP = Membership({name: MemberRecord(f"ipc://{name}", position) for position, name in enumerate(NAMES, 1)}, 7)
+MEMBERSHIP = Membership(
+    {name: MemberRecord(f"ipc://{name}", position) for position, name in enumerate(NAMES, 1)}, 7, protocol=NEWEST
+)
 INCARNATIONS = {name: record.incarnation for name, record in MEMBERSHIP.members.items()}
 
 #: (kind, term, first, count)
@@ -106,6 +110,9 @@ class FrozenReign(NamedTuple):
     parked: tuple[Reader, ...]
     gathering: tuple[Reader, ...]
     confirming: tuple[tuple[int, int, tuple[Reader, ...]], ...]
+    #: (log index, sender) of uncommitted proposals of followers.
+    forwarded: tuple[tuple[int, str], ...]
+    announced: int
 
 
 class FrozenCore(NamedTuple):
@@ -121,6 +128,7 @@ class FrozenCore(NamedTuple):
     granted: frozenset[str]
     refused: frozenset[str]
     verified: int
+    leader_persisted: int
     answered_round: int
     reign: FrozenReign | None
     #: (number, gathering, asked)
@@ -152,12 +160,12 @@ KNOWN_FIELDS: dict[type, set[str]] = {
         *("older_snapshot", "log", "commit", "handed", "applied", "history", "membership_committed", "seen", "gone"),
         *("leading", "election", "writes", "refusing", "forwarded", "clock_base", "led_since", "belonged", "handouts"),
         *("heard_as", "removed", "speaks", "speaker", "overslept", "verified", "answered_round", "pull"),
-        *("leader_contact", "lone", "_out", "looked", "_told", "reason", "halted", "membership"),
+        *("leader_contact", "leader_persisted", "lone", "_out", "looked", "_told", "reason", "halted", "membership"),
     },
     LeaderState: {
         *("term_start", "heartbeat_due", "progress", "notices", "rounds", "reads", "proposed", "lease_not_before"),
         *("lease_after_index", "transfer_state", "transfer_failure", "stall_handled", "woke_at", "asked_for"),
-        *("removed_members", "awaited", "unacknowledged"),
+        *("removed_members", "awaited", "unacknowledged", "announced"),
     },
     ElectionState: {
         *("due", "granted", "refused", "attempts", "vetoes", "needed", "haste", "fate", "expect", "patient_until"),
@@ -240,7 +248,10 @@ def thaw_message(frozen: FrozenMessage) -> Message:
 
 _FIELDS = {
     kind: tuple(kind.__dataclass_fields__)
-    for kind in (VoteRequest, VoteResponse, AppendResponse, Heartbeat, HeartbeatResponse, ReadRequest, ReadResponse)
+    for kind in (
+        *(VoteRequest, VoteResponse, AppendResponse, Heartbeat, HeartbeatResponse),
+        *(LeaderPersisted, ReadRequest, ReadResponse),
+    )
 }
 
 
@@ -266,6 +277,7 @@ def freeze(core: Core, disk: FrozenDisk) -> Local:
         frozenset(core.election.granted) if electing else frozenset(),
         frozenset(core.election.refused) if electing else frozenset(),
         core.verified,
+        core.leader_persisted,
         core.answered_round,
         _freeze_reign(core) if core.role == LEADER else None,
         (forwarded.number, tuple(forwarded._gathering), asked),
@@ -330,6 +342,8 @@ def _freeze_reign(core: Core) -> FrozenReign:
         tuple(core.leading.reads._parked),
         tuple(core.leading.reads._gathering),
         tuple((number, index, tuple(readers)) for number, index, readers in core.leading.reads._confirming),
+        tuple(core.leading.notices.forwarded),
+        core.leading.announced,
     )
 
 
@@ -348,6 +362,7 @@ def thaw(local: Local, settings: Settings) -> Core:
     core.handed = core.applied = core.commit = frozen.commit
     core.election.granted, core.election.refused = set(frozen.granted), set(frozen.refused)
     core.verified, core.answered_round = frozen.verified, frozen.answered_round
+    core.leader_persisted = frozen.leader_persisted
     core.forwarded._gathering = list(gathering)
     core.forwarded._asked = deque((number, list(readers)) for number, readers in asked)
     core._told = (frozen.role, frozen.term, frozen.leader)
@@ -384,7 +399,9 @@ def _thaw_reign(core: Core, reign: FrozenReign) -> None:
         progress={},
         notices=Notices(core.settings.commit_pause),
         lease_not_before=0.0,
+        announced=reign.announced,
     )
+    core.leading.notices.forwarded.extend(reign.forwarded)
     for name, frozen in sorted(reign.progress):
         core.leading.progress[name] = progress = Progress(frozen.next, NOW)
         for field, value in frozen._asdict().items():

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from exhaustive.mutants import TWO_LEAD
+from exhaustive.mutants import FOLLOWER_AHEAD, FORWARDED_SLOWLY, TWO_LEAD
 from exhaustive.scope import FREE, INSTANT, REAL, SLOW, Scope, disk_of
 from exhaustive.search import Outcome
 
@@ -41,6 +41,7 @@ SMALL: dict[str, tuple[Scope, int]] = {
         ),
         7508,
     ),
+    "a follower commits, on slow disks": (FORWARDED_SLOWLY, 604),
 }
 #: For ``python tests exhaustive --known``.
 LARGE: dict[str, tuple[Scope, int]] = {
@@ -50,6 +51,9 @@ LARGE: dict[str, tuple[Scope, int]] = {
     "two entries, and slow disks": (Scope(terms=1, entries=2, pre_votes=FREE, disk_answers=SLOW), 27232),
     "two entries, and pre-votes": (Scope(terms=1, entries=2, pre_votes=REAL, disk_answers=INSTANT), 48566),
     "reads of an old leader and of a new one": (TWO_LEAD, 62552),
+    "a follower commits, and a crash": (replace(FORWARDED_SLOWLY, crashes=1), 15849),
+    "a follower has committed first, and another leader": (replace(FOLLOWER_AHEAD, terms=2), 34344),
+    "a follower has committed first, and a read": (replace(FOLLOWER_AHEAD, rounds=2, reads=1), 171885),
 }
 
 

@@ -16,9 +16,9 @@ from dataclasses import dataclass, replace
 from typing import Any
 from unittest import mock
 
-from coord.raft import core, election, follower, leader, quorum
+from coord.raft import core, election, follower, follower_commit, leader, quorum
 from coord.raft.core import Core
-from exhaustive.scope import INSTANT, REAL, Scope, disk_of
+from exhaustive.scope import INSTANT, REAL, SLOW, Scope, disk_of
 
 
 @dataclass(frozen=True)
@@ -78,6 +78,26 @@ TWO_LEAD = replace(
     old_messages=False,
     opening=(*_READS.opening, "a > c", "b stands", "b > c", "c > b", "b > c", "c > b"),
 )
+#: "a" leads, and both followers have acknowledged its first entry. They may now propose, and commit before it does.
+FORWARDED = Scope(
+    terms=1,
+    entries=2,
+    pre_votes=INSTANT,
+    disk_answers=INSTANT,
+    forwarded=True,
+    old_messages=False,
+    opening=("a stands", "a > b", "b > a", "a > b", "b > a", "a > c", "c > a", "a > b", "a > c"),
+)
+FORWARDED_SLOWLY = replace(
+    FORWARDED,
+    disk_answers=SLOW,
+    opening=(
+        *("a stands", "a syncs", "a > b", "b syncs", "b > a", "a syncs"),
+        *("a > b", "b syncs", "b > a", "a > c", "c syncs", "c > a", "a > b", "a > c"),
+    ),
+)
+#: "b" has committed its proposal, and "a" has not.
+FOLLOWER_AHEAD = replace(FORWARDED, opening=(*FORWARDED.opening, "a serves b", "a > b"))
 #: As in figure 8 of the paper: in term 1 only "a" got its entry, in term 2 only "b"; then both come back.
 _FIGURE_8 = Scope(
     terms=4,
@@ -230,7 +250,7 @@ MUTANTS = [
     ),
     Mutant(
         "reads are confirmed by nobody",
-        ((leader, "confirm_reads", "leading.reads.confirmed(confirmed)", "leading.reads.confirmed(newest)"),),
+        ((leader, "confirm_reads", "leading.reads.confirmed(confirmed,", "leading.reads.confirmed(newest,"),),
         TWO_LEAD,
     ),
     Mutant(
@@ -244,8 +264,8 @@ MUTANTS = [
             (
                 leader,
                 "replicate_all",
-                "leading.rounds.begin(core.now), core.commit",
-                "leading.rounds.newest, core.commit",
+                "leading.rounds.begin(core.now)",
+                "leading.rounds.newest",
             ),
         ),
         TWO_LEAD,
@@ -262,5 +282,22 @@ MUTANTS = [
             opening=("a stands", "a syncs", "a > b", "b syncs", "b > a", "a > c"),
         ),
         harm=False,
+    ),
+    Mutant(
+        "a follower commits entries that its disk lacks",
+        ((follower_commit, "advance", "core.log.persisted", "core.log.last_index"),),
+        FORWARDED_SLOWLY,
+        harm=False,
+    ),
+    Mutant(
+        "the leader announces entries that its disk lacks",
+        ((follower_commit, "announce", "(core.term, persisted)", "(core.term, core.log.last_index)"),),
+        replace(FORWARDED_SLOWLY, entries=3),
+        harm=False,
+    ),
+    Mutant(
+        "reads miss what a follower has committed",
+        ((leader, "replicate_all", "core.commit_bound", "core.commit"),),
+        replace(FOLLOWER_AHEAD, rounds=2, reads=1),
     ),
 ]

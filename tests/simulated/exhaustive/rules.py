@@ -66,13 +66,13 @@ def _committed(local: Local, group: Sequence[Local], history: History, harm_only
         return history
     index = core.commit
     require(
-        core.role == LEADER or harm_only,
+        core.role == LEADER or index <= core.leader_persisted or harm_only,
         f"{local.name} does not lead, and commits {index}, which nobody committed before",
     )
     term = log_term(core.log, index)
     require(
         term == core.term or harm_only,
-        f"{local.name} leads term {core.term}, and commits {index} of term {term} by counting",
+        f"{local.name} is in term {core.term}, and commits {index} of term {term} by counting",
     )
     holders = [other.name for other in group if _same_up_to(other.disk.log, core.log, index)]
     require(

@@ -43,6 +43,8 @@ class Scope:
     stickiness: bool = False
     #: One batch in each append, so that more can come between two.
     small_appends: bool = False
+    #: Proposals come from followers, which may then commit them before the leader does.
+    forwarded: bool = False
     #: Two messages may also arrive within one turn.
     joined: bool = False
     #: Do messages of an older term than their receiver has on disk still arrive? If not, many fewer states remain, of
@@ -56,7 +58,8 @@ class Scope:
     #: What is on the disks at first; fresh ones if not given.
     disks: tuple[FrozenDisk, ...] = (FrozenDisk((0, ""), (), 0),) * len(NAMES)
     #: What happens first, so that the search begins deeper: "a stands", "a beats", "a proposes", "a syncs" (all that
-    #: waits is on disk), "a > b" (b hears all that a has said to it since it last did).
+    #: waits is on disk), "a > b" (b hears all that a has said to it since it last did), "a serves b" (a takes a
+    #: proposal of b).
     opening: tuple[str, ...] = ()
 
     def settings(self) -> Settings:
@@ -68,7 +71,9 @@ class Scope:
         parts = [f"{self.terms} terms", f"{self.entries} entries", f"{self.crashes} crashes", f"{self.rounds} rounds"]
         parts.append(f"{self.reads} reads")
         parts.append(f"pre-votes {self.pre_votes}, disks {self.disk_answers}")
-        parts += [name for name in ("stickiness", "small_appends", "joined", "harm_only") if getattr(self, name)]
+        parts += [
+            name for name in ("stickiness", "small_appends", "forwarded", "joined", "harm_only") if getattr(self, name)
+        ]
         if not self.old_messages:
             parts.append("old messages are lost")
         if len(set(self.disks)) > 1:

@@ -37,6 +37,7 @@ from coord.raft.messages import (
     AppendResponse,
     Heartbeat,
     HeartbeatResponse,
+    LeaderPersisted,
     ReadResponse,
     VoteResponse,
 )
@@ -528,7 +529,7 @@ def _dies_with_its_term(message: FrozenMessage) -> bool:
     which ends even a later campaign."""
     if message[0] is VoteResponse:
         return bool(message[2])
-    return message[0] in (AppendResponse, HeartbeatResponse, ReadResponse)
+    return message[0] in (AppendResponse, HeartbeatResponse, LeaderPersisted, ReadResponse)
 
 
 @contextmanager

@@ -66,6 +66,8 @@ class Story:
             for sender, receiver, message in list(self.said):
                 if (sender, receiver) == (name, to) and (sender, message) not in heard:
                     self._step((NAMES.index(to), ("deliver", True, (sender, message))), free=False)
+        elif what == "serves":
+            self._step((NAMES.index(name), ("forward", *more)), free=False)
         else:
             place = NAMES.index(name)
             waiting = len(self.group[place].core.writes.in_flight)
@@ -184,6 +186,7 @@ def _describe_input(given: Input) -> str:
         "pre-vote": "is told that another would vote for it",
         "beat": "sends its heartbeats",
         "propose": "takes a proposal",
+        "forward": f"takes a proposal of {given[-1]}",
         "read": f"is asked for read {given[-1]}",
         "sync": f"has its oldest {given[-1]} writes on disk",
         "crash": f"crashes, the oldest {given[-1]} of the waiting writes being on disk; starts again",

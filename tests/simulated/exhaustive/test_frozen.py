@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from dataclasses import replace
 from itertools import permutations
 
 import pytest
@@ -40,6 +41,7 @@ from exhaustive.frozen import (
     thaw,
     thaw_message,
 )
+from exhaustive.mutants import FORWARDED_SLOWLY
 from exhaustive.scope import FREE, INSTANT, REAL, Scope
 from exhaustive.turn import Input, Process, Turn, deliveries, inputs
 
@@ -47,6 +49,7 @@ SCOPES = [
     Scope(terms=4, entries=4, crashes=9, rounds=30, reads=30, pre_votes=REAL, stickiness=True),
     Scope(terms=4, entries=5, crashes=9, rounds=4, reads=3, pre_votes=FREE, small_appends=True),
     Scope(terms=4, entries=4, crashes=9, rounds=4, reads=3, pre_votes=INSTANT, disk_answers=INSTANT),
+    replace(FORWARDED_SLOWLY, terms=2, entries=5, crashes=9, rounds=4, reads=3),
 ]
 Said = tuple[str, str, FrozenMessage]
 

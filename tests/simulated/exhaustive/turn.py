@@ -25,6 +25,7 @@ from coord.raft.messages import (
     Heartbeat,
     HeartbeatResponse,
     Persist,
+    Propose,
     ReadOk,
     ReadRequest,
     ReadResponse,
@@ -53,9 +54,9 @@ from exhaustive.frozen import (
 )
 from exhaustive.scope import FREE, INSTANT, REAL, Scope
 
-#: ("timeout",), ("pre-vote",), ("beat",), ("propose",), ("read", id), ("sync", count), ("crash", kept),
-#: ("deliver", late, (sender, message), ...), with more than one message when they arrive within one turn, or
-#: ("cut short", input): the process ends with the turn, before the disk has done anything of what it was asked for.
+#: ("timeout",), ("pre-vote",), ("beat",), ("propose",), ("forward", sender), ("read", id), ("sync", count),
+#: ("crash", kept), ("deliver", late, (sender, message), ...), with more than one message when they arrive within one
+#: turn, or ("cut short", input): the process ends with the turn, before the disk has written anything.
 Input = tuple[Any, ...]
 #: (place of the member, input): one step of a story.
 Step = tuple[int, Input]
@@ -164,6 +165,11 @@ class Process:
             core.step(NOW, other, INCARNATIONS[other], VoteResponse(core.term + 1, True, True))
         elif kind == "propose":
             require(core.propose(NOW, [encode_entry(b"")]), "a leader refuses a proposal")
+        elif kind == "forward":
+            core.step(NOW, given[1], INCARNATIONS[given[1]], Propose(core.term, 1, 0, [encode_entry(b"")]))
+            # Streams are not modelled: each proposal is the first of a new one.
+            core.leading.proposed.clear()
+            core.leading.unacknowledged.clear()
         elif kind == "read":
             core.read(NOW, given[1])
         elif kind == "sync":
@@ -320,7 +326,8 @@ def inputs(local: Local, scope: Scope, reads: int) -> list[Input]:
         if core.reign.rounds < scope.rounds:
             found.append(("beat",))
         if log_end(core.log) < scope.entries:
-            found.append(("propose",))
+            senders = [name for name in NAMES if name != local.name]
+            found += [("forward", name) for name in senders] if scope.forwarded else [("propose",)]
     if reads < scope.reads:
         found.append(("read", reads + 1))
     waiting = len(core.in_flight)

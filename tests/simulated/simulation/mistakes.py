@@ -9,6 +9,7 @@ them (`mutants`).
 from __future__ import annotations
 
 from simulation.mistakes_consensus import CONSENSUS
+from simulation.mistakes_follower_commit import FOLLOWER_COMMIT
 from simulation.mistakes_locks import LOCKS
 from simulation.mistakes_members import MEMBERS
 from simulation.mistakes_service import SERVICE
@@ -16,6 +17,6 @@ from simulation.mistakes_silence import SILENCE
 from simulation.mistakes_storage import STORAGE
 from simulation.mutation import Mutant, applied
 
-MUTANTS: list[Mutant] = [*CONSENSUS, *STORAGE, *SERVICE, *LOCKS, *MEMBERS, *SILENCE]
+MUTANTS: list[Mutant] = [*CONSENSUS, *FOLLOWER_COMMIT, *STORAGE, *SERVICE, *LOCKS, *MEMBERS, *SILENCE]
 
 __all__ = ["MUTANTS", "Mutant", "applied"]

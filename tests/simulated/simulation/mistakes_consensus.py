@@ -402,7 +402,7 @@ READS_AND_LEASES = [
     mutant(
         "reads ride on a round already sent",
         "trap 31, etcd #20418",
-        (leader, "replicate_all", "leading.rounds.begin(core.now), core.commit", "leading.rounds.newest, core.commit"),
+        (leader, "replicate_all", "leading.rounds.begin(core.now)", "leading.rounds.newest"),
         world=stale_leaders,
     ),
     mutant(
@@ -421,7 +421,7 @@ READS_AND_LEASES = [
     mutant(
         "reads are confirmed by nobody",
         "etcd 0.4, Jepsen 2014",
-        (leader, "confirm_reads", "leading.reads.confirmed(confirmed)", "leading.reads.confirmed(newest)"),
+        (leader, "confirm_reads", "leading.reads.confirmed(confirmed,", "leading.reads.confirmed(newest,"),
         world=stale_leaders,
     ),
     mutant(

@@ -13,6 +13,7 @@ from coord.raft.messages import (
     AppendResponse,
     Heartbeat,
     HeartbeatResponse,
+    LeaderPersisted,
     Message,
     Propose,
     ReadResponse,
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
 #: A wish, an answer to one, bytes, or word to a stranger: they promise nothing.
 _HARMLESS = (Propose, Keepalive, SnapshotChunk, Unknown, Introduction, ChangeRequest, ChangeResponse)
 #: Only who leads says these.
-_LEADERS_WORDS = (Append, Heartbeat, SnapshotOffer, KeepaliveResponse)
+_LEADERS_WORDS = (Append, Heartbeat, LeaderPersisted, SnapshotOffer, KeepaliveResponse)
 
 
 class Promises:
@@ -61,6 +62,17 @@ class Promises:
             self._on_acknowledgement(process, message.index, message.term)
         elif kind is HeartbeatResponse and message.term == process.replica.core.term:
             self._on_verified(process, message.verified)
+        elif kind is LeaderPersisted:
+            self._truth.require(
+                message.index <= max(view.last, snapshot_of(process)),
+                f"P2: announces {message.index}, its disk ends at {view.last}",
+                process,
+            )
+            self._truth.require(
+                process.replica.reads_until <= process.replica.now,
+                "P4: lets a follower commit while it reads by its lease",
+                process,
+            )
         elif kind is ReadResponse and message.index:
             self._truth.require(
                 message.index <= self._truth.committed,

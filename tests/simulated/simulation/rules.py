@@ -476,6 +476,10 @@ class Rules:
             self._rule_of_commit(process)
             self._agrees(process, min(core.commit, self._truth.committed))
             self._truth.extend(core)
+        elif self._truth.committed < core.commit <= core.leader_persisted:
+            self._rule_of_follower_commit(process)
+            self._agrees(process, self._truth.committed)
+            self._truth.extend(core)
         else:
             self._require(
                 core.commit <= self._truth.committed, f"R3: commits {core.commit}, its leader has not", process
@@ -500,6 +504,26 @@ class Rules:
         self._require(
             any(every_half(membership, has_it) for at, membership in configs if at >= first),
             f"R2: commits {index}, which too few hold on disk; members are {configs[-1][1]}",
+            process,
+        )
+
+    def _rule_of_follower_commit(self, process: Process) -> None:
+        """R2 for a follower that commits before its leader. The committed membership counts, even if a newer one has
+        been appended since the leader's announcement."""
+        core, world = process.replica.core, self._world
+        self._truth.note("a follower commits first")
+        index, term = core.commit, core.log.term_at(core.commit)
+        self._require(term == core.term, f"R2: commits {index} of term {term} before its leader (trap 1)", process)
+        since, membership = self._configs.before(process, index + 1)
+        self._require(since <= self._truth.committed, f"R2: commits membership {since} before its leader", process)
+
+        def has_it(name: str, record: MemberRecord) -> bool:
+            disks = [record.incarnation] if record.incarnation else world.disks_of(name)
+            return any(world.holds(disk, index, core.term) for disk in disks)
+
+        self._require(
+            every_half(membership, has_it),
+            f"R2: commits {index} before its leader, and too few hold it on disk; members are {membership}",
             process,
         )
 

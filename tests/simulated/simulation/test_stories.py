@@ -17,12 +17,13 @@ from simulation.stories import STORIES
 from simulation.stories_of_changes import CHANGE_STORIES
 from simulation.stories_of_demotions import DEMOTION_STORIES
 from simulation.stories_of_disks import DISK_STORIES
+from simulation.stories_of_follower_commit import FOLLOWER_COMMIT_STORIES
 from simulation.stories_of_locks import LOCK_STORIES
 from simulation.stories_of_members import MEMBER_STORIES
 from simulation.stories_of_silence import SILENCE_STORIES
 
 _ALL = [*STORIES, *DISK_STORIES, *MEMBER_STORIES, *CHANGE_STORIES, *LOCK_STORIES, *SILENCE_STORIES]
-_ALL += DEMOTION_STORIES
+_ALL += DEMOTION_STORIES + FOLLOWER_COMMIT_STORIES
 _SEEDS = range(1, 1 + int(os.environ.get("COORD_STORIES", "1")))
 _CAUGHT = caught.read()
 #: Each story and seed, once; among them all by which a mistake is caught.

@@ -75,7 +75,7 @@ class Truth:
     # What is committed.
 
     def extend(self, core: Core) -> None:
-        """A leader has committed this far: from now on it is so."""
+        """A member has committed this far: from now on it is so."""
         for batch in core.log.between(self.committed + 1, core.commit):
             self.golden.append(batch)
             self._firsts.append(batch.first)

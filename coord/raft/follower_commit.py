@@ -1,0 +1,74 @@
+"""Lets a follower commit without waiting for the leader, where the two of them form a quorum.
+
+After its own sync, the leader sends `LeaderPersisted` to each follower that forwarded one of the entries. A follower
+that has them on disk too then knows of a quorum, and replies to its caller after two network hops instead of four.
+`docs/design.md` has the safety argument.
+
+A caller may therefore see an entry before the leader has committed it. Anything that must include every committed entry
+uses `State.commit_bound`, not the leader's commit index.
+"""
+
+from __future__ import annotations
+
+from coord.raft.follower import follow_commit
+from coord.raft.leader_state import LeaderState
+from coord.raft.messages import LeaderPersisted
+from coord.raft.progress import REPLICATE
+from coord.raft.quorum import held_by_all
+from coord.raft.state import State
+
+#: The protocol version that introduced `LeaderPersisted`.
+SINCE_PROTOCOL = 3
+#: A voter counts as unresponsive if the newest round that it has answered is this many heartbeats old.
+_SILENT_HEARTBEATS = 3
+
+
+def announce(core: State, leading: LeaderState, before: int) -> None:
+    """Leader: notify the senders of the entries that have become durable since the log index `before`."""
+    persisted = core.log.persisted
+    senders = {name: None for index, name in leading.notices.forwarded if before < index <= persisted}
+    if not senders or not _is_allowed(core) or not _all_voters_keep_up(core, leading):
+        return
+    for name in senders:
+        if held_by_all(core.quorums, {core.name, name}.__contains__):
+            core.send(name, LeaderPersisted(core.term, persisted))
+            leading.announced = leading.progress[name].sent_commit = persisted
+
+
+def _is_allowed(core: State) -> bool:
+    """Return whether followers may commit. They commit any prefix that they have, so every uncommitted entry must be of
+    this term (trap 1) and none a membership. A read lease needs a leader that applies each entry first."""
+    return (
+        core.leads_surely
+        and core.history.latest_index <= core.commit
+        and core.membership.protocol >= SINCE_PROTOCOL
+        and not core.settings.lease_reads
+    )
+
+
+def _all_voters_keep_up(core: State, leading: LeaderState) -> bool:
+    """Return whether every voter is ready to acknowledge the entries. Reads wait until the leader has committed what it
+    announced, so that must not depend on a single follower."""
+    since = core.now - _SILENT_HEARTBEATS * core.settings.heartbeat
+    for name in core.voters:
+        if name == core.name:
+            continue
+        progress = leading.progress.get(name)
+        if progress is None or progress.state != REPLICATE or progress.next <= core.log.persisted:
+            return False
+        if progress.disk_slow or progress.contact < since:
+            return False
+    return True
+
+
+def on_leader_persisted(core: State, sender: str, message: LeaderPersisted) -> None:
+    if message.term == core.term and sender == core.leader:
+        core.leader_persisted = max(core.leader_persisted, message.index)
+        advance(core)
+
+
+def advance(core: State) -> bool:
+    """Follower: commit the entries that both its own disk and the leader's have. Return whether any were new."""
+    before = core.commit
+    follow_commit(core, min(core.leader_persisted, core.log.persisted), core.verified)
+    return core.commit > before

@@ -70,7 +70,17 @@ def on_append(core: State, sender: str, message: Append) -> None:
     index = batches[-1].last if batches else previous
     core.verified = max(core.verified, index)
     follow_commit(core, message.commit, index)
-    core.send_when_durable(sender, AppendResponse(core.term, True, index, message.round, disk_slow=core.disk_stalled()))
+    _acknowledge(core, sender, index, message.round)
+
+
+def _acknowledge(core: State, leader: str, index: int, round_number: int) -> None:
+    """Acknowledge `index` once it is durable. Appends that share a disk write share one response."""
+    riding = core.writes.riding
+    earlier = riding[-1].message if riding and riding[-1].to == leader else None
+    if isinstance(earlier, AppendResponse) and earlier.success and earlier.term == core.term:
+        index, round_number = max(index, earlier.index), max(round_number, earlier.round)
+        riding.pop()
+    core.send_when_durable(leader, AppendResponse(core.term, True, index, round_number, disk_slow=core.disk_stalled()))
 
 
 def on_heartbeat(core: State, sender: str, message: Heartbeat) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cluster import Member, messages
+from cluster import Member, batch, messages
 from coord.machine.commands import WINDOW
 from coord.raft.batch import encode_entry
 from coord.raft.messages import (
@@ -102,3 +102,9 @@ def test_a_busy_stream_is_acknowledged_before_its_window_fills() -> None:
     for number in range(WINDOW // 2):
         member.receive("b", Propose(1, 7, number, [encode_entry(b"x")]))
     assert messages(member.outbox, ProposeResponse)[-1].expected > WINDOW // 4
+
+
+def test_appends_that_share_a_disk_write_share_one_response() -> None:
+    follower = Member("b", "abc")
+    first, second = Append(1, 0, 0, 0, 1, [batch(1, 1, "x")]), Append(1, 1, 1, 0, 2, [batch(1, 2, "y")])
+    assert messages(follower.receive("a", first, second, first), AppendResponse) == [AppendResponse(1, True, 2, 2)]

@@ -142,7 +142,7 @@ MUTANTS = [
     ),
     Mutant(
         "entries are acknowledged before they are durable",
-        ((follower, "on_append", "core.send_when_durable(", "core.send("),),
+        ((follower, "_acknowledge", "core.send_when_durable(", "core.send("),),
         _SLOW,
         Scope(
             terms=2,

@@ -109,9 +109,8 @@ IN_FORCE = [
     mutant(
         "a membership comes into force when it commits",
         "trap 23, etcd #7280",
-        (Core, "membership", "return self.history.latest", "return self.history.at(self.commit)[1]"),
-        (Core, "voters", "return self.history.latest.voters", "return self.history.at(self.commit)[1].voters"),
-        (Core, "quorums", "return self.history.latest.quorums", "return self.history.at(self.commit)[1].quorums"),
+        (Core, "voters", "return self.membership.voters", "return self.history.at(self.commit)[1].voters"),
+        (Core, "quorums", "return self.membership.quorums", "return self.history.at(self.commit)[1].quorums"),
         world=changing_members,
     ),
     mutant(

@@ -48,6 +48,7 @@ from coord.wire.client_messages import (
     Leader,
     LockNews,
     LockRow,
+    Outcomes,
     Renewed,
     RenewedWithAge,
     Replies,
@@ -283,6 +284,10 @@ class Remote(Turn):
         self._events += known.locks.change(message.locks)
         self._tell_of_grants(message.locks)
 
+    def _on_outcomes(self, message: Outcomes) -> None:
+        for part in message.parts():
+            _HANDLERS[type(part)](self, part)
+
     def _tell_of_grants(self, rows: Sequence[LockRow]) -> None:
         if self.granted is not None and any(row[1] == HELD for row in rows):
             self.granted()
@@ -514,6 +519,7 @@ _HANDLERS: dict[type[Any], Callable[[Remote, Any], None]] = {
     Replies: Remote._on_replies,
     Attached: Remote._on_attached,
     LockNews: Remote._on_news,
+    Outcomes: Remote._on_outcomes,
     Renewed: Remote._on_renewed,
     RenewedWithAge: Remote._on_renewed,
     Answer: Remote._on_answer,

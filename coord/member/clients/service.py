@@ -9,12 +9,12 @@ bytes, questions by number, watches by number and by bytes not yet acknowledged.
 
 All of it runs on the loop's thread, without a clock or a socket: `Replica.now` tells the time, `reply` sends.
 What must not live here: answers to questions (`queries`), what watches are told (`subscriptions`), the way of a
-session's renewal (`renewals`).
+session's renewal (`renewals`), replies and lock updates (`session_reports`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from coord.machine import command_checks, commands, replies
@@ -26,6 +26,7 @@ from coord.member.clients.dead_owners import DeadOwners
 from coord.member.clients.queries import Asked, QueryService
 from coord.member.clients.rate_limit import Admission
 from coord.member.clients.renewals import Renewals
+from coord.member.clients.session_reports import SessionReports
 from coord.member.clients.side_calls import SideCall
 from coord.member.clients.subscriptions import SubscriptionService
 from coord.member.clients.welcome import members_of, welcome
@@ -41,16 +42,11 @@ from coord.wire.client_messages import (
     FORBIDDEN,
     FRAME,
     FULL,
-    GONE,
-    HELD,
     HELLO,
-    OPEN,
     OTHER_GROUP,
     OVER,
     REASONS,
-    ROWS_MAX,
     SUBMIT,
-    WAITING,
     Alive,
     Ask,
     Attach,
@@ -61,8 +57,6 @@ from coord.wire.client_messages import (
     FromClient,
     Hello,
     Leader,
-    LockNews,
-    LockRow,
     LongAsk,
     Observe,
     Renew,
@@ -74,7 +68,6 @@ from coord.wire.client_messages import (
     Taken,
     Unwatch,
     Watch,
-    pages_of,
 )
 from coord.wire.frame import BadFrame, Identity, group_hash
 from coord.wire.peer_messages import AnyMessage, KeepaliveResponses, Keepalives, MemberAlive
@@ -115,11 +108,10 @@ class Service:
         self.queries: QueryService = QueryService(replica, self)
         self.subscriptions: SubscriptionService = SubscriptionService(replica, self)
         self.renewals: Renewals = Renewals(replica, self, self.queries.age)
+        self.reports: SessionReports = SessionReports(replica, self)
         self.dead_owners: DeadOwners = DeadOwners(replica, self)
         #: Bytes of all clients' entries in the outbox or on their way from there.
         self._bytes = 0
-        #: What is said of a single command with its reply, or within a heartbeat: the client wakes once for both.
-        self._taken: dict[Client, Taken] = {}
         #: The leader, the term and the log index of the membership, as clients were last told.
         self._told: tuple[str, int, int] = ("", 0, 0)
         self._strangers = 0
@@ -133,7 +125,7 @@ class Service:
         if not self.clients:
             return bool(len(self.dead_owners))
         waiting = self.renewals.waiting or self.queries.is_busy() or self.subscriptions.is_busy()
-        return bool(waiting or len(self.dead_owners) or self._taken) or self._told != self._news()
+        return bool(waiting or len(self.dead_owners) or self.reports.taken) or self._told != self._news()
 
     # ----------------------------------------------------------------------------------------------------------------
     # What arrives.
@@ -237,8 +229,9 @@ class Service:
             client.side = SideCall(route, number=message.number)
             self.queries.ask(client, message)
             return
-        client.side = SideCall(route, sequence=self._sender(client, message.entry)[1])
-        if self._take(client, message.entry):
+        session, sequence = self._sender(client, message.entry)
+        client.side = SideCall(route, sequence)
+        if self._take(client, message.entry, session, sequence):
             self._send_back(client)
 
     def _send_back(self, client: Client) -> None:
@@ -258,13 +251,15 @@ class Service:
         if not client.session:
             self.send(client, Busy(FRAME, 0, HELLO))  # its Attach was lost
             return
-        self._tell_taken(client)
+        pending = self.reports.taken.get(client)
+        if pending is not None and pending.stream != message.stream:
+            self.reports.flush_taken(client)
         streams = client.subscriptions
         before = expected = streams.get(message.stream, 0)
         refused = ""
         if message.number <= expected < message.number + len(message.entries):
             for entry in message.entries[expected - message.number :]:
-                refused = self._take(client, entry)
+                refused = self._take(client, entry, *self._sender(client, entry))
                 if refused:
                     break
                 expected += 1
@@ -276,17 +271,12 @@ class Service:
             if expected == before and refused in (BYTES, FORBIDDEN):
                 self.send(client, Busy(SUBMIT, message.stream, refused))
                 return
-        self._taken[client] = Taken(message.stream, expected, not refused)
-        if refused or message.number != before or len(client.in_flight) != 1:
-            self._tell_taken(client)
+        self.reports.taken[client] = Taken(message.stream, expected, not refused)
+        if refused or message.number != before:
+            self.reports.flush_taken(client)
 
-    def _tell_taken(self, client: Client) -> None:
-        if (taken := self._taken.pop(client, None)) is not None:
-            self.send(client, taken)
-
-    def _take(self, client: Client, entry: bytes) -> str:
-        """Put one entry in the outbox, or return the reason why not."""
-        session, sequence = self._sender(client, entry)
+    def _take(self, client: Client, entry: bytes, session: int, sequence: int) -> str:
+        """Put one entry in the outbox, or return the reason why not. `session` and `sequence` are from `_sender`."""
         if not session:
             return FORBIDDEN
         if session != client.session:
@@ -333,7 +323,7 @@ class Service:
         """The outbox began anew, for another leader or for another session of this member. The clients' entries in it
         are gone, so tell clients to send them again."""
         for client in self.clients.values():
-            self._tell_taken(client)
+            self.reports.flush_taken(client)
             self._send_back(client)
             streams, client.subscriptions = client.subscriptions, {}
             client.in_flight.clear()
@@ -373,7 +363,7 @@ class Service:
                 self._detach(other)
             self.sessions[message.session] = client
         client.attach = message
-        self._answer_attach(client)
+        self.reports.answer_attach(client)
 
     def _detach(self, client: Client) -> None:
         if self.sessions.get(client.session) is client:
@@ -385,42 +375,7 @@ class Service:
         client.subscriptions.clear()
         client.in_flight.clear()
         client.outcomes.clear()
-        self._taken.pop(client, None)
-
-    def _answer_attach(self, client: Client) -> None:
-        """Tell the client how its session stands, once this member's state is as new as what the client has seen."""
-        machine, message = self._replica.machine, client.attach
-        if message is None or machine.applied_index < message.applied_index:
-            return
-        client.attach = None
-        client.news = machine.applied_index
-        session = machine.sessions.get(client.session)
-        if session is None:
-            self.send(client, Attached(client.session, machine.applied_index, OVER, [], []))
-            return
-        known = [(number, session.replies[number]) for number in message.unanswered if number in session.replies]
-        locks = [self._lock_row(client.session, request) for request in sorted(session.requests)]
-        pages: list[tuple[list[tuple[int, replies.Reply]], list[LockRow]]]
-        pages = [(page, []) for page in pages_of(known)] or [([], [])]
-        for start in range(0, len(locks), ROWS_MAX):
-            rows = locks[start : start + ROWS_MAX]
-            if start == 0 and len(pages) == 1:
-                pages[0] = (pages[0][0], rows)
-            else:
-                pages.append(([], rows))
-        for part, (page, rows) in enumerate(pages):
-            more = part < len(pages) - 1
-            self.send(client, Attached(client.session, machine.applied_index, OPEN, page, rows, part, more))
-
-    def _lock_row(self, session: int, request: int) -> LockRow:
-        locks = self._replica.machine.locks
-        hold = locks.hold(session, request)
-        if hold is not None:
-            return request, HELD, hold.token, hold.slot, hold.shared
-        waiting = locks.waiting(session, request)
-        if waiting is not None:
-            return request, WAITING, 0, 0, waiting.shared
-        return request, GONE, 0, 0, False
+        self.reports.taken.pop(client, None)
 
     def _renew(self, client: Client, message: Renew) -> None:
         if message.session != client.session:
@@ -441,39 +396,17 @@ class Service:
             self._installed = counters.snapshots_installed
             self._jumped()
         if events:
-            self._tell_locks(events)
+            for client, rows in self.reports.lock_changes(events).items():
+                self._settle(client)
+                self.reports.report(client, rows)
         for client in self.sessions.values():
             if client.outcomes:
-                self._tell_outcomes(client)
+                self._settle(client)
+                self.reports.report(client, [])
             if client.attach is not None:
-                self._answer_attach(client)
+                self.reports.answer_attach(client)
         self.queries.applied()
         self.subscriptions.publish(changed, events)
-
-    def _tell_locks(self, events: Iterable[LockEvent]) -> None:
-        concerned: dict[int, set[int]] = {}
-        for event in events:
-            if event.session in self.sessions:
-                concerned.setdefault(event.session, set()).add(event.request)
-        index = self._replica.machine.applied_index
-        for session, requests in concerned.items():
-            client = self.sessions[session]
-            if session not in self._replica.machine.sessions:
-                # Report the end of the session instead, or the client would not know why it has lost its locks.
-                client.attach = client.attach or Attach(session, 0)
-                continue
-            rows = [self._lock_row(session, request) for request in sorted(requests)]
-            for start in range(0, len(rows), ROWS_MAX):
-                after, client.news = client.news, index
-                self.send(client, LockNews(session, after, index, rows[start : start + ROWS_MAX]))
-
-    def _tell_outcomes(self, client: Client) -> None:
-        self._settle(client)
-        outcomes, client.outcomes = client.outcomes, []
-        index = self._replica.machine.applied_index
-        for page in pages_of(outcomes):
-            self.send(client, Replies(client.session, index, page))
-        self._tell_taken(client)
 
     def _jumped(self) -> None:
         """A snapshot skipped entries: tell clients how their sessions stand. They ask for lost replies themselves."""
@@ -490,8 +423,8 @@ class Service:
         if not self.clients:
             return
         replica = self._replica
-        for client in list(self._taken):
-            self._tell_taken(client)
+        for client in list(self.reports.taken):
+            self.reports.flush_taken(client)
         attached = sum(client.bytes for client in self.clients.values())
         if self._bytes > attached:
             self._bytes = min(self._bytes, attached + replica.outbox.encoded_bytes())

@@ -25,6 +25,7 @@ from coord.wire.client_messages import (
     Attached,
     ClientMessage,
     Hello,
+    Outcomes,
     Replies,
     Submit,
     Welcome,
@@ -94,10 +95,14 @@ class RawClient:
             if type(message) is Welcome and not self.identity.fingerprint:
                 sender = decode_from_home(frame, self.identity).sender
                 self.identity = self.identity._replace(fingerprint=sender.fingerprint, group_number=sender.group_number)
-            self.heard.append((route.decode(), message))
-            if type(message) in (Replies, Attached) and message.session == self.session:
-                for sequence, reply in message.replies:
-                    self._take(sequence, reply, message)
+            for part in message.parts() if type(message) is Outcomes else [message]:
+                self._record(route.decode(), part)
+
+    def _record(self, home: str, message: Any) -> None:
+        self.heard.append((home, message))
+        if type(message) in (Replies, Attached) and message.session == self.session:
+            for sequence, reply in message.replies:
+                self._take(sequence, reply, message)
 
     def _take(self, sequence: int, reply: Any, message: Any) -> None:
         if type(message) is Replies:

@@ -94,7 +94,7 @@ def test_what_is_sent_twice_is_taken_once_and_a_gap_not_at_all(three: Group, mak
     for _ in range(3):
         client.say(home, Submit(77, 0, entries))
     client.until(lambda: not client.unanswered, "all answers")
-    client.until(lambda: client.all(Taken)[-1] == Taken(77, 3, True) and len(client.all(Taken)) >= 5, "it says so")
+    client.until(lambda: client.all(Taken).count(Taken(77, 3, True)) >= 2, "both duplicates are acknowledged")
     client.hear_for(0.2)
     never([client.told[number] for number in (first, second, third)] != [1, 1, 1], "an entry was taken twice")
 

@@ -1,0 +1,121 @@
+"""Reports to each client the state of its session: replies to commands, changes of lock requests, and acknowledgements.
+
+What must not live here: accepting commands, and the limits on them (`coord.member.clients.service`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from coord.machine import replies
+from coord.machine.lock_table import LockEvent
+from coord.member.clients.connections import Client
+from coord.member.clients.context import ClientService
+from coord.member.clients.queries import Asked
+from coord.wire.client_messages import (
+    GONE,
+    HELD,
+    OPEN,
+    OVER,
+    ROWS_MAX,
+    WAITING,
+    Attach,
+    Attached,
+    LockNews,
+    LockRow,
+    Outcomes,
+    Replies,
+    Taken,
+    pages_of,
+)
+from coord.wire.version import active
+
+
+class SessionReports:
+    """Sends a member's clients the messages about their own sessions."""
+
+    def __init__(self, replica: Asked, service: ClientService) -> None:
+        self._replica, self._service = replica, service
+        #: Acknowledgements that wait for the client's next reply, for one heartbeat at most, to save it a wake-up.
+        self.taken: dict[Client, Taken] = {}
+
+    def flush_taken(self, client: Client) -> None:
+        """Send the client's pending acknowledgement, if any."""
+        if (taken := self.taken.pop(client, None)) is not None:
+            self._service.send(client, taken)
+
+    def lock_changes(self, events: Sequence[LockEvent]) -> dict[Client, list[LockRow]]:
+        """Return the present state of the requests that `events` changed, for each client that has any."""
+        clients, sessions = self._service.sessions, self._replica.machine.sessions
+        changed: dict[Client, set[int]] = {}
+        # Newest first: a grant follows the release that caused it, and the lock is idle until the new holder knows.
+        for event in reversed(events):
+            client = clients.get(event.session)
+            if client is None:
+                continue
+            if event.session in sessions:
+                changed.setdefault(client, set()).add(event.request)
+            elif client.attach is None:
+                # Report the end of the session instead, or the client would not know why it has lost its locks.
+                client.attach = Attach(event.session, 0)
+        return {client: self._lock_rows(client.session, sorted(requests)) for client, requests in changed.items()}
+
+    def report(self, client: Client, rows: list[LockRow]) -> None:
+        """Send `rows` and then `client.outcomes`, in one frame if the client supports that."""
+        index, send = self._replica.machine.applied_index, self._service.send
+        pages, client.outcomes = pages_of(client.outcomes), []
+        if len(pages) == 1 and len(rows) <= ROWS_MAX and self._accepts_outcomes(client):
+            taken = self.taken.pop(client, None)
+            stream, expected = (0, 0) if taken is None else (taken.stream, taken.expected)
+            send(client, Outcomes(client.session, index, client.news, rows, pages[0], stream, expected))
+            if rows:
+                client.news = index
+            return
+        for start in range(0, len(rows), ROWS_MAX):
+            after, client.news = client.news, index
+            send(client, LockNews(client.session, after, index, rows[start : start + ROWS_MAX]))
+        for page in pages:
+            send(client, Replies(client.session, index, page))
+        if pages:
+            self.flush_taken(client)
+
+    def _accepts_outcomes(self, client: Client) -> bool:
+        # The caller of an inline call reads only Replies.
+        return client.side is None and active("outcomes", min(client.version, self._replica.core.membership.protocol))
+
+    def answer_attach(self, client: Client) -> None:
+        """Send the whole state of the client's session, once this member has applied all that the client has seen."""
+        machine, message = self._replica.machine, client.attach
+        if message is None or machine.applied_index < message.applied_index:
+            return
+        client.attach = None
+        client.news = machine.applied_index
+        session = machine.sessions.get(client.session)
+        if session is None:
+            self._service.send(client, Attached(client.session, machine.applied_index, OVER, [], []))
+            return
+        known = [(number, session.replies[number]) for number in message.unanswered if number in session.replies]
+        locks = self._lock_rows(client.session, sorted(session.requests))
+        pages: list[tuple[list[tuple[int, replies.Reply]], list[LockRow]]]
+        pages = [(page, []) for page in pages_of(known)] or [([], [])]
+        for start in range(0, len(locks), ROWS_MAX):
+            rows = locks[start : start + ROWS_MAX]
+            if start == 0 and len(pages) == 1:
+                pages[0] = (pages[0][0], rows)
+            else:
+                pages.append(([], rows))
+        for part, (page, rows) in enumerate(pages):
+            more = part < len(pages) - 1
+            self._service.send(client, Attached(client.session, machine.applied_index, OPEN, page, rows, part, more))
+
+    def _lock_rows(self, session: int, requests: list[int]) -> list[LockRow]:
+        locks = self._replica.machine.locks
+        rows: list[LockRow] = []
+        for request in requests:
+            if (hold := locks.hold(session, request)) is not None:
+                rows.append((request, HELD, hold.token, hold.slot, hold.shared))
+            elif (waiting := locks.waiting(session, request)) is not None:
+                rows.append((request, WAITING, 0, 0, waiting.shared))
+            else:
+                rows.append((request, GONE, 0, 0, False))
+        return rows

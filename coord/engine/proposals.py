@@ -334,6 +334,8 @@ class Outbox:
         """(stream, number of the first, entries) to send to the leader now, or None."""
         if now >= self._retry_at:
             self._on_the_way = 0
+        if not self._waiting and self._on_the_way == len(self._sent):
+            return None
         self._sent.extend(self._take(WINDOW - len(self._sent)))
         fresh: list[bytes] = []
         size = 0

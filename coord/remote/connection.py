@@ -146,7 +146,7 @@ class HomeConnection:
     def run_timers(self) -> None:
         """Ping the attached member, and dial others if it is missing or of little use."""
         selector, now = self.selector, self._owner.now
-        if selector.home is not None:
+        if now >= self._ping_at:
             self._look_after_home()
         if selector.look(now):
             self._dial()
@@ -162,16 +162,15 @@ class HomeConnection:
     def _look_after_home(self) -> None:
         """Check whether the home still answers, and is of use."""
         now = self._owner.now
-        if now >= self._ping_at:
-            if self._unheard >= _UNANSWERED_MAX:
-                self._lose_home(f"{self.home_name!r} says nothing any more")
-                return
-            if self._renewals_sent > _UNANSWERED_MAX or self._home_is_behind():
-                # The home answers, but may be cut off from the group, or have no room on its disk to follow it.
-                self.selector.look_further(now)
-            self._ping(now)
-            # A renewal is due as often, so both are sent in one loop iteration.
-            self._owner.own.renew_now()
+        if self._unheard >= _UNANSWERED_MAX:
+            self._lose_home(f"{self.home_name!r} says nothing any more")
+            return
+        if self._renewals_sent > _UNANSWERED_MAX or self._home_is_behind():
+            # The home answers, but may be cut off from the group, or have no room on its disk to follow it.
+            self.selector.look_further(now)
+        self._ping(now)
+        # A renewal is due as often, so both are sent in one loop iteration.
+        self._owner.own.renew_now()
 
     def _home_is_behind(self) -> bool:
         """Whether the home does not keep up. It may still renew sessions, but commands through it get no answer."""

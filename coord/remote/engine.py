@@ -151,9 +151,11 @@ class Remote(Turn):
         self.counters.turns += 1
         if now > self._due + LATE_HEARTBEATS * self.options.heartbeat:
             self.own.lease.late = True
-        self.enqueue(proposals)
-        self.own.give_up_if_lapsed()
-        self.own.tell()
+        if proposals:
+            self.enqueue(proposals)
+        if now >= self._due:
+            self.own.give_up_if_lapsed()
+            self.own.tell()  # before a waiting response can renew the lease: watchers must learn that it was over
         for event in events:
             if event.kind == UP:
                 self.connection.on_up(event.peer)
@@ -467,8 +469,9 @@ class Remote(Turn):
                 if found is None:
                     break
                 self.connection.send(Submit(*found))
-        for question in self.queries.to_send(self.now):
-            self.connection.send(question.message(self.now))
+        if self.queries:
+            for question in self.queries.to_send(self.now):
+                self.connection.send(question.message(self.now))
         self.subscriptions.to_send(self.now)
 
     def _confirm(self, read: Read) -> None:
@@ -501,10 +504,13 @@ class Remote(Turn):
 
     def _deadline(self) -> float:
         due = min(self.connection.deadline(), self._attach_at, self.own.deadline())
-        if len(self.numbering) or len(self.queries):
+        has_queries = bool(self.queries)
+        if has_queries or self.numbering:
             due = min(due, self._housekeeping_due)
         if self.connection.address is not None:
-            due = min(due, self.queries.deadline(), self.subscriptions.deadline())
+            due = min(due, self.subscriptions.deadline())
+            if has_queries:
+                due = min(due, self.queries.deadline())
             if self.outbox:
                 due = min(due, max(self.outbox.deadline(), self._hold_until))
                 if self._hold_until > self.now:

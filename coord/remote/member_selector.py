@@ -76,6 +76,8 @@ class MemberSelector:
 
     def look(self, now: float) -> bool:
         """Move on to further addresses if it is time. True: `dialled` has other addresses than after the last call."""
+        if self.settled and not self._looked_at:
+            return False
         late = [address for address, (_, until) in self.dialled.items() if now >= until]
         for address in late:
             self.failed(address, self.why.get(address, NO_ANSWER), now)
@@ -137,7 +139,7 @@ class MemberSelector:
     @property
     def settled(self) -> bool:
         """There is no need to look for another home."""
-        return self.home is not None and not self.restless and not self.away
+        return self.home is not None and not self.restless and self._own in (None, self.home)
 
     def look_further(self, now: float) -> None:
         """The home is of little use: see whether another one is there."""

@@ -422,8 +422,10 @@ class Subscriptions:
 
     def deadline(self) -> float:
         """When the home must be told of a subscription again."""
-        times = [each.asked_at for each in self._unanswered.values()]
-        return min((0.0 if at is None else at + self._retry_after for at in times), default=float("inf"))
+        due = float("inf")
+        for each in self._unanswered.values():
+            due = min(due, 0.0 if each.asked_at is None else each.asked_at + self._retry_after)
+        return due
 
     def end(self, error: CoordError) -> None:
         self._error = error

@@ -40,6 +40,7 @@ class Client:
         "session",
         "side",
         "subscriptions",
+        "taken_at",
         "told_bytes",
         "version",
         "wants_room",
@@ -71,6 +72,8 @@ class Client:
         self.news = 0
         #: How many entries of each stream were taken.
         self.subscriptions: dict[int, int] = {}
+        #: Since when its acknowledgement in `SessionReports.taken` has been waiting.
+        self.taken_at = now
         #: (sequence, size)
         self.in_flight: deque[tuple[int, int]] = deque()
         self.bytes = 0

@@ -251,9 +251,6 @@ class Service:
         if not client.session:
             self.send(client, Busy(FRAME, 0, HELLO))  # its Attach was lost
             return
-        pending = self.reports.taken.get(client)
-        if pending is not None and pending.stream != message.stream:
-            self.reports.flush_taken(client)
         streams = client.subscriptions
         before = expected = streams.get(message.stream, 0)
         refused = ""
@@ -271,7 +268,7 @@ class Service:
             if expected == before and refused in (BYTES, FORBIDDEN):
                 self.send(client, Busy(SUBMIT, message.stream, refused))
                 return
-        self.reports.taken[client] = Taken(message.stream, expected, not refused)
+        self.reports.defer_taken(client, Taken(message.stream, expected, not refused))
         if refused or message.number != before:
             self.reports.flush_taken(client)
 
@@ -423,8 +420,7 @@ class Service:
         if not self.clients:
             return
         replica = self._replica
-        for client in list(self.reports.taken):
-            self.reports.flush_taken(client)
+        self.reports.housekeep()
         attached = sum(client.bytes for client in self.clients.values())
         if self._bytes > attached:
             self._bytes = min(self._bytes, attached + replica.outbox.encoded_bytes())

@@ -36,8 +36,23 @@ class SessionReports:
 
     def __init__(self, replica: Asked, service: ClientService) -> None:
         self._replica, self._service = replica, service
-        #: Acknowledgements that wait for the client's next reply, for one heartbeat at most, to save it a wake-up.
+        #: Acknowledgements that wait for the client's next reply, which saves a frame and a wake-up.
         self.taken: dict[Client, Taken] = {}
+
+    def defer_taken(self, client: Client, taken: Taken) -> None:
+        """Send `taken` with the client's next reply, or in `housekeep`. It replaces an earlier one of its stream."""
+        pending = self.taken.get(client)
+        if pending is None or pending.stream != taken.stream:
+            self.flush_taken(client)
+            client.taken_at = self._replica.now
+        self.taken[client] = taken
+
+    def housekeep(self) -> None:
+        """Send the acknowledgements that no reply has carried, before their clients retry. Call it once a heartbeat."""
+        # After an idle period, this runs in the loop iteration that has just received a command.
+        before = self._replica.now - self._replica.options.heartbeat / 2
+        for client in [client for client in self.taken if client.taken_at <= before]:
+            self.flush_taken(client)
 
     def flush_taken(self, client: Client) -> None:
         """Send the client's pending acknowledgement, if any."""

@@ -284,6 +284,9 @@ class Remote(Turn):
         known.news = message.index
         known.told(message.index)
         self._events += known.locks.change(message.locks)
+        for request, *_ in message.locks:
+            if self.numbering.find(request) is None:
+                known.locks.answered(request)
         self._tell_of_grants(message.locks)
 
     def _on_outcomes(self, message: Outcomes) -> None:

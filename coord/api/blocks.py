@@ -15,7 +15,7 @@ from typing import Any
 from coord.system.scopes import Scope
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class Block:
     """One `with` block, from the start of its `__enter__` to its `__exit__`."""
 

@@ -34,7 +34,7 @@ class Told(Protocol):
 W = TypeVar("W", bound=Told)
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Step(Generic[W]):
     """An instruction to wait until `told` has its answer, for at most `seconds`."""
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from types import UnionType
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any, NamedTuple, get_args, get_origin, get_type_hints
 
 from coord.api.caller import Caller
 from coord.api.coordinator import Coordinator
@@ -24,8 +24,7 @@ TIMEOUT_MAX = 3600.0
 _ROWS_PER_ITEM = 100
 
 
-@dataclass(frozen=True, slots=True)
-class Request:
+class Request(NamedTuple):
     """The context of one request, which every operation gets as its first argument."""
 
     node: Coordinator
@@ -54,7 +53,7 @@ class Request:
         return exit_code(error)
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False, repr=False)
 class Operation:
     """An operation of the control protocol. A request must have exactly the arguments that `function` takes after its
     `Request`, with the annotated types."""

@@ -67,7 +67,7 @@ def _long() -> Durations:
     return Durations(LONG_BOUNDS)
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class Counters:
     """Everything a node counts, from its start. Numbers only rise."""
 

@@ -29,7 +29,7 @@ from coord.transports.poller import Poller
 Turns = Generator[float, float, None]
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class Guest:
     """A loop that has had its first turn."""
 

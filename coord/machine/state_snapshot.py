@@ -80,7 +80,7 @@ class DamagedState(ValueError):
     """These bytes are not a whole, undamaged snapshot of the replicated state; the text says why."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class State:
     """The whole replicated state, as a restore builds it."""
 
@@ -386,7 +386,7 @@ def _read_records(
         previous = key
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _Lock:
     """A lock, while its parts are read."""
 

@@ -10,7 +10,7 @@ from coord.raft.membership import Membership, membership_in
 from coord.wire import version as protocol
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Replayed:
     """The state after a log entry, and the membership at that entry."""
 

@@ -13,6 +13,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
+from typing import NamedTuple
 
 from coord.errors import StorageError
 from coord.member import admission
@@ -41,21 +42,20 @@ _PATIENCE_MAX = 8
 _LEADERS_MAX = 3
 
 
-@dataclass(slots=True, frozen=True)
-class Seeds:
+class Seeds(NamedTuple):
     addresses: tuple[str, ...] = ()
     #: How many of them found a group; 0: this member takes no part in that.
     expect: int = 0
     #: The pledge on this member's disk, and what puts another there.
-    pledge: Pledge = field(default_factory=Pledge)
-    keep: Callable[[Pledge], None] = field(default=lambda pledge: None)
+    pledge: Pledge = Pledge()
+    keep: Callable[[Pledge], None] = lambda pledge: None
 
     def kept_in(self, directory: DataDirectory) -> Seeds:
         """With the pledge in that directory. StorageError if it cannot be read."""
         return Seeds(self.addresses, self.expect, load_pledge(directory), partial(keep_pledge, directory))
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _Empty:
     """A seed that has no data."""
 

@@ -59,7 +59,7 @@ _TOLD_EVERY = 0.02
 _LAST_ENTRIES, _LAST_BYTES_PER_ENTRY, _LAST_BYTES, _LAST_SECONDS = 2000, 400, 8 << 20, 0.25
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _Ready:
     """A pulled snapshot, decoded, and how it differs from the state that it is to replace."""
 

@@ -18,7 +18,7 @@ _COLLECTED_AT_ONCE = 100
 _PASS_SECONDS, _PASS_SECONDS_MAX = 0.05, 60.0
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _Page:
     call: Call
     request: Message = ()

@@ -42,7 +42,7 @@ class Host(Resources, Protocol):
     def blocked(self, id: str) -> None: ...
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Record:
     id: str
     order: int

@@ -14,7 +14,7 @@ from coord.transactions.participants.base import Participant
 from coord.transactions.pools import PoolFinder, loaded_class
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Resource:
     """The arguments of `Transactions.register`."""
 

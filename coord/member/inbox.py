@@ -18,9 +18,7 @@ from coord.member.registers import Registers
 from coord.member.seeking import Seeking
 from coord.member.status import ReplicaStatus
 from coord.raft.core import CORE_MESSAGES
-from coord.raft.messages import (
-    Unknown,
-)
+from coord.raft.messages import Unknown
 from coord.system.logs import Log
 from coord.transports.base import Arrival
 from coord.wire import version as protocol

@@ -90,6 +90,11 @@ class OwnSession:
         #: Called as fn(lease, state) when the state has changed.
         self.watchers: list[Callable[[Lease, str], None]] = []
 
+    @property
+    def is_valid(self) -> bool:
+        """Whether the session is open, and was last reported to the watchers as VALID."""
+        return self.is_open and self._told == VALID
+
     # -- opening
 
     def wait_until(self, time: float) -> None:

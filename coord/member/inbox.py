@@ -1,10 +1,15 @@
-"""Decodes the frames that a member receives, and passes each message to the part that handles it."""
+"""Decodes the frames that a member receives, and passes each message to the part that handles it.
+
+Nearly all frames between members are a few kinds of Raft messages, with headers that stay the same for a whole term.
+Once such a header has passed every check, frames that start with the same bytes skip those checks. Their checksum and
+fields are still checked, and the core applies the same rules to them.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Protocol
+from typing import Any, Protocol
 
 from coord.engine.session import OwnSession
 from coord.member.clients.service import Service
@@ -18,12 +23,22 @@ from coord.member.registers import Registers
 from coord.member.seeking import Seeking
 from coord.member.status import ReplicaStatus
 from coord.raft.core import CORE_MESSAGES
-from coord.raft.messages import Unknown
+from coord.raft.messages import (
+    Append,
+    AppendResponse,
+    Heartbeat,
+    HeartbeatResponse,
+    LeaderPersisted,
+    Propose,
+    ReadRequest,
+    ReadResponse,
+    Unknown,
+)
 from coord.system.logs import Log
 from coord.transports.base import Arrival
 from coord.wire import version as protocol
-from coord.wire.frame import BadFrame, Identity, is_for_one, same_cluster
-from coord.wire.peer_codec import decode
+from coord.wire.frame import HEADERS_KEPT, BadFrame, Identity, is_for_one, same_cluster
+from coord.wire.peer_codec import Reader, decode
 from coord.wire.peer_messages import (
     AnyMessage,
     ChangeRequest,
@@ -34,8 +49,12 @@ from coord.wire.peer_messages import (
     PaxosMessages,
     SeedMessage,
 )
+from coord.wire.ways import beginning_of
 
 _log = Log("coord.net")
+
+#: The messages whose headers are remembered.
+_FREQUENT = {Append, AppendResponse, Heartbeat, HeartbeatResponse, LeaderPersisted, Propose, ReadRequest, ReadResponse}
 
 
 class Owner(MemberContext, Protocol):
@@ -62,11 +81,24 @@ class Inbox:
         self._replica = replica
         #: Called with each frame that `decode` rejects.
         self.overhearers = [replica.seeking.overhear]
+        #: Readers for the headers that have passed all checks, by `beginning_of`.
+        self._known: dict[bytes, Reader] = {}
 
-    def receive(self, frames: Sequence[Arrival]) -> None:
+    def forget_headers(self) -> None:
+        """Check all headers again. Call this when this member's identity or its view of the members changes."""
+        self._known.clear()
+
+    def receive(self, frames: Sequence[Arrival]) -> bool:
+        """Handle the frames. Returns whether all were routine: from clients, or with a known header."""
+        routine = True
         for route, frame in frames:
-            if not self._replica.service.receive(route, frame):
+            reader = self._known.get(beginning_of(frame))
+            if reader is not None and (message := reader.read(frame)) is not None:
+                self._step_known(reader.sender, message)
+            elif not self._replica.service.receive(route, frame):
                 self._receive(route, frame)
+                routine = False
+        return routine
 
     def _receive(self, route: bytes, frame: bytes) -> None:
         replica = self._replica
@@ -84,6 +116,25 @@ class Inbox:
         if type(message) is Unknown and is_for_one(frame) and same_cluster(sender, replica.identity):
             replica.core.refused_by(replica.now, sender.name, sender.incarnation, message.reason)
         self._step(sender, message)
+        if type(message) in _FREQUENT and self._is_settled(sender):
+            if len(self._known) >= HEADERS_KEPT:
+                self.forget_headers()
+            self._known[beginning_of(frame)] = Reader(frame, replica.identity)
+
+    def _is_settled(self, sender: Identity) -> bool:
+        """Return whether `_step` would only pass the sender's Raft messages to the core, until `forget_headers`."""
+        core = self._replica.core
+        return (
+            core.membership.pinned.get(sender.name) == sender.incarnation
+            and core.speaks.get(sender.name) == sender.speaks >= core.membership.protocol
+            and not core.heard_as
+        )
+
+    def _step_known(self, sender: Identity, message: Any) -> None:
+        replica = self._replica
+        replica.counters.frames_received += 1
+        replica.status.last_contact[sender.name] = replica.now
+        replica.core.step(replica.now, sender.name, sender.incarnation, message)
 
     def _step(self, sender: Identity, message: AnyMessage) -> None:
         replica = self._replica
@@ -99,6 +150,7 @@ class Inbox:
                 replica.status.last_contact[sender.name] = replica.now
                 if replica.core.speaks.get(sender.name) != sender.speaks:
                     replica.core.note_version(sender.name, sender.speaks)
+                    self.forget_headers()
             else:
                 replica.refusals.spoke(sender)
             replica.joining.step(sender, message)  # type: ignore[arg-type]

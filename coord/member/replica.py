@@ -31,6 +31,7 @@ from coord.member.absence import Absence
 from coord.member.applying import Applier
 from coord.member.clients.service import Service
 from coord.member.divergence import Comparison
+from coord.member.fast_path import FastPath
 from coord.member.freshness import Freshness
 from coord.member.full_disk import FullDisk
 from coord.member.inbox import Inbox
@@ -59,6 +60,7 @@ from coord.raft.messages import (
     Persist,
     ProposalsTaken,
     Propose,
+    ReadOk,
     Refused,
     RenewSnapshot,
     RoleChange,
@@ -85,6 +87,8 @@ _raft_log, _wal_log = Log("coord.raft"), Log("coord.wal")
 
 #: Commands that give the core nothing new.
 _LAST = {Send}
+#: Commands that the fast path allows.
+_ROUTINE = {Send, Persist, Apply, ProposalsTaken, ReadOk}
 
 
 class Replica(Turn):
@@ -172,11 +176,12 @@ class Replica(Turn):
         self._epoch = epoch
         self.leader_tasks: LeaderTasks | None = None
         #: When the next turn is due.
-        self._due = self._core_due = now
+        self._due = now
         self._submitted = False
         self._answers = []
         self.applier = self.applier_class(self, comparison, self._answers)
         self.inbox = self.inbox_class(self)
+        self._fast_path = FastPath(self)
         self._handlers = self._command_handlers()
         self.connect()
 
@@ -202,32 +207,36 @@ class Replica(Turn):
             self.enqueue(proposals)
         if registers.paxos is not None:
             frames = registers.take(registers.paxos, frames)
-        self._awaits_disk = False
-        self._look_at_disk()
+        # An iteration without input comes from a posted call, which may have started any timer.
+        has_input, self._awaits_disk = frames or reads or self._awaits_disk or self.outbox, False
         due = now >= self._due
         if due:
             if now > self._due + LATE_HEARTBEATS * self.options.heartbeat:
                 self.own.lease.late = True
             own.give_up_if_lapsed()
             own.tell()  # before a waiting answer can renew the lease: watchers must hear that it was over
+        fast = bool(has_input) and not (due or events) and now < self._fast_path.until
+        if not fast:
+            self._look_at_disk()
         answered_round = core.answered_round
-        if frames:
-            self.inbox.receive(frames)
+        if frames and not self.inbox.receive(frames):
+            fast = False
         if events:
             self.peer_news.take(events)
         if reads:
             self.reads.add(reads)
-        heartbeat_due = core.leading is not None and now >= core.leading.heartbeat_due
-        heartbeat = heartbeat_due or answered_round != core.answered_round
-        if due or heartbeat:
-            self._run_timers(now, due, heartbeat)
+        if not fast:
+            heartbeat_due = core.leading is not None and now >= core.leading.heartbeat_due
+            heartbeat = heartbeat_due or answered_round != core.answered_round
+            if due or heartbeat:
+                self._run_timers(now, due, heartbeat)
         self._work()
-        if self.leader_tasks is not None:
-            self.freshness.note_quorum()
-        own.tell()
-        if self._answers:
+        if self._answers and fast:
             self._answer_and_send(self._work)
-        self._due = max(now, self._deadline())
+        deadline = self._fast_path.deadline() if fast else None
+        if deadline is None:
+            deadline = self._end_full_turn()
+        self._due = deadline if deadline > now else now
         self._awaits_disk = core.awaits_disk()
         if self._awaits_disk and self.storage.durable() != self._durable:
             self._due = now  # the disk finished while `_awaits_disk` was False, so no turn was called
@@ -312,6 +321,16 @@ class Replica(Turn):
     # ----------------------------------------------------------------------------------------------------------------
     # One turn.
 
+    def _end_full_turn(self) -> float:
+        """Answer callers, and return the earliest deadline of all parts."""
+        if self.leader_tasks is not None:
+            self.freshness.note_quorum()
+        self.own.tell()
+        self._answer_and_send(self._work)
+        deadline = self._deadline()
+        self._fast_path.start(deadline)
+        return deadline
+
     def _run_timers(self, now: float, due: bool, heartbeat: bool) -> None:
         """heartbeat: one leaves or has come. What is due soon is done with it, and needs no turn of its own."""
         if now >= self._housekeeping_due - heartbeat * self.options.heartbeat / 2:
@@ -322,7 +341,7 @@ class Replica(Turn):
             due = True
         if due:  # each of these says in `_deadline` when it has something to do again
             self.service.catch_up()
-            if now >= self._core_due:
+            if now >= self.core.deadline():
                 self.core.tick(now)
             if self.leader_tasks is not None:
                 self.leader_tasks.when_due()
@@ -348,10 +367,12 @@ class Replica(Turn):
                 self.reads_until = -math.inf if Apply in kinds else self.core.lease_until()
             for command in batch:
                 self._perform(command)
+            if kinds <= _LAST:
+                return
             if Persist in kinds:
                 self.storage.sync()
-            elif kinds <= _LAST:
-                return
+            if not kinds <= _ROUTINE:
+                self._fast_path.stop()
 
     def _look_at_disk(self) -> None:
         durable = self.storage.durable()
@@ -383,9 +404,8 @@ class Replica(Turn):
 
     def _deadline(self) -> float:
         core, service = self.core, self.service
-        self._core_due = core.deadline()
         deadline = min(
-            self._core_due,
+            core.deadline(),
             self.peer_news.look(),
             self.own.deadline(),
             self.snapshots.due(),
@@ -476,6 +496,7 @@ class Replica(Turn):
         """From now on, also after a restart, this member belongs to that group."""
         if number and (number, fingerprint) != (self.identity.group_number, self.identity.fingerprint):
             self.identity = self.identity._replace(group_number=number, fingerprint=fingerprint)
+            self.inbox.forget_headers()
             self._full_disk.write_identity()
 
     def _on_send_snapshot(self, command: SendSnapshot) -> None:
@@ -513,6 +534,7 @@ class Replica(Turn):
         self.membership_requests.look()
 
     def connect(self) -> None:
+        self.inbox.forget_headers()
         addresses = self.peers() | self.seeking.dialled
         self.peer_news.set_peers(addresses)
         self._set_peers(addresses)

@@ -144,6 +144,8 @@ def _replicate(
         progress.sent(last, sum(len(batch.data) for batch in batches), leading.rounds.newest)
         progress.sent_round = leading.rounds.newest
         progress.sent_commit = max(progress.sent_commit, min(core.commit, last))
+        if last == log.last_index:
+            return
 
 
 def on_append_response(core: State, sender: str, message: AppendResponse) -> None:

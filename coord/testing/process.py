@@ -94,10 +94,16 @@ class WatchedInbox(Inbox):
     _replica: WatchedReplica
 
     def _step(self, sender: Identity, message: AnyMessage) -> None:
+        self._watched(super()._step, sender, message)
+
+    def _step_known(self, sender: Identity, message: Any) -> None:
+        self._watched(super()._step_known, sender, message)
+
+    def _watched(self, step: Callable[[Identity, Any], None], sender: Identity, message: AnyMessage) -> None:
         process = self._replica.process
         process.hears = sender
         process.watcher.before_step(process, sender.name, message)
-        super()._step(sender, message)
+        step(sender, message)
         process.watcher.after_step(process, sender.name, message)
 
 

@@ -76,7 +76,7 @@ from coord.wire.peer_messages import (
     SeekResponse,
 )
 from coord.wire.version import OLDEST
-from coord.wire.ways import Way
+from coord.wire.ways import Way, beginning_of
 
 #: What a frame adds, at most, to the batches, entries or snapshot bytes it carries.
 FRAME_OVERHEAD_BYTES = HEADER_BYTES + 2 * NAME_BYTES_MAX + 64
@@ -368,6 +368,31 @@ def decode(frame: bytes, receiver: Identity) -> Envelope:
         raise BadFrame("kind", f"no message {number} in version {version}")
     _check_header(header, receiver)
     return Envelope(sender, _read_message(frame, kind, body, term))
+
+
+class Reader:
+    """Decodes frames that have the same `beginning_of` as one that `decode` has accepted."""
+
+    __slots__ = ("_end", "_kind", "_term", "_way", "sender")
+
+    def __init__(self, accepted: bytes, receiver: Identity) -> None:
+        header = read_header(accepted, receiver.speaks)
+        self.sender, self._term = header.sender, header.term
+        self._kind, self._way = _KINDS[header.kind], Way(header.version, beginning_of(accepted))
+        #: The end of the fixed fields.
+        self._end = header.body + self._kind.fixed.size
+
+    def read(self, frame: bytes) -> AnyMessage | None:
+        """Return the message, or None if the frame is damaged or of another version: `decode` must then be asked."""
+        kind, size = self._kind, len(frame)
+        if size < self._end or (size > self._end and kind.tail is None):
+            return None
+        if not self._way.is_whole(frame, self._end if kind.tail is None or kind.tail.own_crc else size):
+            return None
+        try:
+            return _read_message(frame, kind, self._way.body, self._term)
+        except BadFrame:
+            return None
 
 
 @lru_cache(HEADERS_KEPT)

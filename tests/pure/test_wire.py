@@ -58,6 +58,7 @@ from coord.wire.peer_messages import (
     SeekResponse,
 )
 from coord.wire.version import NEWEST, OLDEST
+from coord.wire.ways import beginning_of
 from work import events
 
 FOUNDING = fingerprint("orders", ["a", "b", "c"])
@@ -483,6 +484,18 @@ def test_every_flipped_bit_is_refused(name: str) -> None:
         flipped[bit // 8] ^= 1 << bit % 8
         reasons.add(refused(bytes(flipped)))
     assert {"magic", "version", "length", "checksum"} <= reasons <= {"magic", "version", "length", "checksum", "batch"}
+
+
+@pytest.mark.parametrize("name", SAMPLES)
+def test_a_reader_accepts_what_decode_accepts(name: str) -> None:
+    frame = sent(SAMPLES[name])
+    reader = peer_codec.Reader(frame, B)
+    assert (reader.sender, reader.read(frame)) == (A, SAMPLES[name])
+    changed = [frame[:at] + bytes([frame[at] ^ bit]) + frame[at + 1 :] for at in range(len(frame)) for bit in (2, 128)]
+    changed += [frame[:-1], frame + b"\0"]
+    for other in (*changed, *map(summed_again, changed)):
+        if beginning_of(other) == beginning_of(frame) and (message := reader.read(other)) is not None:
+            assert decode(other, B) == (A, message)
 
 
 @pytest.mark.parametrize("name", SAMPLES)

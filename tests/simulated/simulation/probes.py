@@ -225,7 +225,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("a snapshot skipped the answer to a proposal", Applier, "on_install", "self.settle("),
     ("a session ended within a snapshot", OwnSession, "lose_sent", "self.lose("),
     ("a leader lost the thread of a stream", Replica, "_on_taken", "self.restart_outbox("),
-    ("a proposal is sent again", Outbox, "remote", "self._on_the_way ="),
+    ("a proposal is sent again", Outbox, "remote", "self._on_the_way = 0"),
     ("what its caller gave up is not sent", Proposal, "may_be_sent", "return False\n    if"),
     ("a caller waits for room in the window", Numbering, "_wait_until", "return False"),
     ("proposals are encoded anew in another session", Numbering, "renew", "self.encode_again("),

@@ -1,0 +1,78 @@
+"""Decides which loop iterations of a member may skip its timers.
+
+Checking every timer costs about as much as replicating a write. So after a full iteration, those that only replicate
+reuse its deadline. Messages, writes and reads take the same steps in both kinds of iteration.
+
+A timer that starts in a fast iteration is not noticed until the next full one, which follows within `_FULL_HEARTBEATS`.
+That is soon enough for retries and housekeeping. `FastPath.deadline` checks the few timers that can be shorter.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Protocol
+
+from coord.engine.session import OwnSession
+from coord.member.clients.service import Service
+from coord.member.context import MemberContext
+from coord.member.freshness import Freshness
+from coord.member.leader_tasks import LeaderTasks
+from coord.member.snapshots import Snapshots
+
+#: Heartbeats after a full iteration during which iterations may be fast. Less than one, so that a follower's next
+#: heartbeat gets a full iteration, and the work that is due around then needs no wake-up of its own.
+_FAST_HEARTBEATS = 0.9
+#: Heartbeats after a full iteration by which the next one is due, if there was a fast one in between.
+_FULL_HEARTBEATS = 1.5
+
+
+class Owner(MemberContext, Protocol):
+    """The part of a `Replica` that its fast path uses."""
+
+    freshness: Freshness
+    leader_tasks: LeaderTasks | None
+    own: OwnSession
+    service: Service
+    snapshots: Snapshots
+
+
+class FastPath:
+    """The deadline of a member's last full iteration, and the state for which it holds."""
+
+    def __init__(self, replica: Owner) -> None:
+        self._replica = replica
+        #: Iterations before this time may be fast.
+        self.until = -math.inf
+        self._due = -math.inf
+        self._lease = replica.own.lease
+        self._eventful = 0
+
+    def start(self, due: float) -> None:
+        """Allow fast iterations if the member is in a steady state. `due` is the deadline of a full iteration."""
+        replica = self._replica
+        core, own, now, heartbeat = replica.core, replica.own, replica.now, replica.options.heartbeat
+        has_leader = core.leader is not None and (core.leading is None or core.leads_surely)
+        self.until = now + _FAST_HEARTBEATS * heartbeat if has_leader and own.is_valid else -math.inf
+        self._due = min(due, now + _FULL_HEARTBEATS * heartbeat)
+        self._lease, self._eventful = own.lease, replica.machine.eventful
+
+    def stop(self) -> None:
+        """Make the current iteration end as a full one, because something other than replication has happened."""
+        self.until = -math.inf
+
+    def deadline(self) -> float | None:
+        """Return when the next iteration is due after a fast one, or None if this one must end as a full iteration."""
+        replica = self._replica
+        if replica.now >= self.until or replica.own.lease is not self._lease or self._lease.ended:
+            return None
+        due, tasks, leading = self._due, replica.leader_tasks, replica.core.leading
+        if tasks is not None and leading is not None:
+            if replica.machine.eventful != self._eventful:
+                # A command may have started a TTL or a lock-delay.
+                self._eventful = replica.machine.eventful
+                self._due = due = min(due, tasks.deadline())
+            if leading.notices.waiting:
+                due = min(due, leading.notices.due)
+            if replica.now - replica.freshness.fresh_at > replica.options.heartbeat:
+                replica.freshness.note_quorum()
+        return min(due, replica.service.due(), replica.snapshots.due())

@@ -13,8 +13,7 @@ import re
 import socket
 import sys
 from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from coord.errors import ConfigurationError
 from coord.system.paths import expand_path
@@ -27,8 +26,7 @@ _EXAMPLE = "write for example tcp://10.0.0.1:7400 or ipc:///run/app/coord.sock"
 _TCP = re.compile(r"tcp://(?:\[(?P<v6>[^\[\]\s/]+)\]|(?P<host>[^:\[\]\s/]+)):(?P<port>[0-9]{1,5})")
 
 
-@dataclass(slots=True, frozen=True)
-class Address:
+class Address(NamedTuple):
     """A checked address: a host and port, or the path of a Unix socket."""
 
     text: str
@@ -48,8 +46,7 @@ class Address:
         return self.numeric and "%" not in self.host
 
 
-@dataclass(slots=True, frozen=True)
-class Target:
+class Target(NamedTuple):
     """One numeric way to reach an address."""
 
     #: As libzmq takes it.

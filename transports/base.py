@@ -8,8 +8,7 @@ at the other end of a connection, and drops frames that claim to be from another
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 #: (route, frame): a frame that arrived, and the connection it came by. A route is only good for `reply` and `key_of`.
 Arrival = tuple[bytes, bytes]
@@ -34,8 +33,7 @@ DENIED = "denied"
 INTERRUPTED = "interrupted"
 
 
-@dataclass(slots=True, frozen=True)
-class PeerEvent:
+class PeerEvent(NamedTuple):
     kind: str
     peer: str
     why: str = ""

@@ -58,7 +58,7 @@ _COUNTED, _RECEIVED_AT = sys.platform == "linux", 128
 _PAGE = resource.getpagesize()
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _Caller:
     made_at: float
     #: It came by a Unix socket.

@@ -9,7 +9,6 @@ What must not live here: which members to dial, and when (`coord.remote.engine`)
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
 import zmq
@@ -49,7 +48,7 @@ class Dialer(ZeroMQTransport):
         contexts.give_back()
 
     def _services(self, poller: Poller) -> Services:
-        return replace(super()._services(poller), heard=self._hear, keys_of=self._keys_of)
+        return super()._services(poller)._replace(heard=self._hear, keys_of=self._keys_of)
 
     def _keys_of(self, peer: str) -> list[bytes]:
         # Until a member has said its name, it is not known which one is at an address; so any member's key will do.

@@ -32,7 +32,7 @@ REDIAL, UNANSWERED, LATE = 0.5, 3.0, 0.5
 ANEW_MAX = 3
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class _Call:
     greeting: Greeting
     dialled_at: float

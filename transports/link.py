@@ -12,8 +12,7 @@ import select
 import struct
 import sys
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import zmq
 
@@ -60,8 +59,7 @@ RESOLVE_PAUSE = 0.25
 RESOLVE_PAUSE_MAX = 5.0
 
 
-@dataclass(slots=True, frozen=True)
-class Services:
+class Services(NamedTuple):
     """What a link needs of its transport."""
 
     poller: Poller

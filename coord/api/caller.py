@@ -351,7 +351,7 @@ class Caller:
         )
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _Completion:
     """Completes a future with a reply, on the loop's thread. One object, where a `partial` is four: with many writes
     under way the garbage collector goes through all of them again and again."""
@@ -374,7 +374,7 @@ class _Completion:
             self.future.set_result(result)
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class _AtEachStart:
     caller: Caller
     act: Callable[[Loop], None]

@@ -10,7 +10,7 @@ What must not live here: asking the seeds, and when to try (`coord.member.seekin
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 import msgpack
 
@@ -25,8 +25,7 @@ PLEDGE_BYTES_MAX = 3 << 10
 _ATTEMPTS_MAX = 1 << 62
 
 
-@dataclass(slots=True, frozen=True)
-class Pledge:
+class Pledge(NamedTuple):
     #: This seed accepts nothing under a lower ballot.
     promised: Ballot = NO_BALLOT
     #: The ballot under which it accepted `founders`.
@@ -60,14 +59,14 @@ def read_pledge(encoded: bytes) -> Pledge:
 
 def attempt(own: Pledge, incarnation: int) -> Pledge:
     """The pledge with which a seed asks the others for their promises."""
-    return replace(own, promised=(min(own.promised[0] + 1, _ATTEMPTS_MAX), incarnation))
+    return own._replace(promised=(min(own.promised[0] + 1, _ATTEMPTS_MAX), incarnation))
 
 
 def follow(own: Pledge, other: Pledge) -> Pledge:
     """`own`, after accepting and promising what it may of another seed's pledge."""
     if other.accepted >= own.promised:
         return other
-    return replace(own, promised=max(own.promised, other.promised))
+    return own._replace(promised=max(own.promised, other.promised))
 
 
 def propose(own: Pledge, incarnation: int, others: Collection[Pledge], expect: int, founders: Membership) -> Pledge:

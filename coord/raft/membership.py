@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 import msgpack
 
@@ -115,8 +116,7 @@ class Membership:
         return encoded
 
 
-@dataclass(slots=True, frozen=True)
-class Change:
+class Change(NamedTuple):
     """A requested change of the membership. `expected`: the log index of the membership it was decided on. If another
     is in force, the change is refused, so that one sent twice is made once (trap 29)."""
 

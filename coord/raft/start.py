@@ -14,7 +14,7 @@ from coord.raft.membership import Membership, MembershipHistory, membership_in
 from coord.raft.messages import HardState, SnapshotMeta
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Start:
     """What was read from the member's disk; the defaults are those of an empty one."""
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from coord.raft.messages import SnapshotMeta, SnapshotPull
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Transfer:
     target: str
     #: When the leader gives the transfer up: it takes no entries meanwhile, so this must not last.
@@ -18,7 +18,7 @@ class Transfer:
     told: bool = False
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Pull:
     """A snapshot that this member is pulling."""
 
@@ -45,7 +45,7 @@ class Pull:
     alone: bool = False
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Handouts:
     """How many pieces a member has sent in this turn, and the requests that wait for the next."""
 

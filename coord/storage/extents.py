@@ -11,7 +11,7 @@ from coord.raft.batch import Batch
 from coord.storage.files import Files
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, eq=False, repr=False)
 class Extent:
     """A range of a file. `bytes(extent)` reads it, and may raise OSError."""
 

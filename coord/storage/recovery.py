@@ -176,7 +176,7 @@ class Cut:
         return f"{self.name}, byte {self.offset}: {len(self.data)} bytes of an unfinished write ({self.reason})"
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class LogReading:
     """What a reading of the log found."""
 

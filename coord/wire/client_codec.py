@@ -259,7 +259,7 @@ _holder = _optional(_row(_text(OWNER_BYTES_MAX), _count, _bytes(LOCK_VALUE_BYTES
 # Kinds.
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, eq=False, repr=False)
 class _Kind:
     number: int
     build: Callable[..., ClientMessage]

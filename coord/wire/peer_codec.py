@@ -244,7 +244,7 @@ def _read_membership(encoded: bytes) -> Membership:
 # Kinds. A message's fields are, in order: term (in the header), the fixed ones, and the tail if there is one.
 
 
-@dataclass(slots=True, frozen=True, eq=False)
+@dataclass(slots=True, frozen=True, eq=False, repr=False)
 class _Kind:
     number: int
     build: Callable[..., AnyMessage]

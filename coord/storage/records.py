@@ -243,14 +243,14 @@ def _check_numbers(contents: Contents) -> None:
         raise DamagedRecord(f"a record with a number out of range: {max(numbers)}")
 
 
-_ZEROS = bytes(1 << 20)
+_ZEROS = bytes(32 << 10)
 
 
 def end_of_content(data: bytes, start: int) -> int:
     """Return an offset, `start` or later, after which there are only zeros. Most of a log file is room for later
-    records, and this passes over it 50 times as fast as `rstrip` does."""
+    records, and this skips it much faster than `rstrip` does."""
     end = len(data)
-    while end - len(_ZEROS) >= start and data[end - len(_ZEROS) : end] == _ZEROS:
+    while data.endswith(_ZEROS, start, end):
         end -= len(_ZEROS)
     return end
 

@@ -66,7 +66,7 @@ class Core(State):
         if leading is None:
             due = self.election.due
         else:
-            due = min(leading.heartbeat_due, leading.notices.deadline())
+            due = min(leading.heartbeat_due, leading.append_due, leading.notices.deadline())
             if leading.transfer_state is not None:
                 due = min(due, leading.transfer_state.deadline)
         if self.forwarded.waits:

@@ -14,7 +14,6 @@ from coord.raft.follower import follow_commit
 from coord.raft.leader_state import LeaderState
 from coord.raft.messages import LeaderPersisted
 from coord.raft.progress import REPLICATE
-from coord.raft.quorum import held_by_all
 from coord.raft.state import State
 
 #: The protocol version that introduced `LeaderPersisted`.
@@ -30,7 +29,7 @@ def announce(core: State, leading: LeaderState, before: int) -> None:
     if not senders or not _is_allowed(core) or not _all_voters_keep_up(core, leading):
         return
     for name in senders:
-        if held_by_all(core.quorums, {core.name, name}.__contains__):
+        if core.is_quorum_with(name):
             core.send(name, LeaderPersisted(core.term, persisted))
             leading.announced = leading.progress[name].sent_commit = persisted
 
@@ -54,9 +53,9 @@ def _all_voters_keep_up(core: State, leading: LeaderState) -> bool:
         if name == core.name:
             continue
         progress = leading.progress.get(name)
-        if progress is None or progress.state != REPLICATE or progress.next <= core.log.persisted:
+        if progress is None or progress.state != REPLICATE or progress.disk_slow or progress.contact < since:
             return False
-        if progress.disk_slow or progress.contact < since:
+        if not progress.may_send(core.settings.max_inflight_messages, core.settings.max_inflight_bytes):
             return False
     return True
 

@@ -6,6 +6,7 @@ snapshots (`coord.raft.snapshot_transfer`).
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 
 from coord.raft import leadership_transfer, membership_changes, snapshot_transfer
@@ -106,7 +107,11 @@ def replicate_all(core: State, leading: LeaderState) -> None:
     built: dict[tuple[int, int], Append] = {}
     notices, newest, last = leading.notices, leading.rounds.newest, core.log.last_index
     due, notices.waiting = core.now >= notices.due, False
+    leading.append_due = math.inf
     for name, progress in leading.progress.items():
+        if progress.deferred_to == last and _may_wait(core, leading, name, progress):
+            leading.append_due = min(leading.append_due, progress.deferred_until)
+            continue
         if progress.next <= last or progress.state != REPLICATE:
             _replicate(core, leading, name, progress, built)
         if progress.sent_round == newest and progress.sent_commit >= core.commit:
@@ -119,6 +124,17 @@ def replicate_all(core: State, leading: LeaderState) -> None:
             progress.sent_commit = max(progress.sent_commit, commit)
         elif progress.sent_commit < commit:
             notices.waiting = True
+
+
+def _may_wait(core: State, leading: LeaderState, name: str, progress: Progress) -> bool:
+    """Return whether deferred entries are unsent and not yet due, and nothing else has to be sent to this follower."""
+    return (
+        progress.next <= progress.deferred_to
+        and core.now < progress.deferred_until
+        and progress.state == REPLICATE
+        and progress.sent_round == leading.rounds.newest
+        and progress.sent_commit >= leading.notices.awaited.get(name, 0)
+    )
 
 
 def _replicate(
@@ -228,9 +244,10 @@ def on_propose(core: State, sender: str, message: Propose) -> None:
         fitting = [entry for entry in fresh if len(entry) <= core.settings.max_batch_bytes]
         if not fitting:
             expected += len(fresh)
-        elif core.propose(core.now, fitting):
+        elif first := core.propose(core.now, fitting):
             expected += len(fresh)
             leading.notices.forwarded.append((core.log.last_index, sender))
+            _defer_for_others(core, leading, sender, first)
     streams[message.stream] = expected
     if len(streams) > _STREAMS_KEPT:
         del streams[next(iter(streams))]
@@ -240,6 +257,15 @@ def on_propose(core: State, sender: str, message: Propose) -> None:
     else:
         leading.unacknowledged.pop((sender, message.stream), None)
         core.send(sender, ProposeResponse(core.term, message.stream, expected, core.accepting))
+
+
+def _defer_for_others(core: State, leading: LeaderState, sender: str, first: int) -> None:
+    """The proposer needs its entries before it can reply. If it and the leader are a quorum, the commit needs no other
+    follower, so those get several writes and their commit index in one later append."""
+    if core.is_quorum_with(sender):
+        for name, progress in leading.progress.items():
+            if name != sender:
+                progress.defer(first, core.log.last_index, core.now + core.settings.append_pause)
 
 
 def _acknowledge_proposals(core: State, leading: LeaderState) -> None:

@@ -24,6 +24,8 @@ class LeaderState:
     progress: dict[str, Progress]
     #: When to notify the followers of a new commit index.
     notices: Notices
+    #: When the first deferred append must be sent.
+    append_due: float = math.inf
     #: The rounds of this term, and when each was sent.
     rounds: Rounds = field(default_factory=Rounds)
     #: Linearizable reads that wait for a quorum to acknowledge their round.

@@ -23,6 +23,8 @@ class Progress:
         "caught_up",
         "contact",
         "declined",
+        "deferred_to",
+        "deferred_until",
         "disk_slow",
         "inflight",
         "inflight_bytes",
@@ -59,6 +61,9 @@ class Progress:
         #: REPLICATE: (last index, bytes, newest round when it was sent) of each unanswered append, oldest first.
         self.inflight: deque[tuple[int, int, int]] = deque()
         self.inflight_bytes = 0
+        #: If the log ends at `deferred_to`, the unsent entries may wait until `deferred_until`. See `defer`.
+        self.deferred_to = 0
+        self.deferred_until = 0.0
         #: Commit index last sent.
         self.sent_commit = 0
         #: The newest round sent, and the newest answered.
@@ -87,6 +92,16 @@ class Progress:
         if self.state == PROBE:
             return not self.paused
         return self.state == REPLICATE and len(self.inflight) < max_messages and self.inflight_bytes < max_bytes
+
+    def defer(self, first: int, last: int, until: float) -> None:
+        """Let the new entries `first` to `last` wait, unless an unsent entry before them must not. Later entries do not
+        extend the wait."""
+        if self.state != REPLICATE:
+            return
+        if self.next == first:
+            self.deferred_to, self.deferred_until = last, until
+        elif self.deferred_to == first - 1:
+            self.deferred_to = last
 
     def sent(self, last_index: int, size: int, newest_round: int) -> None:
         """An append up to `last_index` was sent."""

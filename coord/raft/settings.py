@@ -29,12 +29,14 @@ class Settings:
     #: How long a leader may wait for an append to carry a new commit index. Users cannot set it: a longer wait is of no
     #: use, and a shorter one costs more messages.
     commit_pause: float = 0.001
+    #: How long entries that one follower proposed may wait before they are sent to a follower that their commit does
+    #: not need. Users cannot set it.
+    append_pause: float = 0.005
     #: The highest rate at which a snapshot is pulled; 0: no limit.
     snapshot_bytes_per_second: int = 0
 
     @classmethod
     def of(cls, options: object) -> Settings:
         """Copy each field from the one of the same name in `options`."""
-        return cls(
-            **{field.name: getattr(options, field.name) for field in fields(cls) if field.name != "commit_pause"}
-        )
+        names = {field.name for field in fields(cls)} - {"commit_pause", "append_pause"}
+        return cls(**{name: getattr(options, name) for name in names})

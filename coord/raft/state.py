@@ -222,6 +222,10 @@ class State:
 
         return held_by_all(self.quorums, contact)
 
+    def is_quorum_with(self, name: str) -> bool:
+        """Return whether this member and `name` together are a majority of every set of voters."""
+        return held_by_all(self.quorums, {self.name, name}.__contains__)
+
     def match(self, name: str) -> int:
         """Leader: the log index up to which that voter has this log on disk. A ghost has nothing."""
         progress = self.leading.progress.get(name) if self.leading is not None else None

@@ -76,7 +76,7 @@ def test_nobody_elsewhere_waits_for_the_pause() -> None:
 
 
 def test_only_the_follower_with_a_waiting_caller_is_notified_immediately() -> None:
-    member = leader()
+    member = leader(Settings(append_pause=0.0))
     member.receive("b", Propose(1, 7, 0, [encode_entry(b"theirs")]))
     assert acknowledge(member, "c") == []
     assert [send.to for send in acknowledge(member, "b")] == ["b"]

@@ -165,7 +165,7 @@ KNOWN_FIELDS: dict[type, set[str]] = {
     LeaderState: {
         *("term_start", "heartbeat_due", "progress", "notices", "rounds", "reads", "proposed", "lease_not_before"),
         *("lease_after_index", "transfer_state", "transfer_failure", "stall_handled", "woke_at", "asked_for"),
-        *("removed_members", "awaited", "unacknowledged", "announced"),
+        *("removed_members", "awaited", "unacknowledged", "announced", "append_due"),
     },
     ElectionState: {
         *("due", "granted", "refused", "attempts", "vetoes", "needed", "haste", "fate", "expect", "patient_until"),
@@ -176,6 +176,8 @@ KNOWN_FIELDS: dict[type, set[str]] = {
         *(
             "contact",
             "declined",
+            "deferred_to",
+            "deferred_until",
             "disk_slow",
             "snapshot_index",
             "offered_at",

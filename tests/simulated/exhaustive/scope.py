@@ -65,7 +65,7 @@ class Scope:
     def settings(self) -> Settings:
         """Disks never count as stalled: that only makes leaders step down, which they may at any time."""
         small = 1 if self.small_appends else 1 << 20
-        return Settings(disk_stall_timeout=float("inf"), max_append_bytes=small, commit_pause=0.0)
+        return Settings(disk_stall_timeout=float("inf"), max_append_bytes=small, commit_pause=0.0, append_pause=0.0)
 
     def describe(self) -> str:
         parts = [f"{self.terms} terms", f"{self.entries} entries", f"{self.crashes} crashes", f"{self.rounds} rounds"]

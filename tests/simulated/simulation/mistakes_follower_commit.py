@@ -22,7 +22,7 @@ from simulation.stories_of_follower_commit import (
 )
 
 _ORIGIN = "follower commit"
-_QUORUM = "held_by_all(core.quorums, {core.name, name}.__contains__)"
+_QUORUM = "core.is_quorum_with(name)"
 
 FOLLOWER_COMMIT = [
     mutant(

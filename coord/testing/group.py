@@ -296,6 +296,10 @@ class Group:
         while True:
             leader = self.leader(max(0.0, deadline - self.now))
             replica = member_of(caller_of(leader).running_loop())
+            # A follower may have committed the opening of its session before the leader has.
+            announced = leading.announced if (leading := replica.core.leading) is not None else 0
+            caught_up = partial(_has_applied_or_resigned, replica, announced)
+            self.wait_until(caught_up, max(0.0, deadline - self.now), "the leader to catch up")
             index = _on_its_thread(leader, partial(_end_session, replica, name))
             if index and self._everywhere(replica, index, max(0.0, deadline - self.now)):
                 return
@@ -504,6 +508,10 @@ def _options(
 
 def _leads(replica: Replica) -> bool:
     return replica.failure is None and replica.core.leads_surely
+
+
+def _has_applied_or_resigned(replica: Replica, index: int) -> bool:
+    return replica.machine.applied_index >= index or not _leads(replica)
 
 
 def _has_moved(replica: Replica, applied: int, *, refused: bool) -> bool:

@@ -380,7 +380,7 @@ def test_a_grant_that_came_in_a_pause_is_not_given_before_it_is_sure(group: Grou
     granted = paused.lock("lock", fenced=True).acquire(timeout=60.0)
     assert granted is not None
     assert granted.held()
-    assert leader.lock("lock").describe().holders[0].token == granted.token
+    assert group.wait_until(lambda: leader.lock("lock").describe().holders)[0].token == granted.token
 
 
 def pause_after_next_answer(
@@ -403,10 +403,10 @@ def pause_after_next_answer(
 
 def test_a_pause_right_after_the_grant_is_noticed(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     """The session is alive still, so the grant is good once that is known; and not given out before."""
-    leader, node = group.leader(), group.followers()[0]
+    node = group.followers()[0]
     take(node).release()
     granted: list[int] = []
-    pause_after_next_answer(monkeypatch, group, node.name, lambda: granted.append(token_of(leader)))
+    pause_after_next_answer(monkeypatch, group, node.name, lambda: granted.append(token_of(node)))
     began = group.now
     hold = take(node, timeout=100.0)
     assert hold.held()

@@ -1015,6 +1015,7 @@ def test_a_watcher_reads_the_party_once_when_many_leave_together(group: Group, m
     leaving, staying = followers(group)
     for number in range(30):
         Party(leaving if number % 2 else staying, "p", member=f"w{number}").join()
+    group.wait_converged()
     party, sizes, reads = staying.party("p"), [], []
     present = party._present
     monkeypatch.setattr(party, "_present", lambda rows: reads.append(rows) or present(rows))

@@ -297,7 +297,7 @@ def test_a_session_that_is_ended_from_outside_runs_out_first(group: Group, lock_
     id, token, began = hung.session.id, held.token, group.now
     moments: dict[str, float] = {}
     hung.session.on_change(lambda state: moments.setdefault(state, group.now))
-    (holder,) = heir.lock("l").describe().holders
+    (holder,) = group.wait_until(lambda: heir.lock("l").describe().holders)
     assert holder.session == id
     heir.cluster.end_session(holder.session)
     next_one = heir.lock("l").acquire()

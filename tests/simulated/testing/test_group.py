@@ -108,6 +108,7 @@ def test_a_session_outlives_a_kill_and_ends_after_its_ttl(group: Group) -> None:
     worker.config.put("workers/1", True, ephemeral=True)
     group.kill(worker)
     assert group.leader().config.get("workers/1", linearizable=True), "a killed process cannot have said goodbye"
+    group.wait_until(lambda: "workers/1" in others[0].config)
     began = group.now
     group.wait_until(lambda: "workers/1" not in others[0].config)
     assert group.now - began > QUICK.session_ttl / 2

@@ -224,7 +224,7 @@ class State:
 
     def is_quorum_with(self, name: str) -> bool:
         """Return whether this member and `name` together are a majority of every set of voters."""
-        return held_by_all(self.quorums, {self.name, name}.__contains__)
+        return held_by_all(self.quorums, lambda voter: int(voter in (self.name, name))) == 1
 
     def match(self, name: str) -> int:
         """Leader: the log index up to which that voter has this log on disk. A ghost has nothing."""

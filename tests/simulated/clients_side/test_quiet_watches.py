@@ -56,7 +56,8 @@ def test_a_watch_continues_at_a_member_whose_history_has_moved_on(monkeypatch, l
 
 
 def lines_for_writes(unrelated: int) -> int:
-    """Count the lines that members and a client run for ten writes, beside so many watchers of each kind."""
+    """Count the lines that members and a client run for two writes, beside so many watchers of each kind. Each is
+    the cheapest of five, because a heartbeat may fall into any write."""
     prefixes = [f"w/{number:04}/" for number in range(unrelated)]
     world = ReadWorld(0, [["cached/", *prefixes]], rough=False)
     world.run(1)
@@ -80,14 +81,16 @@ def lines_for_writes(unrelated: int) -> int:
         lines += 1
         return count
 
-    before = sys.gettrace()
+    before, costs = sys.gettrace(), []
     sys.settrace(count)
     try:
         for number in range(10):
+            lines = 0
             write(world, reader.client, "k" if number % 2 else "other")
+            costs.append(lines)
     finally:
         sys.settrace(before)
-    return lines
+    return min(costs[::2]) + min(costs[1::2])
 
 
 def write(world, client, key):
@@ -104,4 +107,4 @@ def test_a_write_does_no_work_for_unrelated_watches(monkeypatch):
     slow = {"heartbeat": 0.15, "election_timeout": (1.5, 3.0), "session_ttl": 300.0, "history_revisions": 10_000}
     monkeypatch.setattr(world_module, "OPTIONS", replace(OPTIONS, **slow))
     few, many = lines_for_writes(2), lines_for_writes(300)
-    assert many < few + 10 * 300, "at least one line per write and watch"
+    assert many < few + 2 * 300, "at least one line per write and watch"

@@ -59,12 +59,13 @@ def test_the_lag_is_never_negative(group: Group, monkeypatch: pytest.MonkeyPatch
 
 def test_a_member_reports_the_address_that_it_was_started_with() -> None:
     world = ReadWorld(0, [[]], rough=False)
-    world.put("key")
+    (reader,) = world.readers
+    assert world.run_until(lambda: reader.client.remote.session_open, world.timeline.now + 10)
+    world.put("key")  # The others cannot reach the new address, so the disk must record all that the client has seen.
     world.kill("a")
     moved = "tcp://127.0.0.1:7999"
     world.starts["a"] = replace(world.starts["a"], peers={**world.addresses, "a": moved})
     world.start("a")
-    (reader,) = world.readers
     world.cut([(reader.client.name, name) for name in NAMES if name != "a"])
     assert world.run_until(lambda: reader.client.remote.connection.home_name == "a", world.timeline.now + 10)
     assert reader.config._caller.view.ask("members").value[0][:2] == ("a", moved)

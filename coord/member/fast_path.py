@@ -65,14 +65,13 @@ class FastPath:
         replica = self._replica
         if replica.now >= self.until or replica.own.lease is not self._lease or self._lease.ended:
             return None
-        due, tasks, leading = self._due, replica.leader_tasks, replica.core.leading
-        if tasks is not None and leading is not None:
+        due, tasks = self._due, replica.leader_tasks
+        if tasks is not None:
             if replica.machine.eventful != self._eventful:
                 # A command may have started a TTL or a lock-delay.
                 self._eventful = replica.machine.eventful
                 self._due = due = min(due, tasks.deadline())
-            if leading.notices.waiting:
-                due = min(due, leading.notices.due)
+            due = min(due, replica.core.deadline())  # commit notices and deferred appends
             if replica.now - replica.freshness.fresh_at > replica.options.heartbeat:
                 replica.freshness.note_quorum()
         return min(due, replica.service.due(), replica.snapshots.due())

@@ -39,13 +39,13 @@ def test_a_short_ttl_expires_on_time():
             assert "k" not in leader.config
 
 
-def test_followers_learn_of_a_commit_before_the_next_heartbeat(group):
-    leader = group.leader()
+@pytest.mark.parametrize("writer", range(3))
+def test_every_member_gets_a_write_before_the_next_heartbeat(group, writer):
     for pause in PAUSES:
         group.run(pause)
-        leader.config["k"] = pause
+        group.running[writer].config["k"] = pause
         group.run(HEARTBEAT / 5)
-        assert [follower.config["k"] for follower in group.followers()] == [pause, pause]
+        assert [member.config["k"] for member in group.running] == [pause] * 3
 
 
 def test_the_age_of_the_leaders_copy_stays_near_one_heartbeat(group):

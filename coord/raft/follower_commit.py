@@ -68,6 +68,8 @@ def on_leader_persisted(core: State, sender: str, message: LeaderPersisted) -> N
 
 def advance(core: State) -> bool:
     """Follower: commit the entries that both its own disk and the leader's have. Return whether any were new."""
+    if core.damage:
+        return False  # It may have forgotten a newer term, so its copy must not count towards a quorum.
     before = core.commit
     follow_commit(core, min(core.leader_persisted, core.log.persisted), core.verified)
     return core.commit > before

@@ -41,8 +41,7 @@ from coord.runtime.member_config import (
     warn_of_place,
 )
 from coord.runtime.metric_readers import MemberReader
-from coord.security.keys import Keys, check_keys
-from coord.security.permissions import Rights
+from coord.security.keys import check_keys
 from coord.storage.base import Storage
 from coord.storage.directory import DataDirectory, boot_id, directory_lost, open_directory
 from coord.storage.disk import DiskStorage
@@ -328,7 +327,7 @@ class MemberBackend:
         if isinstance(storage, DiskStorage):
             storage.timed = replica.counters.fsync.add
         if self._keys is not None:
-            replica.service.rights_of = partial(_rights_of, self._keys, loop.transport)
+            replica.service.key_of, replica.service.rights_of = loop.transport.key_of, self._keys.rights
         self._watch_deaths(loop, replica, directory)
         return replica
 
@@ -420,7 +419,3 @@ def _mint() -> int:
 
 def _forget(number: int, fingerprint: int) -> None:
     """A volatile member forgets its group with everything else."""
-
-
-def _rights_of(keys: Keys, transport: Transport, route: bytes, name: str) -> Rights | None:
-    return keys.rights(transport.key_of(route), name)

@@ -28,6 +28,7 @@ class Client:
         "heard_at",
         "in_flight",
         "incarnation",
+        "key",
         "name",
         "news",
         "outcomes",
@@ -55,6 +56,8 @@ class Client:
         self.incarnation = sender.incarnation
         #: Newest version of the protocol that it speaks.
         self.version = sender.speaks
+        #: Its connection's public key, or b"". Kept here because the transport's cache of keys is bounded.
+        self.key = b""
         #: What it may do; None: everything.
         self.rights: Rights | None = None
         #: The process it runs in, if that is on this member's host.

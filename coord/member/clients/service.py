@@ -97,8 +97,9 @@ class Service:
         self._group_hash = group_hash(group)
         #: Sends a frame back over the connection it names. Set by the code that drives the replica.
         self.reply: Callable[[bytes, bytes], bool] = _nobody
-        #: Set likewise: what a client may do, by its connection and its name.
-        self.rights_of: Callable[[bytes, str], Rights | None] = lambda route, name: None
+        #: Set likewise: the public key of a connection that has just sent a frame; a client's rights by key and name.
+        self.key_of: Callable[[bytes], bytes] = lambda route: b""
+        self.rights_of: Callable[[bytes, str], Rights | None] = lambda key, name: None
         self.clients: dict[bytes, Client] = {}
         #: Clients by their attached session. The replies to a session's commands go to `Client.outcomes`.
         self.sessions: dict[int, Client] = {}
@@ -205,7 +206,8 @@ class Service:
                     _log.warning("%s: no room for client %s: max_clients", self._replica.identity.name, sender.name)
         client = known or Client(route, sender, self._replica.now)
         client.heard_at, client.welcomed_as = self._replica.now, self._replica.identity.fingerprint
-        client.rights = self.rights_of(route, client.name)
+        client.key = self.key_of(route) or client.key
+        client.rights = self.rights_of(client.key, client.name)
         if state == ATTACHED:
             self.clients[route] = client
         self.send(client, welcome(self._replica, self._group_hash, state))
@@ -221,7 +223,7 @@ class Service:
         client = self.sessions.get(message.session)
         is_known = client is not None and (client.name, client.incarnation) == (sender.name, sender.incarnation)
         # The client's own rights count below, so a connection that may do less must not speak for it.
-        if client is None or not is_known or self.rights_of(route, client.name) is not None:
+        if client is None or not is_known or self.rights_of(self.key_of(route), client.name) is not None:
             self._stranger(route, sender)
             return
         self._send_back(client)
@@ -435,7 +437,7 @@ class Service:
         replica = self._replica
         machine = replica.machine
         for client in list(self.clients.values()):
-            client.rights = self.rights_of(client.route, client.name)  # they may have been changed
+            client.rights = self.rights_of(client.key, client.name)  # they may have been changed
             session = machine.sessions.get(client.session)
             patience = self._options.session_ttl if session is None else session.ttl / NANOSECONDS
             if replica.now - client.heard_at > max(patience, self._options.session_ttl):

@@ -309,7 +309,8 @@ def test_a_side_call_is_taken_only_from_the_owner_of_the_session(three: Group, m
     session = owner.session + 2 * (fault == "no such session")
     if fault == "fewer rights":
         service = three.nodes["a"]._caller.running_loop().engine.service
-        service.rights_of = lambda route, name: None if route in service.clients else NONE
+        service.key_of = lambda route: b"" if route in service.clients else b"restricted"
+        service.rights_of = lambda key, name: NONE if key else None
     sequence = owner.put("k")
     side.say("a", SideSubmit(session, owner.unanswered[sequence]))
     side.next(Busy if fault else Replies)

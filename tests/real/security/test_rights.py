@@ -11,6 +11,7 @@ import pytest
 
 import coord
 from coord.security.permissions import USUAL, Rights, read_rights
+from coord.transports.curve import _CALLERS_MAX
 from coord.wire.version import NEWEST
 from node.group import PATIENCE, until
 from security.locked import Locked
@@ -68,6 +69,22 @@ def test_each_has_its_own_part_of_the_map(locked: Locked, enter: Callable[..., c
     config["jobs/3"] = 3
     assert dict(locked.nodes["b"].config.items("jobs/"))["jobs/1"] == 2
     assert "other" not in locked.nodes["a"].config
+
+
+def test_rights_still_apply_after_many_other_connections(locked: Locked, enter: Callable[..., coord.Client]) -> None:
+    config = enter("jobs", "write=jobs/").config
+    config["jobs/1"] = 1
+    for node in locked.nodes.values():
+        loop = node._caller.running_loop()
+
+        def overflow_the_key_cache(loop=loop):
+            door = loop.transport._door
+            door.callers.update({b"closed %d" % number: b"" for number in range(_CALLERS_MAX + 1)})
+            door.mind(loop.clock())
+            loop.engine.service._look_after_sessions()
+
+        loop.call(overflow_the_key_cache, PATIENCE)
+    refused("write 'other'", lambda: config.put("other", 1))
 
 
 def test_locks_and_elections(enter: Callable[..., coord.Client]) -> None:

@@ -84,12 +84,15 @@ class Door:
         self._gatekeeper: Gatekeeper | None = None
         #: By route, the public key of the process at the other end; empty if it came by an address that needs no key.
         self.callers: dict[bytes, bytes] = {}
+        #: The routes whose entry in `callers` is current. A peer may choose the route of a connection that has ended,
+        #: so this is emptied whenever a connection is admitted.
+        self.identified: set[bytes] = set()
 
     def lock(self, context: zmq.Context[zmq.Socket[bytes]], router: zmq.Socket[bytes], poller: Poller) -> None:
         """Have the gatekeeper judge every connection to what the socket binds from now on. This cannot be undone."""
         if self._keys is None:
             return
-        self._gatekeeper = Gatekeeper(context, self._keys, poller, self._dropped)
+        self._gatekeeper = Gatekeeper(context, self._keys, poller, self._dropped, self.identified.clear)
         router.setsockopt(zmq.CURVE_SERVER, 1)
         router.setsockopt(zmq.CURVE_SECRETKEY, self._keys.secret)
         router.setsockopt(zmq.ZAP_DOMAIN, _ZAP_DOMAIN)
@@ -114,9 +117,10 @@ class Door:
             dealer.setsockopt(zmq.CURVE_SECRETKEY, self._keys.secret)
 
     def identify(self, route: bytes, frame: zmq.Frame) -> None:
-        """Record the public key of the connection that delivered `frame`, unless it is in `callers` already."""
-        if self.locked and route not in self.callers:
+        """Record the public key of the connection that delivered `frame`, unless it is known already."""
+        if self.locked and route not in self.identified:
             self.callers[route] = _caller(frame)
+            self.identified.add(route)
 
     def accepts(self, route: bytes, frame: bytes) -> bool:
         """Return whether a frame is from the sender that it names, and count it if not. `identify` comes first.
@@ -148,6 +152,7 @@ class Door:
             self._keys.refresh()
         if len(self.callers) > _CALLERS_MAX:
             self.callers.clear()
+            self.identified.clear()
         if self._gatekeeper is None or not self._gatekeeper.behind:
             return False
         self._gatekeeper.judge()
@@ -162,8 +167,14 @@ class Gatekeeper:
     """Answers libzmq's question whether a key may connect. Make it before binding any address that asks it."""
 
     def __init__(
-        self, context: zmq.Context[zmq.Socket[bytes]], keys: Keyring, poller: Poller, dropped: dict[str, int]
+        self,
+        context: zmq.Context[zmq.Socket[bytes]],
+        keys: Keyring,
+        poller: Poller,
+        dropped: dict[str, int],
+        on_admitted: Callable[[], None],
     ) -> None:
+        self._on_admitted = on_admitted
         self._keys = keys
         self._poller = poller
         self._dropped = dropped
@@ -187,6 +198,7 @@ class Gatekeeper:
                 return
             public = credentials[0] if mechanism == b"CURVE" and credentials else b""
             if self._keys.admits(public):
+                self._on_admitted()
                 verdict = [b"200", b"OK", public.hex().encode(), b""]
             else:
                 self._dropped["unknown_key"] += 1

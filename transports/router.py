@@ -118,7 +118,7 @@ class Router:
                 else:
                     route = receive(_NOBLOCK)  # libzmq's id of the connection, which does not say who sent this
                     # A `zmq.Frame` costs more than the copy, and is needed only to identify the connection.
-                    is_known = route in heard and (route in door.callers or not door.locked)
+                    is_known = route in heard and (route in door.identified or not door.locked)
                     data = receive(_NOBLOCK) if is_known else self._identify(route).bytes
                     if get(_RECEIVE_MORE):
                         self._dropped["parts"] += 1

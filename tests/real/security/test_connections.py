@@ -159,6 +159,28 @@ def test_a_key_of_one_name_does_not_speak_as_another(locked: Locked) -> None:
     assert victim.status().term < 1000
 
 
+def test_a_connection_does_not_inherit_the_key_of_an_earlier_one_with_its_routing_id(locked: Locked) -> None:
+    loop = locked.nodes["a"]._caller.running_loop()
+    until(lambda: loop.engine.core.leader, "a leader")
+    from_b = encode(loop.engine.identity._replace(name="b"), "a", TimeoutNow(0, 0), version=1)
+
+    def send(key: str, done: Callable[[], object]) -> object:
+        with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
+            dealer.setsockopt(zmq.LINGER, 0)
+            dealer.setsockopt(zmq.ROUTING_ID, b"reused")
+            dealer.setsockopt(zmq.CURVE_SERVERKEY, locked.keys("a").public)
+            dealer.setsockopt(zmq.CURVE_PUBLICKEY, locked.keys(key).public)
+            dealer.setsockopt(zmq.CURVE_SECRETKEY, locked.keys(key).secret)
+            dealer.connect(locked.peers["a"])
+            dealer.send(from_b)
+            dealer.poll(500)
+            return done()
+
+    # libzmq ignores a connection while an earlier one still has its id, so each attempt connects again.
+    until(lambda: send("b", lambda: loop.transport.key_of(b"reused")), "a accepts the frame with b's key")
+    until(lambda: send("worker", lambda: locked.dropped("a", "forged")), "a drops it with a worker's key")
+
+
 def test_a_member_changes_its_key_while_the_others_run(locked: Locked) -> None:
     locked.nodes["a"].config["k"] = 1
     locked.lines.append(f"member b {locked.make_key('b-new')}")

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+from dataclasses import dataclass, fields
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from coord.api.callables import Decorated, Name
 from coord.api.checks import NAME_BYTES_MAX, check_name, check_number, patience
@@ -176,7 +176,8 @@ def end_work(caller: Caller, timeout: float) -> bool:
         return stopped and not jobs.threads
 
 
-class JobRecord(NamedTuple):
+@dataclass(slots=True, frozen=True)
+class JobRecord:
     """What the group knows of a job under one key."""
 
     name: str
@@ -198,7 +199,7 @@ class JobRecord(NamedTuple):
 
 def records(config: ConfigMap, name: str | None = None) -> list[JobRecord]:
     """Of one job, or of all, by name and key."""
-    found, known = [], set(JobRecord._fields)
+    found, known = [], {field.name for field in fields(JobRecord)}
     for path, value in config.items(RECORDS if name is None else f"{RECORDS}{name}/"):
         job, key = job_of(path)
         if name in (None, job):

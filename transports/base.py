@@ -96,8 +96,8 @@ class Transport(Protocol):
         """End the current or next `poll` at once. From any thread, also after `close`."""
         ...
 
-    def key_of(self, route: bytes) -> bytes:
-        """The public key of the process at the other end of that connection; empty if none was asked for."""
+    def key_of(self, route: bytes) -> bytes | None:
+        """Return the public key of that connection: empty if it needs none, None if the key is no longer known."""
         ...
 
     def watch(self, fd: int, ready: Callable[[], None]) -> None:

@@ -485,8 +485,10 @@ class ZeroMQTransport:
         """Return whether that connection is open and came through the `attach` address."""
         return self._direct is not None and route in self._direct.workers
 
-    def key_of(self, route: bytes) -> bytes:
-        return self._door.callers.get(route, b"")
+    def key_of(self, route: bytes) -> bytes | None:
+        if not self._door.locked or (self._direct is not None and route in self._direct.accepted):
+            return b""
+        return self._door.callers.get(route)
 
     def watch(self, fd: int, ready: Callable[[], None]) -> None:
         if self._poller is not None:

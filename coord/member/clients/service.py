@@ -98,7 +98,7 @@ class Service:
         #: Sends a frame back over the connection it names. Set by the code that drives the replica.
         self.reply: Callable[[bytes, bytes], bool] = _nobody
         #: Set likewise: the public key of a connection that has just sent a frame; a client's rights by key and name.
-        self.key_of: Callable[[bytes], bytes] = lambda route: b""
+        self.key_of: Callable[[bytes], bytes | None] = lambda route: b""
         self.rights_of: Callable[[bytes, str], Rights | None] = lambda key, name: None
         self.clients: dict[bytes, Client] = {}
         #: Clients by their attached session. The replies to a session's commands go to `Client.outcomes`.
@@ -186,7 +186,9 @@ class Service:
         return True
 
     def _hello(self, route: bytes, sender: Identity, message: Hello, size: int) -> None:
-        known = self.clients.get(route)
+        key, known = self.key_of(route), self.clients.get(route)
+        if key is None:
+            return  # Its rights are unknown. The client repeats the Hello, and that frame identifies it again.
         if known is not None and (known.name, known.incarnation) != (sender.name, sender.incarnation):
             self.forget(known)  # another client has this connection now
             known = None
@@ -206,7 +208,7 @@ class Service:
                     _log.warning("%s: no room for client %s: max_clients", self._replica.identity.name, sender.name)
         client = known or Client(route, sender, self._replica.now)
         client.heard_at, client.welcomed_as = self._replica.now, self._replica.identity.fingerprint
-        client.key = self.key_of(route) or client.key
+        client.key = key
         client.rights = self.rights_of(client.key, client.name)
         if state == ATTACHED:
             self.clients[route] = client
@@ -223,7 +225,8 @@ class Service:
         client = self.sessions.get(message.session)
         is_known = client is not None and (client.name, client.incarnation) == (sender.name, sender.incarnation)
         # The client's own rights count below, so a connection that may do less must not speak for it.
-        if client is None or not is_known or self.rights_of(self.key_of(route), client.name) is not None:
+        key = self.key_of(route)
+        if client is None or not is_known or key is None or self.rights_of(key, client.name) is not None:
             self._stranger(route, sender)
             return
         self._send_back(client)

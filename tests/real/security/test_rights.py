@@ -12,6 +12,9 @@ import pytest
 import coord
 from coord.security.permissions import USUAL, Rights, read_rights
 from coord.transports.curve import _CALLERS_MAX
+from coord.wire import client_codec
+from coord.wire.client_messages import CLIENT, Hello
+from coord.wire.frame import Identity
 from coord.wire.version import NEWEST
 from node.group import PATIENCE, until
 from security.locked import Locked
@@ -85,6 +88,15 @@ def test_rights_still_apply_after_many_other_connections(locked: Locked, enter: 
 
         loop.call(overflow_the_key_cache, PATIENCE)
     refused("write 'other'", lambda: config.put("other", 1))
+
+
+def test_a_hello_whose_key_is_no_longer_cached_gets_no_rights(locked: Locked) -> None:
+    """The rate limiter may hold a frame while the cache of keys overflows."""
+    loop = next(iter(locked.nodes.values()))._caller.running_loop()
+    sender = Identity("late~1", 1, 0)
+    hello = client_codec.encode(sender, "", Hello(loop.engine.service._group_hash, CLIENT))
+    loop.call(lambda: loop.engine.service.receive(b"forgotten", hello), PATIENCE)
+    assert b"forgotten" not in loop.engine.service.clients
 
 
 def test_locks_and_elections(enter: Callable[..., coord.Client]) -> None:

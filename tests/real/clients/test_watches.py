@@ -141,6 +141,7 @@ def test_a_watch_goes_on_at_another_home_without_a_gap(three: Group, client: Raw
     other = next(name for name in three.nodes if name != home)
     config = three.nodes[other].config
     written = [("k", config.put("k", number)) for number in range(20)]
+    assert three.nodes[home].config.get("k", linearizable=True) == 19
     follower = Follower(client)
     follower.begin(home)
     follower.until_it_knows(three, home)

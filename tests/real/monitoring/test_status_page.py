@@ -111,6 +111,8 @@ def test_it_shows_the_group_while_its_leader_is_killed(tmp_path: Path, browser: 
         for number in range(20):
             client.config[f"limits/{number}"] = number
         killed = group.leader()
+        # Its page shows its own copy, which may be behind that of the client's member.
+        assert killed.call("entry", key="limits/19", linearizable=True, timeout=60.0)
         follower = next(name for name in group.peers if name != killed.name)
         its, others = Page(browser, pages[killed.name]), Page(browser, pages[follower])
 

@@ -132,6 +132,7 @@ def test_a_member_cut_off_for_longer_than_its_ttl_writes_again_exactly_once(thre
     other, cut = three.followers()
     cut.config.put("owned", 1, ephemeral=True)
     cut.config["count"] = 0
+    assert other.config.get("owned", linearizable=True) == 1
     session = cut.session_id
     cut.cut_off()
     # On its way while its session ends: of each of these, none or exactly one effect.

@@ -70,8 +70,8 @@ def test_each_has_its_own_part_of_the_map(locked: Locked, enter: Callable[..., c
     refused("watch 'other'", lambda: next(config.watch("other")))
     # And what was refused was no reason to end anything: all in one session.
     config["jobs/3"] = 3
-    assert dict(locked.nodes["b"].config.items("jobs/"))["jobs/1"] == 2
-    assert "other" not in locked.nodes["a"].config
+    assert dict(locked.nodes["b"].config.items("jobs/", linearizable=True))["jobs/1"] == 2
+    assert locked.nodes["a"].config.entry("other", linearizable=True) is None
 
 
 def test_rights_still_apply_after_many_other_connections(locked: Locked, enter: Callable[..., coord.Client]) -> None:

@@ -117,6 +117,7 @@ def test_a_session_outlives_a_kill_and_ends_after_its_ttl(group: Group) -> None:
 def test_a_stopped_member_says_goodbye(group: Group, virtual: bool) -> None:
     worker, other = group.followers()
     worker.config.put("workers/1", True, ephemeral=True)
+    assert other.config.get("workers/1", linearizable=True)
     began = group.now
     worker.stop()
     group.wait_until(lambda: "workers/1" not in other.config)

@@ -46,6 +46,8 @@ def test_a_killed_process_is_gone_and_its_successor_is_up(
     watch(watcher, process)
     for _ in range(2):
         process.process.send_signal(signal.SIGKILL)
+        # On a busy machine, a dying process may keep its listener for longer than the probes last.
+        process.process.wait()
         until(lambda: watcher.kinds("b")[-1] == "gone", watcher)
         assert watcher.kinds("b")[-3:] == ["up", "down", "gone"]
         process = other_process("member_process.py", process.address)

@@ -244,7 +244,7 @@ MESSAGES: st.SearchStrategy[AnyMessage] = st.one_of(
     st.builds(PaxosMessages, term, st.binary(max_size=20)),
     st.builds(Seek, term, u64, number, u64, number, texts),
     st.builds(SeekResponse, term, number, st.integers(0, 255), texts),
-    st.builds(Founding, term, st.builds(Pledge, st.tuples(st.integers(0, 1 << 62), u64))),
+    st.builds(Founding, term, st.tuples(st.integers(0, 1 << 62), u64).map(Pledge)),
     st.builds(MemberAlive, term, u64, number, number, texts),
     st.builds(
         ChangeRequest,

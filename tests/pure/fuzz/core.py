@@ -15,6 +15,7 @@ from coord.raft.messages import Command, Send, SendSnapshot, SnapshotMeta, Store
 from coord.raft.settings import Settings
 from coord.wire import peer_codec
 from coord.wire.frame import BadFrame, Identity
+from coord.wire.version import NEWEST
 from fuzz.chooser import Chooser
 from raft.test_hostile import EVENTS, Forger, Target, befall, check
 
@@ -73,7 +74,7 @@ def run(data: bytes) -> None:
 def _tell(member: Target, sender: str, forger: _Forger, *, odd: bool) -> None:
     message = forger.message()
     try:
-        frame = peer_codec.encode(Identity(sender, 1, _GROUP), "a", message)
+        frame = peer_codec.encode(Identity(sender, 1, _GROUP), "a", message, version=NEWEST)
         message = peer_codec.decode(frame, _ME).message
     except (struct.error, BadFrame):
         return

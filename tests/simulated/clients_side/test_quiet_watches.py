@@ -57,7 +57,7 @@ def test_a_watch_continues_at_a_member_whose_history_has_moved_on(monkeypatch, l
 
 def lines_for_writes(unrelated: int) -> int:
     """Count the lines that members and a client run for two writes, beside so many watchers of each kind. Each is
-    the cheapest of five, because a heartbeat may fall into any write."""
+    the cheapest of twenty, because a heartbeat may fall into any write."""
     prefixes = [f"w/{number:04}/" for number in range(unrelated)]
     world = ReadWorld(0, [["cached/", *prefixes]], rough=False)
     world.run(1)
@@ -84,9 +84,10 @@ def lines_for_writes(unrelated: int) -> int:
     before, costs = sys.gettrace(), []
     sys.settrace(count)
     try:
-        for number in range(10):
+        for number in range(40):
             lines = 0
             write(world, reader.client, "k" if number % 2 else "other")
+            world.run(0.03)  # until every member has the write, so that each sample covers the same work
             costs.append(lines)
     finally:
         sys.settrace(before)

@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 
+from coord.system.forks import Guard
 from coord.system.texts import printable, printable_lines
 
 #: Messages that may wait; later ones are dropped, and counted.
@@ -26,6 +27,7 @@ REPEATS_MAX = 5
 REPEAT_SECONDS = 60.0
 #: Messages remembered to find repeats; when there are more, all are forgotten and may be repeated.
 _REMEMBERED_MAX = 1000
+_DROPPED = "%d messages were dropped: a log handler was too slow"
 
 
 class Log:
@@ -100,6 +102,8 @@ class _Writer:
         self._pid = os.getpid()
         #: Taken by the thread that starts the writing thread, and released by the writing thread when it ends.
         self._writing = threading.Lock()
+        #: A handler holds its stream's lock while it writes. A child forked then would deadlock on that stream.
+        self._handling = Guard()
         self._ident = 0
         self._waiting: deque[tuple[logging.Logger, logging.LogRecord]] = deque()
         self._dropped = 0
@@ -141,11 +145,13 @@ class _Writer:
             while self._waiting or self._dropped:
                 dropped, self._dropped = self._dropped, 0
                 if dropped:
-                    logging.getLogger("coord").warning("%d messages were dropped: a log handler was too slow", dropped)
+                    with self._handling.lock:
+                        logging.getLogger("coord").warning(_DROPPED, dropped)
                 if self._waiting:
                     logger, record = self._waiting.popleft()
                     if self._is_news(record):
-                        logger.handle(record)
+                        with self._handling.lock:
+                            logger.handle(record)
         finally:
             self._ident = 0
             writing.release()

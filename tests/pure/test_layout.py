@@ -39,7 +39,10 @@ def relative(path: Path) -> str:
 ARROWS: dict[str, tuple[str, ...]] = {
     "coord": ("coord",),
     "coord.errors": (),
-    "coord.system.logs": ("coord.system.texts",),
+    "coord.system.logs": (
+        "coord.system.forks",
+        "coord.system.texts",
+    ),
     "coord.options": ("coord.errors",),
     "coord.raft": ("coord.raft",),
     "coord.machine": ("coord.machine", "coord.errors"),

@@ -47,6 +47,8 @@ class Node(Coordinator):
         join: bool = False,
         seeds: Sequence[str] | str | None = None,
         leave_on_stop: bool = False,
+        voters: int | None = None,
+        on_majority_lost: Literal["wait", "recover"] = "wait",
         mode: Literal["thread", "process"] = "thread",
         stop_on_sigterm: bool = False,
     ) -> None:
@@ -96,9 +98,11 @@ class Node(Coordinator):
             join=join,
             seeds=seeds,
             leave_on_stop=leave_on_stop,
+            voters=voters,
+            on_majority_lost=on_majority_lost,
         )
         super().__init__(Caller(name or ALONE, group, config.options, self.status))
-        if mode == "thread" and (data_dir is None or not instead_of_threads()):
+        if mode == "thread" and voters is None and (data_dir is None or not instead_of_threads()):
             self._backend = MemberBackend(self, config, healthcheck)
         else:
             # The cache of the whole map keeps plain reads local, as they are on a member.

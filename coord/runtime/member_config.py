@@ -6,6 +6,7 @@ import os
 import resource
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Literal
 
 from coord.errors import ConfigurationError
 from coord.member.seeking import Seeds
@@ -46,6 +47,8 @@ class MemberConfig:
     join: bool = False
     seeds: Sequence[str] | str | None = None
     leave_on_stop: bool = False
+    voters: int | None = None
+    on_majority_lost: Literal["wait", "recover"] = "wait"
 
 
 def check_group(group: str) -> None:

@@ -10,20 +10,16 @@ member that has a place learns of it (`coord.member.joining`).
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import partial
-from typing import NamedTuple
 
 from coord.errors import StorageError
 from coord.member import admission
 from coord.member.rivals import FIRST_PROBE, Probing, Rivals
+from coord.member.seeds import Seeds as Seeds
 from coord.raft import election, founding, sender_check
 from coord.raft.founding import FOUNDERS_MAX, NO_BALLOT, Pledge
 from coord.raft.membership import ANY, MemberRecord, Membership
 from coord.raft.membership_changes import note_address
-from coord.storage.directory import DataDirectory
-from coord.storage.pledge import keep_pledge, load_pledge
 from coord.system.logs import Log
 from coord.transports.base import NAMELESS
 from coord.wire.frame import BadFrame, Identity, fingerprint, group_hash, read_header, same_cluster
@@ -40,19 +36,6 @@ _FRESH, _COMPLAINT = 2, 3
 _PATIENCE_MAX = 8
 #: Addresses of leaders that are asked beside the seeds.
 _LEADERS_MAX = 3
-
-
-class Seeds(NamedTuple):
-    addresses: tuple[str, ...] = ()
-    #: How many of them found a group; 0: this member takes no part in that.
-    expect: int = 0
-    #: The pledge on this member's disk, and what puts another there.
-    pledge: Pledge = Pledge()
-    keep: Callable[[Pledge], None] = lambda pledge: None
-
-    def kept_in(self, directory: DataDirectory) -> Seeds:
-        """With the pledge in that directory. StorageError if it cannot be read."""
-        return Seeds(self.addresses, self.expect, load_pledge(directory), partial(keep_pledge, directory))
 
 
 @dataclass(slots=True, eq=False, repr=False)

@@ -33,6 +33,7 @@ features: dict[str, int] = {
     "reported branches": 3,
     "transaction id prefix": 3,
     "follower commit": 3,
+    "elastic groups": 3,
 }
 
 

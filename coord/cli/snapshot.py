@@ -1,7 +1,7 @@
 """`coord snapshot save|inspect|restore`: saves the state of a group in one file, and makes new groups from it.
 
 What must not live here: what the bytes of a state mean (`coord.machine.state_snapshot`), what a new group takes over
-from a state (`coord.cli.recover`), changing a data directory (`coord.storage.offline`).
+from a state (`coord.backup`), changing a data directory (`coord.storage.offline`).
 
 Layout of a file, little endian::
 
@@ -25,9 +25,11 @@ from typing import Any
 import msgpack
 
 import coord.peer_list as peer_list
+from coord.backup.new_group import describe, mint
+from coord.backup.restore import ATTEMPTS_MAX, found
+from coord.backup.survey import replay, survey
 from coord.cli.control import add_timeout, addresses_of, data_dir_of
 from coord.cli.output import print_json, printable, table
-from coord.cli.recover import ATTEMPTS_MAX, describe, found, mint, replay, survey
 from coord.control.client import ControlClient, Unreachable
 from coord.control.errors import OK, USAGE, CommandError
 from coord.control.state_export import FORMAT_VERSION, Saved

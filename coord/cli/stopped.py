@@ -15,9 +15,9 @@ from dataclasses import dataclass
 
 from coord.api.caller import caller_of
 from coord.api.job_records import timestamp
+from coord.backup.survey import replay
 from coord.cli.control import client_of, data_dir_of
 from coord.cli.output import complain
-from coord.cli.recover import replay
 from coord.control.client import ControlClient, Unreachable, control_address
 from coord.control.held_locks import Holds
 from coord.control.protocol import Gone

@@ -3,7 +3,7 @@
 Each change happens at a single moment, with one rename. Wherever it is interrupted, the directory is as it was before,
 or as it is to be: never a mix, and never something that a member would start on by mistake.
 
-What must not live here: what the state means, what a new group is (`coord.cli.recover`), or questions to the user.
+What must not live here: what the state means, what a new group is (`coord.backup`), or questions to the user.
 """
 
 from __future__ import annotations

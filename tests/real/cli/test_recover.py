@@ -33,7 +33,7 @@ from cli.lab import (
     wait_until,
 )
 from coord.api.fence import FenceGuard
-from coord.cli.recover import LEAP
+from coord.backup.new_group import LEAP
 from coord.cli.snapshot import NOTES_SUFFIX
 from coord.control.client import control_address
 from coord.control.errors import FAILED, NO_QUORUM, USAGE

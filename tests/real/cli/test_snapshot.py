@@ -16,8 +16,9 @@ import pytest
 import coord
 from cli.lab import QUICK, Process, StartNode, Trio, complaint, output, parsed, run, wait_until
 from cli.test_recover import token_of, wait_for_leader
+from coord.backup.new_group import LEAP, begin_anew, next_epoch
+from coord.backup.restore import found
 from coord.cli import snapshot
-from coord.cli.recover import LEAP, begin_anew, found, next_epoch
 from coord.cli.snapshot import NOTES_SUFFIX, Notes, open_file, write_file
 from coord.control.errors import FAILED, NO_QUORUM, USAGE, CommandError
 from coord.control.state_export import Saved
@@ -125,7 +126,7 @@ def test_a_new_group_is_the_same_wherever_it_is_made() -> None:
 
 
 def test_the_next_epoch_is_above_the_last_whatever_the_clock_says(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.cli.recover.founding_epoch", lambda: 100)
+    monkeypatch.setattr("coord.backup.new_group.founding_epoch", lambda: 100)
     assert [next_epoch(epoch) for epoch in (0, 99, 100, 101, 5000)] == [101, 101, 101, 102, 5001]
     with pytest.raises(CommandError, match="is this machine's clock right"):
         next_epoch(commands.EPOCH_MAX)
@@ -390,7 +391,7 @@ def test_whoever_leads_first_gives_its_own_epoch(folder: Path) -> None:
     terms, epochs = {}, {}
     for minute, name in enumerate(PEERS):
         with pytest.MonkeyPatch.context() as patched:
-            patched.setattr("coord.cli.recover.founding_epoch", lambda minute=minute: 1_000_000 + minute)
+            patched.setattr("coord.backup.new_group.founding_epoch", lambda minute=minute: 1_000_000 + minute)
             output("snapshot", "restore", saved, "-d", str(folder / name), "--name", name, "--peers", peers)
         stopped = open_stopped(str(folder / name), mint=lambda: 77)
         [batch] = stopped.batches

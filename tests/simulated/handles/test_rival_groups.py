@@ -2,7 +2,8 @@
 
 import pytest
 
-from coord.cli.recover import force_new_group, survey
+from coord.backup.new_group import force_new_group, next_epoch
+from coord.backup.survey import survey
 from coord.errors import IdentityError
 from coord.member.membership_requests import Wish
 from coord.options import Options
@@ -65,7 +66,8 @@ class Machines(Simulation):
 
     def recover(self, name):
         stopped = open_stopped(DATA, mint=lambda: 7, files=self.down(name).disks[name], segment_bytes=4096)
-        force_new_group(stopped, survey(stopped), 7)
+        found = survey(stopped)
+        force_new_group(stopped, found, 7, next_epoch(found.replayed.machine.epoch))
         stopped.close()
         return self
 

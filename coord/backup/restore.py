@@ -1,0 +1,97 @@
+"""Creates the data directories of a new group from a backup, for `coord snapshot restore`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from hashlib import blake2b
+
+from coord.backup.new_group import LEAP, begin_anew, describe, mint, next_epoch
+from coord.control.errors import CommandError
+from coord.machine import commands
+from coord.machine.roster import Roster
+from coord.machine.state_machine import Machine
+from coord.machine.state_snapshot import State
+from coord.raft.batch import COMMANDS, encode_entry, make_batch
+from coord.raft.membership import membership_of
+from coord.raft.messages import HardState, SnapshotMeta
+from coord.storage.directory import StoredIdentity
+from coord.storage.offline import make_directory
+from coord.wire import version as protocol
+
+#: How many groups can be made from one file: the leaps of all of them must fit into the log index of a token.
+ATTEMPTS_MAX = 99
+
+
+@dataclass(slots=True)
+class Founding:
+    """A group that begins with a saved state. With several members, everything but `epoch` is the same wherever
+    it is computed, so the members agree without any communication."""
+
+    group: str
+    meta: SnapshotMeta
+    chunks: list[bytes]
+    #: A member that is made now raises the epoch to this, if it is the first leader.
+    epoch: int
+
+    @property
+    def _has_id_prefix(self) -> bool:
+        return protocol.active("transaction id prefix", self.meta.membership.protocol)
+
+    @property
+    def has_unique_ids(self) -> bool:
+        """Whether its transaction ids differ from those of another group with the same file, peers and attempt."""
+        return self._has_id_prefix or len(self.meta.membership.members) == 1
+
+    def row(self) -> dict[str, object]:
+        return {
+            "group": self.group,
+            "group_number": f"{self.meta.membership.group_number:016x}",
+            "index": self.meta.index,
+            "epoch": self.epoch,
+            "state_hash": f"{self.meta.state_hash:016x}",
+        }
+
+    def make(self, path: str, name: str, fingerprint: int) -> None:
+        """Make the data directory of the member `name`; see `make_directory` for the errors.
+
+        All members begin with the same snapshot. After it, each member's log has one entry of its own, not known to be
+        committed, that raises the epoch to the minute in which its directory was made. The first leader's entry
+        replaces those of the others. So tokens are above those of any group that was made from the same file in an
+        earlier minute, even on a machine that knows nothing of this group. Each of these entries has its own term,
+        below that of any election.
+
+        Groups that are made from copies of one file can have the same group number. So a second entry has a random
+        prefix for transaction ids, and again the first leader's entry counts.
+        """
+        meta, names = self.meta, sorted(self.meta.membership.members)
+        entries = [encode_entry(commands.set_epoch(self.epoch))]
+        if self._has_id_prefix:
+            entries.append(encode_entry(commands.set_id_prefix(mint())))
+        term = meta.term + 1 + names.index(name)
+        identity = StoredIdentity(self.group, name, mint(), fingerprint, group_number=meta.membership.group_number)
+        batch = make_batch(COMMANDS, term, meta.index + 1, meta.time, entries, len(entries))
+        make_directory(path, identity, meta, self.chunks, HardState(meta.term + 1 + len(names)), [batch], mint=mint)
+
+
+def found(
+    digest: str, state: State, term: int, version: int, group: str, peers: Mapping[str, str], attempt: int
+) -> Founding:
+    """The new group that is the `attempt`th made from a saved file with this `digest`. `state`, `term` and `version`,
+    the protocol version in force, come from the file. IdentityError: newer software wrote it."""
+    protocol.check(version)
+    machine = Machine()
+    machine.install(state)
+    machine.protocol = version
+    machine.roster = Roster()  # a saved file has no registers
+    epoch = machine.epoch + attempt
+    if epoch > commands.EPOCH_MAX:
+        raise CommandError(f"no token of a new group could be above those of epoch {machine.epoch}: there are no more")
+    cut = begin_anew(machine, term + 1, attempt * LEAP, epoch)
+    parts = [digest, group, str(attempt), *(f"{name}={peers[name]}" for name in sorted(peers))]
+    framed = b"".join(len(part.encode()).to_bytes(4, "little") + part.encode() for part in parts)
+    number = int.from_bytes(blake2b(framed, digest_size=8, person=b"coord restored").digest(), "little") or 1
+    if len(peers) == 1:
+        number = mint()  # no other member must arrive at the same number
+    membership = replace(membership_of(peers), group_number=number, protocol=version)
+    return Founding(group, describe(cut, term + 1, membership), list(cut.chunks()), next_epoch(epoch - 1))

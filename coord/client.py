@@ -60,7 +60,8 @@ class Client(Coordinator):
     ) -> None:
         """addresses: addresses of members, as this client dials them. One is enough, because the client learns the
             others from it. It draws one of these at random as its own, and uses other members only until that one
-            serves again. Or one text that names an etcd cluster, as "etcd://10.0.0.5:2379,10.0.0.6:2379".
+            serves again. Or "dns+tcp://HOST:PORT": all addresses of HOST, resolved again whenever the client needs
+            another member. Or one text that names an etcd cluster, as "etcd://10.0.0.5:2379,10.0.0.6:2379".
         group: the group's name.
         name: the name under which others see this client: 1 to 54 visible ASCII characters without space or "~".
             Several clients may share it. None: the host's name and the process id.

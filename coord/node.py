@@ -73,8 +73,16 @@ class Node(Coordinator):
             `seeds`: how many of them must answer that they have no data; more than half. None: all.
         join: never found a group: wait until one takes this member in (`cluster.add`, `cluster.replace`).
         seeds: in place of `peers`: addresses of some members, in a list or with commas between. This member joins their
-            group, takes its old place in it, or founds it with them. While it hears nobody, it waits.
+            group, takes its old place in it, or founds it with them. While it hears nobody, it waits. Or
+            "dns+tcp://HOST:PORT", with `voters`: all addresses of HOST, as they change. Then `bind` defaults to PORT on
+            every interface, `advertise` to the local address that DNS lists, `expect` to `voters`, and `name` to the
+            host name plus a random suffix that is stored in `data_dir`.
         leave_on_stop: `stop` makes this member a learner if three voters are left. It votes again when it is back.
+        voters: 3, 5 or 7: the group keeps that many voters, and adds, promotes and removes members automatically. Needs
+            `seeds` and `data_dir`; the directory is disposable. None: members change only on request.
+        on_majority_lost: "wait": a group that has lost a majority of its voters stays unavailable. "recover": with DNS
+            seeds, the survivors continue as a new group once DNS no longer lists the others. Acknowledged writes may
+            be lost.
         mode: "process": the member has its own process, as always with gevent; for busy hosts. Needs `data_dir`.
         stop_on_sigterm: for scripts: SIGTERM ends them as `sys.exit` does, unless they have a handler of their own.
         """

@@ -9,6 +9,9 @@ step with other clients.
 A client whose home is at another address than its own goes back once its own serves again. So a member that was down
 gets its clients back, a few at a time; and when all members are well, no client looks for anything.
 
+With a DNS name, the client also tries the addresses that the name lists. It resolves the name only while it searches,
+and none of those addresses is its own, because they change.
+
 What must not live here: frames and sockets, what a client tells its home (`coord.remote.engine`).
 """
 
@@ -16,7 +19,9 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+
+from coord.member.seeds import Answer
 
 #: Seconds after which the next address is dialled too, and how long each may take to answer with Welcome.
 STAGGER, PATIENCE = 0.15, 1.5
@@ -29,6 +34,8 @@ REST_MIN, REST_MAX = 0.1, 2.0
 BACK_MIN, BACK_MAX = 20.0, 320.0
 
 NO_ANSWER = "no answer"
+#: With a DNS name, an error message names at most this many addresses.
+_REPORTED_MAX = 10
 
 
 class MemberSelector:
@@ -37,13 +44,25 @@ class MemberSelector:
     #: How long it waits before it tries to go back: see BACK_MIN, BACK_MAX.
     back = BACK_MIN, BACK_MAX
 
-    def __init__(self, addresses: Sequence[str], rng: random.Random, *, prefer_leader: bool = False) -> None:
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        rng: random.Random,
+        *,
+        prefer_leader: bool = False,
+        dns: Callable[[bool], Answer] | None = None,
+    ) -> None:
+        """dns: as `Seeds.dns`. With it, `addresses` may be empty."""
+        self._dns = dns
+        #: The addresses of the last successful lookup, and why there is no newer one.
+        self._listed: tuple[str, ...] = ()
+        self._dns_error = "" if dns is None else "the name server has not responded yet"
         self._given = tuple(dict.fromkeys(addresses))
         self._rng = rng
         self._prefer_leader = prefer_leader
         near = [address for address in self._given if address.startswith("ipc:")]
-        #: The client's own address; None: it prefers the leader.
-        self._own = None if prefer_leader else rng.choice(near or self._given)
+        #: The client's own address; None: it prefers the leader, or has only a DNS name.
+        self._own = None if prefer_leader or not self._given else rng.choice(near or self._given)
         #: Addresses of the members, by name, as the group last told them, and who leads.
         self._members: dict[str, str] = {}
         self._leader = ""
@@ -72,7 +91,7 @@ class MemberSelector:
 
     def addresses(self) -> list[str]:
         """All known addresses, those given at the start first."""
-        return list(dict.fromkeys((*self._given, *self._members.values())))
+        return list(dict.fromkeys((*self._given, *self._members.values(), *self._listed)))
 
     def look(self, now: float) -> bool:
         """Move on to further addresses if it is time. True: `dialled` has other addresses than after the last call."""
@@ -87,11 +106,29 @@ class MemberSelector:
         return before != self._looked_at
 
     def _dial_next(self, now: float) -> None:
+        if self._dns is not None and (self.home is None or self.restless):
+            self._follow(self._dns(True))
         if self._round is None:
+            # Members come and go, so forget the addresses that are no longer known.
+            self.why = {address: self.why[address] for address in self.addresses() if address in self.why}
             self._round = deque(self._ordered())
         if self._round:
             self.dialled[self._round.popleft()] = [now, now + PATIENCE]
             self._next_at = now + STAGGER
+        elif self._dns is not None and not self.dialled:
+            self._wait(now)
+
+    def _follow(self, answer: Answer) -> None:
+        """Record a DNS answer. New addresses join the current round at its front, ahead of those that may be gone."""
+        if answer.error:
+            self._dns_error = answer.error
+        elif answer.addresses:
+            known = {*self.addresses(), self.home}
+            self._listed, self._dns_error = answer.addresses, ""
+            if self._round is not None:
+                new = [address for address in self._listed if address not in known]
+                self._rng.shuffle(new)
+                self._round.extendleft(new)
 
     def failed(self, address: str, why: str, now: float) -> None:
         """The member at `address` cannot be the home now."""
@@ -170,7 +207,10 @@ class MemberSelector:
 
     def report(self) -> str:
         """For error messages: each address, and why it is not the home."""
-        return "; ".join(f"{address}: {self.why.get(address, 'not tried yet')}" for address in self.addresses())
+        parts = [f"{address}: {self.why.get(address, 'not tried yet')}" for address in self.addresses()]
+        if self._dns is not None and len(parts) > _REPORTED_MAX:
+            parts[_REPORTED_MAX:] = [f"and {len(parts) - _REPORTED_MAX} more"]
+        return "; ".join(filter(None, (self._dns_error, *parts)))
 
     def _ordered(self) -> list[str]:
         if self._own is not None and self.away and not self.restless:
@@ -179,7 +219,11 @@ class MemberSelector:
         self._rng.shuffle(addresses)
         leader = self._members.get(self._leader) if self._prefer_leader else None
 
-        def rank(address: str) -> tuple[bool, bool, bool, bool]:
-            return address == self._last, address != leader, not address.startswith("ipc:"), address != self._own
+        # An address that only DNS lists may be a spare, which serves no clients.
+        known = {*self._given, *self._members.values()}
+
+        def rank(address: str) -> tuple[bool, ...]:
+            remote = not address.startswith("ipc:")
+            return address == self._last, address != leader, remote, address != self._own, address not in known
 
         return sorted(addresses, key=rank)

@@ -16,6 +16,7 @@ from coord.api.lifecycle import Lifecycle
 from coord.api.once import end_work
 from coord.api.remote_view import RemoteView
 from coord.api.status import Member, Status
+from coord.dns_seeds import DnsResolver, parse_dns
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError
 from coord.health import ClientHealth, Health
@@ -213,7 +214,13 @@ class ClientBackend:
         )
 
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
-        selector = MemberSelector(self._addresses, rng, prefer_leader=self._preferred_home == "leader")
+        dns = parse_dns(self._addresses, "addresses")
+        selector = MemberSelector(
+            self._addresses if dns is None else (),
+            rng,
+            prefer_leader=self._preferred_home == "leader",
+            dns=None if dns is None else DnsResolver(dns),
+        )
         remote = Remote(
             Identity(self._caller.owner, rng.getrandbits(64) or 1, 0),
             self._caller.group,
@@ -274,6 +281,8 @@ def check_addresses(addresses: object) -> tuple[str, ...]:
         addresses = tuple(addresses.values())
     if not isinstance(addresses, Sequence) or not addresses:
         raise ConfigurationError(f"addresses={addresses!r}: expected addresses of members, as ['tcp://10.0.0.1:7400']")
+    if (dns := parse_dns(addresses, "addresses")) is not None:
+        return (str(dns),)
     for number, address in enumerate(addresses):
         if isinstance(address, str) and address.startswith(("etcd://", "etcds://")):
             # Not quoted: it may have a password.

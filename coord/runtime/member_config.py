@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import ipaddress
 import os
 import resource
+import socket
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
+from coord.dns_seeds import DnsSeeds, parse_dns
 from coord.errors import ConfigurationError
 from coord.member.seeking import Seeds
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
@@ -15,7 +18,7 @@ from coord.options import Options
 from coord.peer_list import MEMBERS_MAX, DnsName
 from coord.raft.membership import is_long, is_name, membership_of
 from coord.raft.membership_changes import fits
-from coord.security.keys import Keys
+from coord.security.keys import Keys, check_keys
 from coord.system.logs import Log
 from coord.system.texts import split_list
 from coord.transports.address import is_lent, is_local, leads_to, parse_bind, parse_peer
@@ -26,6 +29,10 @@ _log = Log("coord.host")
 ALONE = "node"
 #: Descriptors beside one for each client: for the member itself, and for the rest of its process.
 DESCRIPTORS = 100
+#: The valid values of `voters`.
+VOTERS = (3, 5, 7)
+#: A generated name has at most 63 characters, so that it is not a long name (see `is_long`).
+_HOST_NAME_MAX, _SUFFIX_BYTES = 54, 4
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -122,8 +129,116 @@ def split_seeds(seeds: Sequence[str] | str) -> Sequence[str]:
     return split_list(seeds) if isinstance(seeds, str) else seeds
 
 
+def check_seeding(config: MemberConfig) -> Seeds | None:
+    """Check `seeds` and the arguments that depend on it, without any I/O. Return None if there are no seeds.
+
+    With DNS seeds, the result still lacks its resolver, and `name`, `bind` and `advertise` may be None: see
+    `coord.runtime.discovery`. `config` must have passed `check_members`. Raises ConfigurationError.
+    """
+    dns = parse_dns(config.seeds, "seeds")
+    _check_voters(config, dns)
+    if config.seeds is None:
+        return None
+    if dns is not None:
+        _check_dns_addresses(config, dns)
+        check_expect(config.expect, None)
+        seeds = Seeds((), 0 if config.join else config.expect or config.voters or 0)
+    elif config.peers or config.name is None or config.bind is None:
+        raise ConfigurationError("seeds: expected name and bind with them, and no peers")
+    else:
+        seeds = check_seeds(config.seeds, config.advertise or config.bind, config.expect, config.join)
+    return seeds._replace(voters=config.voters or 0, recover=config.on_majority_lost == "recover")
+
+
+def _check_voters(config: MemberConfig, dns: DnsSeeds | None) -> None:
+    voters, on_majority_lost = config.voters, config.on_majority_lost
+    if on_majority_lost not in ("wait", "recover"):
+        raise ConfigurationError(f'on_majority_lost={on_majority_lost!r}: expected "wait" or "recover"')
+    if on_majority_lost == "recover" and dns is None:
+        raise ConfigurationError(
+            'on_majority_lost="recover" needs DNS seeds, because only DNS shows that the missing voters are gone. '
+            "Pass seeds='dns+tcp://HOST:PORT' and voters=3, or use coord recover."
+        )
+    if voters is None:
+        if dns is not None:
+            raise ConfigurationError(
+                f"seeds={str(dns)!r} needs voters=, because the members behind a DNS name come and go. Pass voters=3."
+            )
+        return
+    if type(voters) is not int or voters not in VOTERS:
+        raise ConfigurationError(
+            f"voters={voters!r}: expected 3, 5 or 7. An even number tolerates no more failures than the odd number "
+            "below it. For one or two replicas, pass voters=3 and expect=1."
+        )
+    if config.peers is not None:
+        raise ConfigurationError(
+            "voters= cannot be combined with peers=, which is a fixed list of members. Pass seeds= instead of peers=."
+        )
+    if config.seeds is None:
+        raise ConfigurationError("voters= needs seeds=. Pass seeds='dns+tcp://HOST:PORT', or a list of addresses.")
+    if config.data_dir is None:
+        raise ConfigurationError("voters= needs data_dir=. The directory does not have to outlive the machine.")
+    if config.leave_on_stop:
+        raise ConfigurationError(
+            "voters= cannot be combined with leave_on_stop=True. With voters=, a member always leaves at a clean "
+            "stop. Remove leave_on_stop."
+        )
+
+
+def _check_dns_addresses(config: MemberConfig, dns: DnsSeeds) -> None:
+    """Reject addresses that DNS could never list, and a public port without keys."""
+    if config.advertise is not None:
+        advertise = parse_peer(config.advertise, "advertise")
+        if advertise.port != dns.port or not advertise.fixed:
+            raise ConfigurationError(
+                f"advertise={config.advertise!r} can never be listed by {dns}. Pass an IP address with that port, as "
+                f"in 'tcp://10.0.0.1:{dns.port}', or omit advertise."
+            )
+    if config.bind is not None:
+        bind = parse_bind(config.bind)
+        if not bind.port or (config.advertise is None and bind.port != dns.port):
+            raise ConfigurationError(
+                f"bind={config.bind!r} does not use the port of {dns}, so the other members cannot connect. Omit bind, "
+                "or use that port. If that port is forwarded to another one, also pass advertise."
+            )
+        if config.advertise is None and not bind.numeric and bind.host != "*":
+            raise ConfigurationError(
+                f"bind={config.bind!r} has a name, but {dns} lists IP addresses. Omit bind, use an IP address in it, "
+                "or also pass advertise."
+            )
+    elif config.keys is None and not config.insecure:
+        raise ConfigurationError(
+            f"seeds={str(dns)!r} needs keys. The member would listen on port {dns.port} of every interface, and any "
+            "process that can connect could write. Create a key with coord keygen and pass it as keys=, bind to a "
+            "loopback address, or pass insecure=True if the network is private."
+        )
+
+
+def own_address(config: MemberConfig) -> str | None:
+    """Return the IP address in `advertise` or else `bind`, in the form that a DNS answer has. Return None if they are
+    absent or mean every interface. For a `config` with DNS seeds that has passed `check_seeding`."""
+    given = config.advertise or config.bind
+    host = "*" if given is None else parse_bind(given).host
+    if host == "*" or (address := ipaddress.ip_address(host)).is_unspecified:
+        return None
+    return str(address)
+
+
+def generate_name() -> str:
+    """Return a new member name: the first label of the host name, and a random suffix."""
+    label = socket.gethostname().partition(".")[0]
+    host = "".join(letter for letter in label if letter.isascii() and (letter.isalnum() or letter in "-_"))
+    return f"{host[:_HOST_NAME_MAX] or ALONE}-{os.urandom(_SUFFIX_BYTES).hex()}"
+
+
+def check_member_keys(config: MemberConfig) -> Keys | None:
+    """Check and return `config.keys`. A name that is still to be generated is checked by example."""
+    generated = config.name is None and config.voters is not None
+    return check_keys(config.keys, generate_name() if generated else config.name or ALONE, generated=generated)
+
+
 def check_seeds(seeds: Sequence[str] | str, own: str, expect: int | None, join: bool) -> Seeds:
-    """own: the address at which the others dial this member."""
+    """Check a static list of seeds. own: the address at which the others dial this member."""
     given = split_seeds(seeds)
     if not isinstance(given, list | tuple) or not 0 < len(given) <= MEMBERS_MAX:
         raise ConfigurationError(

@@ -61,10 +61,11 @@ class Keys:
         clients: Mapping[str, str | Sequence[str]] | None = None,
     ) -> None:
         """secret: 64 hexadecimal digits, as `coord keygen` writes them.
-        members: the public key of each member, by name; a list of keys while a member changes its key. None, and no
-            `clients`: all processes of the group have the same secret, and may use any name.
-        clients: likewise, for clients. A name may contain `*`, as in `worker-*`, for clients that share a key. Words
-            after the key restrict what the client may do, as in the file for `Keys.load`.
+        members: the public key of each member, by name; a list of keys while a member changes its key. A name may
+            contain `*`, as in `orders-*`, for processes that share a key. None, and no `clients`: all processes of the
+            group have the same secret, and may use any name.
+        clients: likewise, for clients. Words after the key restrict what the client may do, as in the file for
+            `Keys.load`.
 
         Raises ConfigurationError for an invalid key or name.
         """
@@ -126,7 +127,8 @@ class Keys:
     def of_member(self, name: str | None) -> list[bytes]:
         if self._entries is None:
             return [self._public]
-        return [entry.public for entry in self._entries if entry.role == MEMBER and name in (None, entry.name)]
+        members = [entry for entry in self._entries if entry.role == MEMBER]
+        return [entry.public for entry in members if name is None or fnmatchcase(name, entry.name)]
 
     def admits(self, public: bytes) -> bool:
         if self._entries is None:
@@ -139,7 +141,7 @@ class Keys:
         wanted, tilde, _ = name.partition("~")
         return any(
             # The process of a member may run clients as well, under any name.
-            tilde or entry.name == wanted if entry.role == MEMBER else tilde and fnmatchcase(wanted, entry.name)
+            (tilde and entry.role == MEMBER) or ((tilde or entry.role == MEMBER) and fnmatchcase(wanted, entry.name))
             for entry in self._entries
             if entry.public == public
         )
@@ -174,13 +176,19 @@ class Keys:
         return f"coord.Keys(public={self._public.hex()})"
 
 
-def check_keys(keys: object, member: str | None) -> Keys | None:
-    """Check and return the `keys` of a coordinator. member: its name if it is a member; None: a client.
+def check_keys(keys: object, member: str | None, *, generated: bool = False) -> Keys | None:
+    """Check and return the `keys` of a coordinator. member: its name if it is a member; None: a client. generated:
+    that name is only an example of the names that the member may get.
     ConfigurationError if they are invalid."""
     if keys is None or (isinstance(keys, Keys) and (member is None or keys.public in keys.of_member(member))):
         return keys
     if not isinstance(keys, Keys):
         raise ConfigurationError(f"keys: a {type(keys).__name__}; expected coord.Keys, as coord.Keys.load(path)")
+    if generated:
+        raise ConfigurationError(
+            f"keys: the list of allowed keys does not accept this process's key for generated member names such as "
+            f"{member!r}. Add the line: member * {keys.public.hex()}"
+        )
     raise ConfigurationError(
         f"keys: the list of allowed keys has another key for {member!r} than this process, so nobody would accept "
         f"it; add the line: member {member} {keys.public.hex()}"
@@ -215,8 +223,8 @@ def _read_mapping(role: str, keys: Mapping[str, str | Sequence[str]]) -> Iterabl
 def _entry(role: str, name: str, text: str, where: str) -> _Entry:
     if not name or not name.isascii() or not name.isprintable() or {" ", "~"} & {*name}:
         raise ConfigurationError(f"{where}: {name!r} is no name of a {role}")
-    if role == MEMBER and {"*", "?", "["} & {*name}:
-        raise ConfigurationError(f"{where}: {name!r} could be several; each member has a key of its own")
+    if role == MEMBER and {"?", "["} & {*name}:
+        raise ConfigurationError(f"{where}: {name!r} could be several members. The only wildcard for members is '*'.")
     key, *words = text.split() if isinstance(text, str) and text.strip() else [""]
     public = _parse_key(key, where)
     if public in _PUBLISHED:

@@ -80,7 +80,7 @@ def test_what_is_no_secret(folder: Path, make: Callable[[Path], None], complaint
         (write(f"a {A_KEY}"), ":1: expected 'member NAME KEY'"),
         (write(f"# all\nadmin a {A_KEY}"), ":2: expected"),
         (write(f"member a {A_KEY[1:]}"), ":1: expected a key"),
-        (write(f"member a* {A_KEY}"), "could be several"),
+        (write(f"member a? {A_KEY}"), "could be several"),
         (write(f"member a~b {A_KEY}"), "is no name of a member"),
         (write(f"client worker {A_KEY}"), "names no member"),
         (write(f"member a {A_KEY}", 0o666), "can be changed by others"),

@@ -1,0 +1,161 @@
+"""The defaults of a member with DNS seeds that depend on its machine: its name, and its addresses."""
+
+from __future__ import annotations
+
+import fcntl
+import ipaddress
+import os
+import socket
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from coord.dns_seeds import URGENT_SECONDS, DnsResolver, parse_dns
+from coord.errors import ConfigurationError, Unavailable
+from coord.raft.membership import is_name
+from coord.runtime.member_config import MemberConfig, generate_name, own_address
+from coord.storage.directory import IDENTITY, DamagedIdentity, make, read_identity
+from coord.storage.files import OsFiles
+from coord.system.clock import clock
+from coord.system.ownership import keep_owner
+from coord.system.paths import expand_path
+from coord.transports.address import endpoint_of, parse_bind, parse_peer
+
+#: The file with the default name. Its prefix makes `open_directory` accept it in a directory without an identity.
+NAME_FILE = f"{IDENTITY}.name"
+#: Linux's request for the IPv4 address of an interface, and its list of IPv6 addresses.
+_SIOCGIFADDR, _IPV6_ADDRESSES = 0x8915, "/proc/net/if_inet6"
+
+
+def with_name(config: MemberConfig) -> MemberConfig:
+    """Return `config` with the default name, if it has DNS seeds and no name.
+
+    The name is stored in the data directory, which is created if necessary. Processes that call this at the same time
+    get the same name. Raises ConfigurationError if the directory is not usable.
+    """
+    if config.name is not None or config.data_dir is None or parse_dns(config.seeds, "seeds") is None:
+        return config
+    directory = expand_path(config.data_dir)
+    make(OsFiles(), directory)
+    path = os.path.join(directory, NAME_FILE)
+    try:
+        name = _name_in_identity(directory)
+        if not os.path.exists(path):
+            _create_once(path, name or generate_name())
+        if name is None:
+            with open(path, "rb") as file:
+                name = file.read(1024).decode("ascii", "replace").strip()
+    except OSError as error:
+        raise ConfigurationError(
+            f"Cannot store the member's name in {path!r} ({error}). Nothing was started. Make data_dir writable, or "
+            "pass name=."
+        ) from error
+    if not is_name(name):
+        raise ConfigurationError(f"{path!r} does not contain a valid member name. Delete the file, or pass name=.")
+    return replace(config, name=name)
+
+
+def _name_in_identity(directory: str) -> str | None:
+    try:
+        identity = read_identity(OsFiles(), directory)
+    except DamagedIdentity:
+        return None  # starting the member reports it
+    return None if identity is None else identity.name
+
+
+def _create_once(path: str, name: str) -> None:
+    """Create the file with its whole content in one step, unless another process does so first."""
+    descriptor, temporary = tempfile.mkstemp(prefix=f"{NAME_FILE}.", dir=os.path.dirname(path))
+    try:
+        with open(descriptor, "w", encoding="ascii") as file:
+            keep_owner(temporary, descriptor)
+            file.write(f"{name}\n")
+            file.flush()
+            os.fsync(descriptor)
+        with suppress(FileExistsError):
+            os.link(temporary, path)
+    finally:
+        os.unlink(temporary)
+
+
+def locate(config: MemberConfig, timeout: float) -> tuple[MemberConfig, DnsResolver | None]:
+    """Return `config` with `bind` and `advertise` filled in, and the resolver for its seeds. Without DNS seeds, return
+    `config` unchanged and None. `config` must have passed `check_seeding`.
+
+    Blocks for up to `timeout` seconds if neither argument has an IP address. Raises Unavailable if the address is still
+    unknown then: the name does not resolve, and the machine has several addresses or none.
+    """
+    seeds = parse_dns(config.seeds, "seeds")
+    if seeds is None:
+        return config, None
+    host = own_address(config)
+    if host is None:
+        resolver = DnsResolver(seeds, _family_of_bind(config.bind))
+        host = _discover(resolver, timeout)
+    else:
+        resolver = DnsResolver(seeds)
+    resolver.family = _family(host)
+    bind = config.bind or endpoint_of("::" if ":" in host else "0.0.0.0", seeds.port)
+    return replace(config, bind=bind, advertise=endpoint_of(host, seeds.port)), resolver
+
+
+def _family(host: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in host else socket.AF_INET
+
+
+def _family_of_bind(bind: str | None) -> socket.AddressFamily:
+    """Return the only address family on which `bind` accepts connections, or AF_UNSPEC."""
+    return socket.AF_UNSPEC if bind is None or ":" in parse_bind(bind).host else socket.AF_INET
+
+
+def _discover(resolver: DnsResolver, timeout: float) -> str:
+    deadline = clock() + timeout
+    while True:
+        retry_at = min(deadline, clock() + URGENT_SECONDS)
+        answer = resolver.wait(retry_at - clock())
+        if (host := local_address(answer.addresses)) is not None:
+            return host
+        # The first pod of a Service starts before the name exists. With a single address there is nothing to choose.
+        candidates = [host for host in interface_addresses() if resolver.family in (socket.AF_UNSPEC, _family(host))]
+        if len(candidates) == 1:
+            return candidates[0]
+        if clock() >= deadline:
+            why = "there is no route to any listed address" if answer.addresses else "the name server did not respond"
+            raise Unavailable(
+                f"seeds={str(resolver.seeds)!r}: cannot determine this member's address within {timeout:.3g} s: "
+                f"{answer.error or why}. Nothing was started. Check the name, or pass "
+                f"advertise='tcp://ADDRESS:{resolver.seeds.port}' to start without it."
+            )
+        time.sleep(max(0.0, retry_at - clock()))
+
+
+def local_address(listed: Sequence[str]) -> str | None:
+    """Return the IP address of this machine among the `listed` addresses. If there is none, return the address from
+    which this machine would connect to them, because DNS may list a new pod late. None if there is no route."""
+    fallback = None
+    for address in map(parse_peer, listed):
+        with suppress(OSError), socket.socket(_family(address.host), socket.SOCK_DGRAM) as probe:
+            probe.connect((address.host, address.port))  # selects a route, and sends nothing
+            source = str(ipaddress.ip_address(probe.getsockname()[0]))
+            if source == address.host:
+                return source
+            fallback = fallback or source
+    return fallback
+
+
+def interface_addresses() -> list[str]:
+    """Return the addresses of this machine's interfaces, except loopback and link-local ones. Empty except on Linux."""
+    if sys.platform != "linux":
+        return []
+    packed = []
+    with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        for _, name in socket.if_nameindex():
+            with suppress(OSError):  # the interface has no IPv4 address
+                packed.append(fcntl.ioctl(probe, _SIOCGIFADDR, os.fsencode(name).ljust(40, b"\0"))[20:24])
+    with suppress(OSError), open(_IPV6_ADDRESSES, "rb") as file:
+        packed += [bytes.fromhex(line[:32].decode()) for line in file]
+    found = dict.fromkeys(map(ipaddress.ip_address, packed))
+    return [str(address) for address in found if not address.is_loopback and not address.is_link_local]

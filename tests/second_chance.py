@@ -28,6 +28,7 @@ JUDGES = frozenset(
         "tests/safety.py",
         "campaigns/judge.py",
         "deployed/checks.py",
+        "elastic/pod_history.py",
         "faults/judge.py",
         "faults/second_opinion.py",
         "locks/judge.py",

@@ -1,0 +1,163 @@
+"""The acceptance scenarios of elastic groups, on real processes. Each fails at a violation and returns measurements.
+
+Times are measured and never asserted. Scenarios that take a fleet expect a serving group of three, and leave one.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+
+from coord.system.clock import clock
+from elastic import pod_history
+from elastic.loopback import LoopbackFleet
+from safety import never
+
+Results = dict[str, float]
+
+
+def bootstrap(fleet: LoopbackFleet) -> Results:
+    """Start three pods, and wait for the first write and the first lock."""
+    started = clock()
+    fleet.scale(3)
+    fleet.wait_writes(fleet.running)
+    writable = clock()
+    fleet.wait_grant()
+    return {"first write (s)": round(writable - started, 2), "first lock (s)": round(clock() - started, 2)}
+
+
+def roll_out(fleet: LoopbackFleet, times: int) -> Results:
+    """Replace all three pods, again and again."""
+    started = clock()
+    for _ in range(times):
+        fleet.roll_out()
+    seconds = clock() - started
+    slowest_exit = fleet.slowest_exit()
+    fleet.wait_members(voters=3, members=3)
+    return {
+        **_finish(fleet, started),
+        "mean roll-out (s)": round(seconds / times, 2),
+        "slowest exit (s)": slowest_exit,
+    }
+
+
+def scale(fleet: LoopbackFleet, steps: Sequence[int]) -> Results:
+    """Scale to each number of replicas. Scaling down stops the oldest pods, which include the voters."""
+    started = clock()
+    for replicas in steps:
+        fleet.scale(replicas)
+        fleet.wait_members(voters=min(replicas, 3), members=min(replicas, 7))
+        fleet.wait_writes(fleet.running)
+        fleet.wait_grant()
+    return {**_finish(fleet, started), "slowest exit (s)": fleet.slowest_exit()}
+
+
+def terminate_all_voters(fleet: LoopbackFleet, times: int) -> Results:
+    """Send SIGTERM to all three voters of six members together."""
+    started = clock()
+    for _ in range(times):
+        fleet.scale(6)
+        fleet.wait_members(voters=3, members=6)
+        voters = fleet.wait(fleet.voters, "the voters")
+        fleet.terminate(*voters)
+        fleet.wait_exited(voters)
+        fleet.wait_members(voters=3, members=3)
+    return {**_finish(fleet, started), "slowest exit (s)": fleet.slowest_exit()}
+
+
+def kill_voters(fleet: LoopbackFleet, times: int, period: float, rng: random.Random) -> Results:
+    """Kill one voter of five members every `period` seconds, and start a pod in its place."""
+    started, repairs = clock(), []
+    fleet.scale(5)
+    fleet.wait_members(voters=3, members=5)
+    for _ in range(times):
+        victim = rng.choice(fleet.wait(fleet.voters, "the voters"))
+        killed = clock()
+        fleet.kill(victim)
+        fleet.start()
+        fleet.wait_members(voters=3)
+        repairs.append(clock() - killed)
+        fleet.wait_ready(fleet.running)
+        fleet.run_for(killed + period - clock())
+    results = {**_finish(fleet, started), "slowest repair (s)": round(max(repairs), 2)}
+    fleet.scale(3)
+    return results
+
+
+def start_with_stale_dns(fleet: LoopbackFleet, pods: int, stale: float, rng: random.Random) -> Results:
+    """Start pods in an empty fleet, at random times. Each gets DNS answers that are up to `stale` seconds old.
+
+    Pods are listed in another order than they start. No record is removed, so any two answers with addresses overlap.
+    """
+    started = clock()
+    for _ in range(pods):
+        fleet.start(listed_after=rng.uniform(0, stale / 3), stale=rng.choice([0, rng.uniform(0, stale * 2 / 3)]))
+        fleet.run_for(rng.choice([0, rng.uniform(0, stale / 4)]))
+    fleet.wait_ready(fleet.running)
+    ready = clock()
+    fleet.wait_writes(fleet.running)
+    fleet.wait_members(voters=3, members=min(pods, 7))
+    return {"pods": pods, **fleet.check(), "all ready (s)": round(ready - started, 2)}
+
+
+def start_beside_unreachable_group(fleet: LoopbackFleet, seconds: float) -> Results:
+    """Pause all members, which stay in DNS, and start three new pods. They must wait, and join the group later."""
+    old = fleet.running
+    fleet.pause(*old)
+    new = [fleet.start() for _ in range(3)]
+    for pod in new:
+        fleet.wait(lambda pod=pod: any(each.ip in fleet.why_not_ready(pod) for each in old), "a silent address's name")
+    end = clock() + seconds
+    while clock() < end:
+        never([pod for pod in new if not fleet.why_not_ready(pod)], "a new pod is ready without the existing group")
+        fleet.run_for(1)
+    for pod in new:
+        assert any(each.ip in fleet.log(pod) for each in old), f"the log of {pod.name} names no silent address"
+    fleet.resume(*old)
+    resumed = clock()
+    fleet.wait_writes(fleet.running)
+    joined = clock()
+    fleet.wait_members(voters=3, members=6)
+    fleet.scale(3)
+    return {**fleet.check(), "waited (s)": seconds, "all serve after healing (s)": round(joined - resumed, 2)}
+
+
+def recreate(fleet: LoopbackFleet, times: int) -> Results:
+    """Kill all pods right after a grant, and start new ones.
+
+    A killed process no longer calls `held()`. So in every second round the holder's pod keeps running without its
+    group and outside DNS, like a pod on a lost node, until the new group has granted the lock.
+    """
+    waits = []
+    fleet.settings["hold_seconds"] = 3600.0
+    for number in range(times):
+        holder = max(fleet.history().holds, key=lambda hold: hold.first).holder
+        survivors = [pod for pod in fleet.running if number % 2 and holder.startswith(f"{pod.name}.")]
+        fleet.kill(*(pod for pod in fleet.running if pod not in survivors))
+        for pod in survivors:
+            fleet.unlist(pod)
+        killed = clock()
+        new = {fleet.start().name for _ in range(3)}
+        fleet.wait(
+            lambda new=new: any(hold.holder.partition(".")[0] in new for hold in fleet.history().holds),
+            "a grant by the new group",
+        )
+        waits.append(clock() - killed)
+        fleet.kill(*survivors)
+    return {
+        "holds": pod_history.check_holds(fleet.history().holds),
+        "shortest wait for a lock (s)": round(min(waits), 2),
+        "longest wait for a lock (s)": round(max(waits), 2),
+    }
+
+
+def _finish(fleet: LoopbackFleet, started: float) -> Results:
+    """Wait until every running pod serves, run the checkers, and measure the writes since `started`."""
+    fleet.wait_writes(fleet.running)
+    fleet.wait_grant()
+    checked, writes = fleet.check(), fleet.history().writes
+    return {
+        **checked,
+        "longest write gap (s)": pod_history.longest_gap(writes, started),
+        "slowest write (s)": pod_history.slowest_write(writes, started),
+    }

@@ -1,0 +1,145 @@
+"""The safety properties of elastic groups, checked while the simulation runs."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from coord.engine.lock_requests import HELD, Request
+from coord.raft.batch import MEMBERSHIP, Batch
+from coord.raft.membership import Membership, read_membership
+from coord.testing.process import Process, Watcher
+
+if TYPE_CHECKING:
+    from elastic.world import World
+
+#: A group admits this many members more than it has voters.
+LEARNERS = 4
+
+
+class Violation(AssertionError):
+    """A safety property does not hold."""
+
+
+@dataclass
+class Group:
+    """The committed history of one group."""
+
+    created_at: float
+    #: The term of each batch, by its last index.
+    terms: dict[int, int] = field(default_factory=dict)
+    #: The newest committed membership, and the voters of the newest one that was not joint.
+    membership: Membership | None = None
+    voters: frozenset[str] = frozenset()
+    #: Promotions that no removal has used up.
+    successors: int = 0
+    #: Keys whose writes were acknowledged.
+    written: list[str] = field(default_factory=list)
+    #: The newest term whose leader was checked for lost writes.
+    checked_term: int = 0
+
+
+class Checkers(Watcher):
+    """Raises `Violation` from the event that breaks a property."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        #: By cluster id, oldest first.
+        self.groups: dict[str, Group] = {}
+        #: Set by scenarios in which DNS omits running members, or a group recovers: a new group may then start while
+        #: members of an earlier one run.
+        self.allow_second_group = False
+        #: Every fencing token, in the order of the grants.
+        self.tokens: list[int] = []
+        #: Granted requests that were not released. Those of killed pods stay, because `held()` is true in a worker
+        #: that outlives its member until the lease ends.
+        self._holds: dict[Process, Request] = {}
+
+    def require(self, condition: object, message: str) -> None:
+        if not condition:
+            raise Violation(f"{message}\n{self._world.describe()}")
+
+    def group_of(self, process: Process) -> Group | None:
+        return self.groups.get(process.replica.identity.cluster_id)
+
+    # The log.
+
+    def applied(self, process: Process, batch: Batch) -> None:
+        if not process.replica.identity.group_number:
+            return
+        group = self.group_of(process) or self._new_group(process)
+        term = group.terms.get(batch.last)
+        if term is None:
+            group.terms[batch.last] = batch.term
+            if batch.kind == MEMBERSHIP:
+                self._check_membership(group, read_membership(batch.payloads()[0]))
+        elif term != batch.term:
+            self.require(False, f"diverged logs: entry {batch.last} was committed in terms {term} and {batch.term}")
+
+    def _new_group(self, process: Process) -> Group:
+        others = [other.name for other in self._world.alive() if self.group_of(other) is not None]
+        self.require(
+            self.allow_second_group or not others,
+            f"two groups: {process.name} serves a new group while {', '.join(others)} of an earlier one still run",
+        )
+        group = self.groups[process.replica.identity.cluster_id] = Group(self._world.now)
+        return group
+
+    def _check_membership(self, group: Group, membership: Membership) -> None:
+        world, group.membership = self._world, membership
+        world.say("group", f"voters {list(membership.voters)} of {list(membership.members)}")
+        self.require(len(membership.members) <= world.voters + LEARNERS, f"too many members: {len(membership.members)}")
+        if membership.outgoing:
+            return
+        before, group.voters = group.voters, frozenset(membership.voters)
+        dropped = sorted(before - group.voters)
+        group.successors += (len(group.voters - before) if before else 0) - len(dropped)
+        # A voter that stops cleanly may take a silent one with it, if the rest would otherwise have no majority.
+        self.require(
+            not dropped or group.successors >= 0 or len(group.voters) >= world.voters or before & world.left_cleanly,
+            f"shrinking quorum: {dropped} lost the vote without a successor or a clean stop",
+        )
+        group.successors = max(0, group.successors)
+
+    # Writes.
+
+    def acknowledged(self, process: Process, key: str) -> None:
+        self.groups[process.replica.identity.cluster_id].written.append(key)
+
+    def check_writes(self, leader: Process) -> None:
+        """Require that an up-to-date leader has every write that its group has acknowledged."""
+        group, store = self.group_of(leader), leader.replica.machine.store
+        lost = [key for key in group.written if store.row(key) is None]
+        self.require(not lost, f"lost writes: {leader.name} lacks {lost}")
+
+    def after_turn(self, process: Process) -> None:
+        core = process.replica.core
+        if process in self._holds:
+            self._check_holders()
+        if core.leads_surely and (group := self.group_of(process)) is not None and core.term > group.checked_term:
+            group.checked_term = core.term
+            self.check_writes(process)
+
+    # The lock.
+
+    def started(self, process: Process) -> None:
+        # The workers of a restarted container are dead, and the new member ends their sessions early.
+        if not self._world.pods[process.name].rejoining:
+            self._holds = {holder: hold for holder, hold in self._holds.items() if holder.name != process.name}
+
+    def granted(self, process: Process, request: Request) -> None:
+        self._world.say(process.name, f"is granted the lock with token {request.token}")
+        self._holds[process] = request
+        self._check_holders()
+        if self.tokens:
+            self.require(request.token > self.tokens[-1], f"falling token: {request.token} after {self.tokens[-1]}")
+        self.tokens.append(request.token)
+
+    def holders(self) -> list[Process]:
+        """Return the processes in which `held()` is true now."""
+        self._holds = {process: request for process, request in self._holds.items() if request.state == HELD}
+        return [process for process, request in self._holds.items() if request.lease.stands(process.local())]
+
+    def _check_holders(self) -> None:
+        if len(self._holds) > 1 and len(holders := self.holders()) > 1:
+            self.require(False, f"two holders: {[process.name for process in holders]}")

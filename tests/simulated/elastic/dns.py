@@ -1,0 +1,73 @@
+"""Simulated DNS: one name whose records change over time, and each pod's resolver."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection
+
+from coord.member.seeds import Answer
+from coord.testing.timeline import Timeline
+
+#: Seconds between two lookups of a resolver, if its member waits for the answer and if it does not.
+URGENT_INTERVAL, IDLE_INTERVAL = 1.0, 10.0
+_LOOKUP_SECONDS = 0.004
+
+
+class Zone:
+    """The address records of the service name, with their history."""
+
+    def __init__(self, timeline: Timeline) -> None:
+        self._timeline = timeline
+        self._history: list[tuple[float, frozenset[str]]] = [(-math.inf, frozenset())]
+        #: While this is not empty, every lookup fails with it.
+        self.error = ""
+
+    @property
+    def addresses(self) -> frozenset[str]:
+        return self._history[-1][1]
+
+    def add(self, address: str) -> None:
+        self._history.append((self._timeline.now, self.addresses | {address}))
+
+    def remove(self, address: str) -> None:
+        self._history.append((self._timeline.now, self.addresses - {address}))
+
+    def at(self, time: float) -> frozenset[str]:
+        """Return the addresses that were listed at `time`."""
+        return next(addresses for since, addresses in reversed(self._history) if since <= time)
+
+
+class Resolver:
+    """Implements `Seeds.dns` for one pod. Its answers can be stale or partial."""
+
+    def __init__(self, zone: Zone, timeline: Timeline, clock: Callable[[], float]) -> None:
+        self._zone, self._timeline, self._clock = zone, timeline, clock
+        #: Answers are this many seconds old.
+        self.lag = 0.0
+        #: If set, answers omit all other addresses.
+        self.visible: Collection[str] | None = None
+        #: When each lookup started, and the distinct successful answers.
+        self.lookups: list[float] = []
+        self.answers: set[frozenset[str]] = set()
+        self._answer = Answer()
+
+    def __call__(self, urgent: bool) -> Answer:
+        now = self._timeline.now
+        if not self.lookups or now >= self.lookups[-1] + (URGENT_INTERVAL if urgent else IDLE_INTERVAL):
+            self.lookups.append(now)
+            self._timeline.after(_LOOKUP_SECONDS, self._finish, self._clock())
+        return self._answer
+
+    def reset(self) -> None:
+        """Forget the latest answer, as a new process does."""
+        self._answer, self.lookups = Answer(), []
+
+    def _finish(self, started_at: float) -> None:
+        listed = self._zone.at(self._timeline.now - self.lag)
+        if self.visible is not None:
+            listed = listed.intersection(self.visible)
+        if self._zone.error or not listed:
+            self._answer = Answer((), self._zone.error or "Name or service not known", started_at)
+        else:
+            self.answers.add(listed)
+            self._answer = Answer(tuple(sorted(listed)), "", started_at)

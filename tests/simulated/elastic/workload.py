@@ -1,0 +1,92 @@
+"""The load on an elastic group: writes of unique keys, and two contenders for one lock."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from coord.engine.lock_requests import GRANTED, HELD, OVER, Request
+from coord.machine import commands, replies
+from coord.machine.values import encode_value
+from coord.testing.chance import stream
+from coord.testing.process import Process
+
+if TYPE_CHECKING:
+    from elastic.world import World
+
+LOCK = "lock"
+_VALUE = encode_value(1)
+_CONTENDERS = 2
+
+
+class Workload:
+    """Uses random ready pods, about once per `interval` seconds."""
+
+    def __init__(self, world: World, interval: float = 1.0) -> None:
+        self._world, self._rng = world, stream(world.seed, "workload")
+        self.interval = interval
+        #: The probability that a holder releases the lock in one step.
+        self.release_chance = 0.3
+        #: When each write was acknowledged.
+        self.acknowledged: list[float] = []
+        #: The longest time from a write to its acknowledgement, in seconds.
+        self.longest_write = 0.0
+        #: Holds that ended without a release, in processes that were not stopping.
+        self.lost_holds: list[str] = []
+        self._requests: dict[Process, Request] = {}
+        self._writes = 0
+        self._running = False
+
+    def start(self) -> None:
+        self._running = True
+        self._step()
+
+    def stop(self) -> None:
+        self._running = False
+
+    def write(self, process: Process) -> str:
+        """Start a write on `process`, and return its key."""
+        self._writes += 1
+        key = f"key/{self._writes}"
+        process.propose(commands.put, (key, _VALUE), partial(self._written, process, key, self._world.now))
+        return key
+
+    def acquire(self, process: Process) -> Request:
+        """Start to wait for the lock on `process`."""
+        request = self._requests[process] = Request(
+            LOCK, notify=partial(self._notified, process), lost=partial(self._lost, process)
+        )
+        self._world.call(process, partial(process.replica.requests.ask, request))
+        return request
+
+    def _step(self) -> None:
+        if not self._running:
+            return
+        world, rng = self._world, self._rng
+        world.timeline.after(self.interval * rng.uniform(0.5, 1.5), self._step)
+        self._requests = {
+            process: request
+            for process, request in self._requests.items()
+            if not process.dead and request.state != OVER
+        }
+        for process, request in self._requests.items():
+            if request.state == HELD and request.told and rng.random() < self.release_chance:
+                world.call(process, partial(process.replica.requests.release, request, lambda reply: None))
+        if ready := [pod.process for pod in world.running() if pod.ready]:
+            self.write(process := rng.choice(ready))
+            if len(self._requests) < _CONTENDERS and process not in self._requests:
+                self.acquire(process)
+
+    def _written(self, process: Process, key: str, started_at: float, reply: Any) -> None:
+        if isinstance(reply, tuple) and reply[0] == replies.OK:
+            self._world.checkers.acknowledged(process, key)
+            self.acknowledged.append(self._world.now)
+            self.longest_write = max(self.longest_write, self._world.now - started_at)
+
+    def _notified(self, process: Process, request: Request) -> None:
+        if request.outcome == GRANTED:
+            self._world.checkers.granted(process, request)
+
+    def _lost(self, process: Process, request: Request, reason: str) -> None:
+        if not self._world.pods[process.name].terminating:
+            self.lost_holds.append(f"{process.name}: {reason}")

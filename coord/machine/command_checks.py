@@ -22,6 +22,7 @@ from coord.machine.commands import (
     BRANCH,
     BRANCHES_MAX,
     CANCEL,
+    CLOSE_GATE,
     CLOSE_SESSION,
     COMMAND_BYTES_MAX,
     COMMIT,
@@ -38,6 +39,7 @@ from coord.machine.commands import (
     EXPIRE_SESSION,
     HARMLESS_BYTES,
     KEY_BYTES_MAX,
+    LIMIT_TTL,
     LOCK_DELAY_MAX,
     LOCK_NAME_BYTES_MAX,
     MOVE,
@@ -206,6 +208,15 @@ def _check_report(command: Command) -> None:
 
 def _check_epoch(command: Command) -> None:
     _need(len(command) == 2 and _is_number(command[1], 1, EPOCH_MAX), "epoch")
+
+
+def _check_close_gate(command: Command) -> None:
+    _need(len(command) == 5 and _is_number(command[1], 1, EPOCH_MAX), "epoch")
+    _need(_is_number(command[2], 1) and _is_number(command[3], 0) and type(command[4]) is bool, "wait, time or flag")
+
+
+def _check_limit_ttl(command: Command) -> None:
+    _need(len(command) == 2 and _is_number(command[1], 0), "ttl")
 
 
 def _check_roster(command: Command) -> None:
@@ -395,6 +406,8 @@ _CHECKS: dict[int, Callable[[Command], None]] = {
     SET_EPOCH: _check_epoch,
     SET_ROSTER: _check_roster,
     SET_ID_PREFIX: _check_id_prefix,
+    CLOSE_GATE: _check_close_gate,
+    LIMIT_TTL: _check_limit_ttl,
     CLOSE_SESSION: _check_close,
     PUT: _check_put,
     DELETE: _check_delete,

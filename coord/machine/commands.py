@@ -18,7 +18,7 @@ from coord.machine.values import pack
 
 # Operation numbers never change, because logs contain them. 48 to 79 belong to the lock table.
 OPEN_SESSION, EXPIRE_SESSION, TICK, SET_LIMITS, REPORT_HASH, SET_EPOCH, SET_ROSTER = 1, 2, 3, 4, 5, 6, 7
-SET_ID_PREFIX = 8
+SET_ID_PREFIX, CLOSE_GATE, LIMIT_TTL = 8, 9, 10
 CLOSE_SESSION = 16
 PUT, DELETE, TRANSACTION = 32, 33, 34
 COMMIT, RESOLVE, ACKNOWLEDGE = 35, 36, 37
@@ -33,7 +33,7 @@ ANY_VERSION = 255
 #: Commands that the first version of the protocol did not have, and the version that added each.
 SINCE: dict[int, int] = dict.fromkeys(
     (COMMIT, RESOLVE, ACKNOWLEDGE, SET_ROSTER, RENEW_KEY, DELETE_PREFIX, ACQUIRE_FOR, RENEW_HOLD, MOVE), 2
-) | dict.fromkeys((REPORT_BRANCH, SET_ID_PREFIX), 3)
+) | dict.fromkeys((REPORT_BRANCH, SET_ID_PREFIX, CLOSE_GATE, LIMIT_TTL), 3)
 
 #: Kinds of compare in a transaction; those above the second are new in version 2.
 COMPARE_REVISION, COMPARE_HOLD, COMPARE_EXISTS, COMPARE_EMPTY, COMPARE_VALUE = 1, 2, 3, 4, 5
@@ -124,6 +124,17 @@ def set_epoch(epoch: int) -> bytes:
     """Raise the epoch, with which every fencing token begins, to `epoch`, 1 to EPOCH_MAX. Does nothing if the epoch is
     that high already. No lock is granted before the first epoch is set."""
     return pack((SET_EPOCH, epoch))
+
+
+def close_gate(epoch: int, wait: int, unix_time: int, recovered: bool = False) -> bytes:
+    """Raise the epoch to `epoch`, and grant no lock for `wait`. Does nothing if the epoch is that high already, or if
+    there is one and the group was not `recovered`. `unix_time`, in seconds, is kept for monitoring. Since version 3."""
+    return pack((CLOSE_GATE, epoch, wait, unix_time, recovered))
+
+
+def limit_ttl(ttl: int) -> bytes:
+    """Refuse sessions and holds with a TTL above `ttl`; 0 removes the limit. Since version 3."""
+    return pack((LIMIT_TTL, ttl))
 
 
 def set_roster(roster: Roster) -> bytes:

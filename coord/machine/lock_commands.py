@@ -6,7 +6,7 @@ locks are kept and served (`coord.machine.lock_table`); what else ends with a se
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from coord.machine import commands, replies
 from coord.machine.commands import Command
@@ -24,21 +24,32 @@ def apply(table: LockTable, session: Session, limits: Limits, index: int, now: i
     return _OF_A_REQUEST[command[0]](table, session, index, now, command)
 
 
+def empty_queues(table: LockTable, sessions: Mapping[int, Session], index: int, now: int) -> None:
+    """Remove every waiting request. A process that finds its request gone repeats it, in every release."""
+    for lock in sorted((lock for lock in table.records() if lock.queue), key=lambda lock: lock.name):
+        for waiting in list(lock.queue):
+            table.remove_waiting(lock, waiting)
+            del sessions[waiting.session].requests[waiting.request]
+        table.pump(lock, index, now)
+
+
 def _acquire(table: LockTable, session: Session, limits: Limits, index: int, now: int, command: Command) -> Reply:
     _, id, request, _, name, shared, permits, priority, wait, delay, reclaim, value = command[:12]
     lock = table.record(name)
     slot, reclaimed = -1, False
     if lock is None:
-        slot = 0 if table.epoch else -1
+        slot = 0 if table.granting else -1
     elif lock.permits != permits:
         return replies.PERMITS_DIFFER, lock.permits
-    elif table.epoch:
+    elif table.granting:
         if reclaim:
             slot = lock.reclaimable_slot(session.owner, now)
             reclaimed = slot >= 0
         if slot < 0 and not lock.queue:
             slot = lock.free_slot(shared, now)
     if slot < 0:
+        if not wait and table.gate.opens_at:
+            return replies.DENIED, "", replies.GATE_CLOSED, table.gate.remaining(now)
         if not wait:
             return replies.DENIED, "" if lock is None or not lock.holders else lock.first_holder().owner
         if (0 if lock is None else len(lock.queue)) >= limits.waiters:
@@ -64,6 +75,8 @@ def _acquire(table: LockTable, session: Session, limits: Limits, index: int, now
         table.enqueue(lock, asked)
         table.pump(lock, index, now)
         hold = table.hold(id, request)
+    if table.gate.opens_at:
+        return replies.WAITING, replies.GATE_CLOSED, table.gate.remaining(now)
     return replies.WAITING_REPLY if hold is None else (replies.GRANTED, hold.token, hold.slot)
 
 

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from coord.machine.cluster_clock import TIME_MAX
 from coord.machine.digests import MASK, lock_digest
 from coord.machine.expiry import Expiry
+from coord.machine.gate import NO_GATE
 from coord.machine.hold_ttls import HoldTtls, RequestId
 
 #: A fencing token is the epoch, then this many bits for the log index of the grant: less than 2**63 together.
@@ -174,16 +175,17 @@ class TableCopy(NamedTuple):
 class LockTable:
     """Every lock.
 
-    Invariant: the request at the head of a queue cannot be granted, except before the first epoch, and between the end
-    of a delay and the next tick. `_holds` and `_waits` have exactly the requests that the records have; `_holds` has
-    those of each lock in the order in which they were granted.
+    Invariant: the request at the head of a queue cannot be granted, except while `granting` is false, and between the
+    end of a delay and the next tick. `_holds` and `_waits` have exactly the requests that the records have; `_holds`
+    has those of each lock in the order in which they were granted.
     """
 
-    __slots__ = ("_events", "_expiry", "_holds", "_locks", "_sum", "_touched", "_waits", "epoch", "ttls")
+    __slots__ = ("_events", "_expiry", "_holds", "_locks", "_sum", "_touched", "_waits", "epoch", "gate", "ttls")
 
     def __init__(self, epoch: int = 0) -> None:
         #: Every fencing token begins with it. Nothing is granted while it is 0.
         self.epoch = epoch
+        self.gate = NO_GATE
         self.ttls = HoldTtls()
         self._locks: dict[str, LockRecord] = {}
         self._holds: dict[RequestId, Hold] = {}
@@ -196,6 +198,11 @@ class LockTable:
         self._events: list[tuple[str, str, int, int]] = []
 
     # -- any thread
+
+    @property
+    def granting(self) -> bool:
+        """Whether free locks are granted: there is an epoch, and the gate is open."""
+        return self.epoch != 0 and not self.gate.opens_at
 
     def hold(self, session: int, request: int) -> Hold | None:
         """Return what this request holds, or None."""
@@ -256,7 +263,10 @@ class LockTable:
         return self._locks.get(name)
 
     def next_due(self) -> int | None:
-        """The earliest cluster time at which a delay or the ttl of a hold passes, or None."""
+        """The earliest cluster time at which a delay or the ttl of a hold passes, or None. While the gate is closed
+        nothing can be granted, so return when it opens."""
+        if self.gate.opens_at:
+            return self.gate.opens_at
         delay = self._expiry.next()
         if not self.ttls.records or (hold := self.ttls.expiry.next()) is None:
             return delay
@@ -325,7 +335,7 @@ class LockTable:
         """Grant the lock to the head of the queue while that is possible; delete a lock that has nothing left. Must
         follow everything that removes a request or a delay."""
         queue = lock.queue
-        if queue and self.epoch:
+        if queue and self.granting:
             granted = 0
             for head in queue:
                 slot = lock.free_slot(head.shared, now)
@@ -446,7 +456,10 @@ class LockTable:
         self._touched[lock.name] = lock
 
     def tick(self, index: int, now: int, most: int) -> None:
-        """Remove the delays that have passed and `pump` their locks, up to `most` locks."""
+        """Remove the delays that have passed and `pump` their locks, up to `most` locks. Open the gate if it is due."""
+        if 0 < self.gate.opens_at <= now:
+            self.gate = self.gate._replace(opens_at=0)
+            self.pump_all(index, now)
         for name in self._expiry.take_due(now, most):
             lock = self._locks[name]
             lock.delays = {slot: delay for slot, delay in lock.delays.items() if delay[0] > now}
@@ -486,7 +499,7 @@ class LockTable:
         """Hold what `other` holds, which must not be used any more. The differences become events."""
         self._events.extend(self._differences(other))
         self._locks, self._expiry, self._sum, self._touched = other._locks, other._expiry, other._sum, other._touched
-        self.epoch = other.epoch
+        self.epoch, self.gate = other.epoch, other.gate
         self.ttls = other.ttls
         self._holds = other._holds
         self._waits = other._waits

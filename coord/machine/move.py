@@ -14,6 +14,7 @@ from typing import NamedTuple
 from coord.machine import commands, replies
 from coord.machine.commands import CLOSED, HANDED_OVER, OPEN, Command
 from coord.machine.job_usage import JOB_KEYS
+from coord.machine.lock_commands import empty_queues
 from coord.machine.replies import Reply
 from coord.machine.sessions import ENDING, Session
 from coord.machine.transaction_commands import State, decision_of
@@ -66,7 +67,7 @@ def step(state: State, sessions: Mapping[int, Session], move: Move, index: int, 
     if after == OPEN:
         return move._replace(attempt=attempt + 1, stage=OPEN)
     if (before, after) == (OPEN, CLOSED):
-        _empty_queues(state, sessions, index)
+        empty_queues(state.locks, sessions, index, state.time)
         return Move(attempt, CLOSED, to, claim)
     if (before, after, claim) == (CLOSED, HANDED_OVER, move.claim) and _may_hand_over(state):
         return move._replace(stage=HANDED_OVER)
@@ -99,12 +100,3 @@ def _may_hand_over(state: State) -> bool:
 
 def _awaited(state: State) -> tuple[int, int]:
     return len(state.locks.records()), sum(record.unfinished for record in state.transactions.records.values())
-
-
-def _empty_queues(state: State, sessions: Mapping[int, Session], index: int) -> None:
-    """Whoever finds its request gone asks again, in every release, and is refused then."""
-    for lock in sorted((lock for lock in state.locks.records() if lock.queue), key=lambda lock: lock.name):
-        for waiting in list(lock.queue):
-            state.locks.remove_waiting(lock, waiting)
-            del sessions[waiting.session].requests[waiting.request]
-        state.locks.pump(lock, index, state.time)

@@ -1,4 +1,4 @@
-"""Decides whether a write or a new session fits within the limits of the replicated state.
+"""Decides whether a write, a new session or a TTL fits within the limits of the replicated state.
 
 What must not live here: the limits themselves (`coord.machine.limits`), the limits on lock requests
 (`coord.machine.lock_commands`) and on transactions (`coord.machine.transaction_commands`).
@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from coord.machine import replies
+from coord.machine import commands, replies
+from coord.machine.commands import Command
 from coord.machine.config_store import ConfigStore
 from coord.machine.job_usage import JobUsage
 from coord.machine.limits import Limits
+from coord.machine.lock_table import LockTable
 from coord.machine.records import Write
 from coord.machine.replies import Reply
 from coord.machine.sessions import ENDING, Session, ending_key
@@ -38,19 +40,51 @@ class State(Protocol):
     protocol: int
     limits: Limits
     store: ConfigStore
+    locks: LockTable
 
     @property
     def sessions(self) -> dict[int, Session]: ...
 
 
-def session_refusal(state: State, owner: str, replaces_one: bool) -> Reply | None:
+def session_refusal(state: State, owner: str, ttl: int, replaces_one: bool) -> Reply | None:
     """Return the reply that refuses a new session of `owner`, or None if there is room."""
-    # Only clients have "~" in their owner name. An operator ends sessions through a member, which needs one to do so.
-    if state.protocol >= FREEING_VERSION and "~" not in owner:
+    # An operator ends sessions through a member, which needs one to do so.
+    if state.protocol >= FREEING_VERSION and _is_member(owner):
         return None
+    if (refusal := _ttl_refusal(state, replies.SESSION_TTL, ttl)) is not None:
+        return refusal
     if len(state.sessions) - replaces_one >= state.limits.sessions:
         return replies.QUOTA, "sessions", state.limits.sessions
     return None
+
+
+def lock_refusal(state: State, session: Session, command: Command) -> Reply | None:
+    """Return the reply that refuses a lock command because of a TTL, or None."""
+    if not state.locks.gate.ttl_max:
+        return None
+    # The session may be older than the limit.
+    if command[0] in (commands.ACQUIRE, commands.ACQUIRE_FOR) and (
+        refusal := _ttl_refusal(state, replies.SESSION_TTL, session.ttl)
+    ):
+        return refusal
+    if command[0] in (commands.ACQUIRE_FOR, commands.RENEW_HOLD):
+        return _ttl_refusal(state, replies.HOLD_TTL, command[-1])
+    return None
+
+
+def _ttl_refusal(state: State, name: str, ttl: int) -> Reply | None:
+    """Refuse `ttl` in an elastic group if it exceeds the `session_ttl` of every member. The leader's alone is not the
+    limit, because then no roll-out could raise it: the new members would never become ready."""
+    limit = state.locks.gate.ttl_max
+    if not limit or ttl <= limit:
+        return None
+    limit = max([limit, *(session.ttl for session in state.sessions.values() if _is_member(session.owner))])
+    return (replies.QUOTA, name, limit) if ttl > limit else None
+
+
+def _is_member(owner: str) -> bool:
+    """Return whether the owner of a session is a member. Only clients have "~" in their owner name."""
+    return "~" not in owner
 
 
 def size_refusal(state: State, writes: Sequence[Write]) -> Reply | None:

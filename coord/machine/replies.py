@@ -32,7 +32,9 @@ CONFLICT = 4
 #: (OWNED_BY_OTHER, key, session): the key is ephemeral and belongs to another live session. No effect.
 OWNED_BY_OTHER = 5
 #: (QUOTA, name, limit): the command would leave the state over `limit`, the field `name` of Limits. No effect.
+#: With the name SESSION_TTL or HOLD_TTL, that TTL is longer than `limit` nanoseconds, which an elastic group refuses.
 QUOTA = 6
+SESSION_TTL, HOLD_TTL = "session_ttl", "hold_ttl"
 #: (SESSION_ID_IN_USE,): another process drew the same session id. Draw again.
 SESSION_ID_IN_USE = 7
 #: (OWNER_IN_USE, session): the owner has another live session than the one that the open should replace.
@@ -41,7 +43,9 @@ OWNER_IN_USE = 8
 #: (GRANTED, token, slot): the lock is held.
 GRANTED = 9
 #: (WAITING,): the request is in the queue. A duplicate gets this reply even after the lock was granted.
+#: While the gate is closed, this reply and DENIED end with GATE_CLOSED and the nanoseconds until the gate opens.
 WAITING = 10
+GATE_CLOSED = "gate closed"
 #: (DENIED, owner): the lock is not free, and the request was not to wait. `owner` is the first holder's, "" if the lock
 #: has no holder: then others wait, or it is under delay, or no epoch is set. No effect.
 #: (DENIED, key, transaction): the intent of that transaction holds a key of this write. No effect.
@@ -69,6 +73,11 @@ CANCELLED_REPLY: Reply = (CANCELLED,)
 def intent_in(reply: Reply) -> str:
     """The transaction whose intent has refused a write; "" for any other reply."""
     return str(reply[2]) if reply[0] == DENIED and len(reply) == 3 else ""
+
+
+def gate_wait(reply: Reply) -> int:
+    """Return the nanoseconds until the gate opens if the reply to an acquire says that it is closed; otherwise 0."""
+    return reply[-1] if len(reply) > 2 and reply[-2] == GATE_CLOSED and type(reply[-1]) is int else 0
 
 
 def moved_to(reply: Reply) -> str:

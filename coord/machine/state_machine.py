@@ -13,6 +13,7 @@ import msgpack
 from coord.machine import (
     command_checks,
     commands,
+    gate_commands,
     key_commands,
     lock_commands,
     move,
@@ -228,8 +229,8 @@ class Machine:
             self._expire_session(index, term, command)
         elif operation == commands.TICK:
             self._tick(index)
-        elif operation == commands.SET_EPOCH:
-            self._set_epoch(index, command)
+        elif operation in gate_commands.OPERATIONS:
+            gate_commands.apply(self.locks, self.sessions, index, self._clock.now, command)
         elif operation == commands.REPORT_HASH:
             self._report_hash(command)
         elif operation == commands.SET_ID_PREFIX:
@@ -273,7 +274,8 @@ class Machine:
         elif operation == commands.TRANSACTION:
             reply = self._transaction(index, session, command)
         elif operation >= commands.ACQUIRE:
-            reply = lock_commands.apply(self.locks, session, self.limits, index, self._clock.now, command)
+            refusal = quotas.lock_refusal(self, session, command)
+            reply = refusal or lock_commands.apply(self.locks, session, self.limits, index, self._clock.now, command)
         elif operation == commands.RENEW_KEY:
             reply = key_commands.renew(self, session, index, command)
         elif operation == commands.DELETE_PREFIX:
@@ -346,7 +348,7 @@ class Machine:
         older = table.live.get(table.owners.get(owner, 0))
         if older is not None and older.id != replaces:
             return replies.OWNER_IN_USE, older.id
-        if (refusal := quotas.session_refusal(self, owner, older is not None)) is not None:
+        if (refusal := quotas.session_refusal(self, owner, ttl, older is not None)) is not None:
             return refusal
         if older is not None:
             self._end_session(index, older, SUPERSEDED, gone)
@@ -380,12 +382,6 @@ class Machine:
         self.locks.tick(index, self._clock.now, TICK_LOCKS_MAX)
         for session, request in self.locks.expire(index, self._clock.now, TICK_LOCKS_MAX):
             del self._sessions.live[session].requests[request]
-
-    def _set_epoch(self, index: int, command: Command) -> None:
-        _, epoch = command
-        if epoch > self.locks.epoch:
-            self.locks.epoch = epoch
-            self.locks.pump_all(index, self._clock.now)
 
     def _report_hash(self, command: Command) -> None:
         _, owner, index, state_hash = command

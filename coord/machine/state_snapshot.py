@@ -31,6 +31,7 @@ Format 4 is written only for a state that needs protocol version 3. It adds deci
     evicted      untracked, horizon
     commits      the fields of `Block`                                oldest first
     floor        opened, number                                       live sessions by opened, then as they ended
+    gate         the fields of `Gate`
 
 The order is fixed and the history of changes is left out, so members that cut a snapshot at one log index make equal
 bytes, whatever each went through. Reading trusts nothing: it checks every field and then the state hash.
@@ -50,6 +51,7 @@ from coord.machine import command_checks, commands, limits, outcomes
 from coord.machine.cluster_clock import TIME_MAX
 from coord.machine.config_store import STRIDE, ConfigStore, unpack
 from coord.machine.digests import record_digest, state_digest
+from coord.machine.gate import NO_GATE, Gate
 from coord.machine.hold_ttls import Ttl
 from coord.machine.lock_table import EPOCH_SHIFT, Delay, Hold, LockTable, Waiting
 from coord.machine.move import NO_MOVE, Move
@@ -97,19 +99,19 @@ class State:
 
     @property
     def is_plain(self) -> bool:
-        """Whether format 2 holds all of it."""
+        """Whether format 2 holds all of it, apart from the gate."""
         return not (self.transactions or self.roster.epoch or self.locks.ttls.records) and self.move == NO_MOVE
 
     @property
     def format(self) -> int:
         """The oldest format that holds all of it."""
-        if self.transactions.needs_version_3:
+        if self.transactions.needs_version_3 or self.locks.gate != NO_GATE:
             return FORMAT_VERSION
         return PLAIN_FORMAT if self.is_plain else PROTOCOL_2_FORMAT
 
     def digest(self) -> int:
         """The 64-bit hash of all of it."""
-        row = (
+        row: _Row = (
             self.index,
             self.time,
             self.limits.row(),
@@ -120,6 +122,8 @@ class State:
             self.locks.epoch,
             self.locks.digest(),
         )
+        if self.locks.gate != NO_GATE:
+            row += (self.locks.gate,)
         move = () if self.move == NO_MOVE else self.move
         return state_digest(row if self.is_plain else (*row, self.transactions.digest(), self.roster, *move))
 
@@ -143,6 +147,8 @@ class Cut:
         self._more += [("ttl", *id, *ttl) for id, ttl in sorted(state.locks.ttls.records.items())]
         if state.move != NO_MOVE:
             self._more.append(("move", *state.move))
+        if state.locks.gate != NO_GATE:
+            self._more.append(("gate", *state.locks.gate))
         counts = (
             len(self._sessions),
             sum(len(replies) for _, replies in self._sessions),
@@ -564,6 +570,11 @@ def _read_move(state: State, row: _Row, rows: Iterator[Any]) -> None:
     state.move = Move(*row)
 
 
+def _read_gate(state: State, row: _Row, rows: Iterator[Any]) -> None:
+    _check(len(row) == len(Gate._fields) and all(_is_number(number, 0) for number in row), "gate")
+    state.locks.gate = Gate(*row)
+
+
 _KINDS: dict[str, Callable[[State, _Row, Iterator[Any]], None]] = {
     "closed": _read_closed,
     "decision": _read_decision,
@@ -574,4 +585,5 @@ _KINDS: dict[str, Callable[[State, _Row, Iterator[Any]], None]] = {
     "roster": _read_roster,
     "ttl": _read_ttl,
     "move": _read_move,
+    "gate": _read_gate,
 }

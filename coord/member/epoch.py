@@ -1,9 +1,12 @@
-"""The epoch of a new group, with which all its fencing tokens begin."""
+"""The epoch of a new group, with which all its fencing tokens begin, and an elastic group's wait before it uses one."""
 
 from __future__ import annotations
 
 import time
 
+from coord.machine import commands
+from coord.machine.cluster_clock import NANOSECONDS
+from coord.machine.state_machine import Machine
 from coord.system.logs import Log
 
 _log = Log("coord.host")
@@ -12,6 +15,10 @@ _log = Log("coord.host")
 _EPOCH_BEGAN = 1_735_689_600
 #: Of the volatile group that this process has founded last.
 _last_epoch = 0
+#: Seconds by which the clocks of two groups may differ while the later group still gets the higher epoch.
+CLOCK_SKEW = 10.0
+#: The longest wait, in seconds, for the minute of an epoch to end. Only a wrong clock leaves an epoch further ahead.
+_AHEAD_MAX = 180.0
 
 
 def founding_epoch(volatile: bool = False) -> int:
@@ -25,7 +32,34 @@ def founding_epoch(volatile: bool = False) -> int:
             "be refused: set the clock before the start, or give a data_dir",
             time.strftime("%Y-%m-%d", time.gmtime(now)),
         )
-    epoch = max(1, int(now - _EPOCH_BEGAN) // 60)
+    epoch = _epoch_at(now)
     if volatile:
         epoch = _last_epoch = max(epoch, _last_epoch + 1)
     return epoch
+
+
+def gate_command(machine: Machine, now: float, session_ttl: float, *, recovered: bool = False) -> bytes:
+    """Return the command that gives a new or `recovered` elastic group its epoch and delays its first grant.
+
+    `now` is Unix time. The group waits until the leases of its predecessor have ended, and until the epoch's minute has
+    been over for `CLOCK_SKEW`, so that any group that starts after a grant has a higher epoch.
+
+    Raises ValueError if no higher epoch is left, which only a wrong clock can cause.
+    """
+    epoch = max(_epoch_at(now), machine.epoch + 1)
+    if epoch > commands.EPOCH_MAX:
+        raise ValueError(f"Epoch {epoch} is above the highest, {commands.EPOCH_MAX}. Check this machine's clock.")
+    ahead = _EPOCH_BEGAN + 60 * (epoch + 1) - now
+    if ahead > _AHEAD_MAX:
+        _log.warning(
+            "Epoch %d is %.0f s ahead of this machine's clock. If this group starts again empty before then, its "
+            "fencing tokens will be lower. Check the clocks of all machines.",
+            *(epoch, ahead),
+        )
+    seconds = max(min(ahead, _AHEAD_MAX) + CLOCK_SKEW, session_ttl)
+    wait = max(int(seconds * NANOSECONDS), machine.locks.gate.ttl_max)
+    return commands.close_gate(epoch, wait, max(0, int(now)), recovered)
+
+
+def _epoch_at(now: float) -> int:
+    return max(1, int(now - _EPOCH_BEGAN) // 60)

@@ -1,4 +1,4 @@
-"""What a leader does by the clock: it sets the limits, and ends keys and sessions whose ttl has passed.
+"""What a leader does by the clock: it sets the limits and the epoch, and ends keys and sessions whose ttl has passed.
 
 All of it goes through the log, so a leader that was deposed does no harm. Renewals of sessions do not: the leader keeps
 them in memory, and acknowledges one only when
@@ -28,9 +28,11 @@ from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.limits import Limits
 from coord.machine.sessions import ending_key
 from coord.machine.state_machine import Machine
+from coord.member.epoch import gate_command
 from coord.options import Options
 from coord.raft.batch import encode_entry
 from coord.raft.core import Core
+from coord.wire.version import active
 
 #: A renewal waits for the next heartbeat if its session has this share of its ttl left even then.
 _UNHURRIED = 0.8
@@ -40,10 +42,17 @@ class LeaderTasks:
     """The tasks of one leader in one term. The next one begins with new ones, so it counts every ttl anew."""
 
     def __init__(
-        self, core: Core, machine: Machine, options: Options, confirm: Callable[[Sequence[Read]], None], epoch: int
+        self,
+        core: Core,
+        machine: Machine,
+        options: Options,
+        confirm: Callable[[Sequence[Read]], None],
+        epoch: int,
+        wall_clock: Callable[[], float] | None = None,
     ) -> None:
         """`confirm` asks whether this member still leads, in one question for all that gather in a turn; `epoch` is the
-        group's from now on, if it has none yet."""
+        group's from now on, if it has none yet. Only an elastic group passes `wall_clock`. It takes its epoch from
+        that instead, when the wait before its first grant begins."""
         self._core = core
         self._machine = machine
         self._confirm = confirm
@@ -58,8 +67,10 @@ class LeaderTasks:
             lock_requests=options.max_lock_requests,
             waiters=options.max_waiters,
         )
-        self._epoch = epoch
-        self._settled = False
+        self._epoch, self._wall_clock = epoch, wall_clock
+        self._session_ttl = options.session_ttl
+        #: The cluster protocol version for which `_settle` has succeeded; 0 before.
+        self._settled_for = 0
         #: Index of the newest tick proposed; the next waits until it is applied.
         self._tick = 0
         #: When each session is due to end, unless it is renewed.
@@ -80,20 +91,38 @@ class LeaderTasks:
         core = self._core
         if not core.leads_surely or not core.accepting:
             return
-        if not self._settled:
-            self._settled = self._settle()
+        if not self._settled and self._settle():
+            self._settled_for = self._machine.protocol
         due = self._tick_due()
         if due is not None and due <= core.cluster_time():
             self._tick = self._propose(commands.tick())
+
+    @property
+    def _settled(self) -> bool:
+        """Whether `_settle` has nothing to do. An elastic group needs it again when its protocol version rises."""
+        return self._settled_for == self._machine.protocol if self._wall_clock else self._settled_for > 0
 
     def _settle(self) -> bool:
         """Once a term: propose the limits and the epoch if the state needs them. False: there was no room for that."""
         machine, settled = self._machine, True
         if machine.limits != self._limits:
             settled = bool(self._propose(commands.set_limits(self._limits, machine.limits_index)))
+        if self._wall_clock is not None:
+            return self._settle_gate(self._wall_clock()) and settled
+        if machine.locks.gate.ttl_max:  # the group is no longer elastic
+            settled = bool(self._propose(commands.limit_ttl(0))) and settled
         if machine.epoch == 0 and self._epoch:
             settled = bool(self._propose(commands.set_epoch(self._epoch))) and settled
         return settled
+
+    def _settle_gate(self, unix_time: float) -> bool:
+        """Propose the limit on TTLs, and then the first epoch with its wait. Return False if there was no room."""
+        machine, ttl = self._machine, int(self._session_ttl * NANOSECONDS)
+        if not active("elastic groups", machine.protocol):
+            return True
+        if machine.locks.gate.ttl_max != ttl and not self._propose(commands.limit_ttl(ttl)):
+            return False
+        return machine.epoch != 0 or bool(self._propose(gate_command(machine, unix_time, self._session_ttl)))
 
     def deadline(self) -> float:
         """When `when_due` has something to do again."""

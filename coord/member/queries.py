@@ -121,10 +121,10 @@ def sessions(replica: QueriedState, limit: int | None = None) -> list[SessionRow
 
 def lock(replica: QueriedState, name: str) -> LockFacts:
     """Return the holders, waiters and lock-delays of the lock `name`."""
-    machine, locks = replica.machine, replica.machine.locks
+    locks = replica.machine.locks
     return LockFacts(
         replica.group_time(),
-        machine.epoch != 0,
+        locks.granting,
         locks.permits(name),
         locks.holders(name),
         locks.queue(name),

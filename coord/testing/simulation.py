@@ -112,6 +112,10 @@ class Simulation:
     def local_time(self, name: str) -> float:
         return self.clocks[name].at(self.timeline.now)
 
+    def wall_time(self, name: str) -> float:
+        """Return the Unix time on the wall clock of the place `name`."""
+        return 1_800_000_000 + self.timeline.now
+
     def time_of(self, name: str, local: float) -> float:
         """When `name`'s clock shows `local`, in the simulation's time. A little late, because rounding must not make it
         a little early: the process would then wake again and again before its time."""

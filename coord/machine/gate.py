@@ -1,0 +1,32 @@
+"""The lock gate of an elastic group. Since protocol version 3.
+
+A new or recovered group may replace one whose holders are still at work. So it closes the gate: it queues lock requests
+but grants none until the old leases have ended. A limit on TTLs bounds how long that takes for the next group.
+
+The wait counts in cluster time, which never runs faster than real time, so a change of leader can only prolong it.
+`coord.member.epoch` chooses its length, and `coord.machine.gate_commands` changes the gate.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Gate(NamedTuple):
+    #: The `session_ttl` of the latest leader, in nanoseconds; 0: TTLs have no limit.
+    ttl_max: int = 0
+    #: Cluster time from which a tick opens the gate; 0: it is open.
+    opens_at: int = 0
+    #: Unix time, in seconds, at which the group started empty; 0 if it was not elastic then. For monitoring only.
+    started_at: int = 0
+    #: Unix time, in seconds, of the latest automatic recovery; 0 if there was none. For monitoring only.
+    recovered_at: int = 0
+    #: The number of automatic recoveries that this state has been through.
+    recoveries: int = 0
+
+    def remaining(self, now: int) -> int:
+        """Return the nanoseconds until the gate opens at cluster time `now`: 0 if it is open, otherwise at least 1."""
+        return max(1, self.opens_at - now) if self.opens_at else 0
+
+
+NO_GATE = Gate()

@@ -1,0 +1,40 @@
+"""The commands that decide whether locks can be granted: they set the epoch and change the gate."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from coord.machine import commands
+from coord.machine.cluster_clock import TIME_MAX
+from coord.machine.commands import Command
+from coord.machine.lock_commands import empty_queues
+from coord.machine.lock_table import LockTable
+from coord.machine.sessions import Session
+
+OPERATIONS = (commands.SET_EPOCH, commands.CLOSE_GATE, commands.LIMIT_TTL)
+
+
+def apply(table: LockTable, sessions: Mapping[int, Session], index: int, now: int, command: Command) -> None:
+    """Apply one of `OPERATIONS`, from the entry at `index`, at cluster time `now`."""
+    if command[0] == commands.LIMIT_TTL:
+        table.gate = table.gate._replace(ttl_max=command[1])
+    elif command[0] == commands.CLOSE_GATE:
+        _close(table, sessions, index, now, command)
+    elif command[1] > table.epoch:
+        table.epoch = command[1]
+        table.pump_all(index, now)
+
+
+def _close(table: LockTable, sessions: Mapping[int, Session], index: int, now: int, command: Command) -> None:
+    _, epoch, wait, unix_time, recovered = command
+    if epoch <= table.epoch or (table.epoch and not recovered):
+        return
+    gate = table.gate._replace(opens_at=min(now + wait, TIME_MAX))
+    if recovered:
+        table.gate = gate._replace(recovered_at=unix_time, recoveries=gate.recoveries + 1)
+    else:
+        table.gate = gate._replace(started_at=unix_time)
+    table.epoch = epoch
+    # These requests may have come before the limit on TTLs. When they are repeated, they are checked against it, and
+    # their callers learn of the wait.
+    empty_queues(table, sessions, index, now)

@@ -35,7 +35,11 @@ def add_node_arguments(parser: argparse.ArgumentParser, *, several: bool = False
     parser.add_argument("-o", "--output", choices=("table", "json"), default="table", help="default: table")
     if not several:
         remote = parser.add_argument_group("to ask a group from a host that has no member")
-        remote.add_argument("--endpoints", metavar="LIST", help="its members: tcp://HOST:PORT,... (COORD_ENDPOINTS)")
+        remote.add_argument(
+            "--endpoints",
+            metavar="LIST",
+            help="its members: tcp://HOST:PORT,... or dns+tcp://HOST:PORT (COORD_ENDPOINTS)",
+        )
         for name, (metavar, text) in REMOTE.items():
             # Commands have arguments of these names, too.
             remote.add_argument(

@@ -27,6 +27,8 @@ from coord.transports.address import Address
 
 #: Seconds for handing leadership over.
 _STOP_SECONDS = 5.0
+#: Seconds for the whole stop with `voters`, which includes handing over the vote.
+_LEAVE_SECONDS = 20.0
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -45,7 +47,8 @@ def node(args: argparse.Namespace) -> int:
     settings = settings_of(args, os.environ)
     address = control_address(settings.control, settings.data_dir, listen=True)
     member = make(settings, Keys.load(settings.key, settings.allowed) if settings.key else None)
-    take_commands_at(member, address)
+    if settings.voters is None:
+        take_commands_at(member, address)
     endings = _catch_signals()
     _log_to_console()
     systemd.notify(member)
@@ -53,7 +56,8 @@ def node(args: argparse.Namespace) -> int:
         _say_hello(member, settings, address)
         problem = _wait(member, endings)
         # Commands that run under a lock or a leadership held here have to end before it is released.
-        member.stop(settings.options.lease + _STOP_SECONDS)
+        timeout = settings.options.lease + _STOP_SECONDS
+        member.stop(timeout if settings.voters is None else max(timeout, _LEAVE_SECONDS))
     if problem is not None:
         complain(problem)
         return FAILED
@@ -79,6 +83,8 @@ def make(settings: NodeSettings, keys: Keys | None) -> Node:
         join=settings.join,
         seeds=settings.seeds,
         leave_on_stop=settings.leave_on_stop,
+        voters=settings.voters,
+        on_majority_lost=settings.on_majority_lost,
     )
 
 
@@ -114,10 +120,13 @@ def _wait(member: Node, endings: _Endings) -> CoordError | None:
 
 
 def _say_hello(member: Node, settings: NodeSettings, control: Address) -> None:
-    status = member.status()
     listens = f"listens on {settings.bind}, " if settings.bind else ""
-    members = f"{len(status.members)} member{'s' if len(status.members) > 1 else ''}"
-    line = f"{member.name} runs: group {member.group}, {members}, {listens}takes commands on {control.text}"
+    if settings.voters is None:
+        count = len(member.status().members)
+        size = f"{count} member{'s' if count > 1 else ''}"
+    else:
+        size = f"up to {settings.voters} voters"  # the group may not exist yet
+    line = f"{member.name} runs: group {member.group}, {size}, {listens}takes commands on {control.text}"
     print(printable(line), flush=True)
 
 

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, fields
-from typing import Any
+from typing import Any, Literal
 
 import coord.peer_list as peer_list
 from coord.errors import ConfigurationError
@@ -22,10 +22,13 @@ from coord.system.texts import decode_settings, split_list, unquote, variable
 
 #: Settings whose value is a text, each with the help of its flag. In the environment they are COORD_NAME and so on.
 TEXTS = {
-    "name": "this member's name; default: a group of one",
+    "name": "this member's name; default: a group of one, or with DNS seeds the host name and a suffix",
     "bind": "where it listens for the others, tcp://ADDRESS:PORT or ipc://PATH",
     "advertise": "what the others dial, when that differs from --bind",
-    "seeds": "in place of --peers: addresses of some members, with commas between; join their group, or found it",
+    "seeds": "in place of --peers: comma-separated addresses of some members, or dns+tcp://HOST:PORT with --voters; "
+    "join their group, or bootstrap it",
+    "on_majority_lost": "wait, or recover: with DNS seeds, continue with the survivors, which may lose acknowledged "
+    "writes; default: wait",
     "data_dir": "directory for its log and snapshots, its alone",
     "group": "name of the group; default: coord",
     "key": "file of this process's secret key, from coord keygen; default: no encryption",
@@ -39,7 +42,13 @@ SWITCHES = {
     "join": "never found a group: wait to be taken into one, see coord member add",
     "leave_on_stop": "give up the vote at a clean stop if three voters are left, until the next start",
 }
+#: Settings that are whole numbers, each with the help of its flag. In the environment they are COORD_EXPECT and so on.
+COUNTS = {
+    "expect": "how many of the peers or seeds must be up to bootstrap a group",
+    "voters": "3, 5 or 7: keep that many voters, and add and remove members automatically; needs --seeds",
+}
 _METAVARS = {
+    "on_majority_lost": "ACTION",
     "data_dir": "DIR",
     "name": "NAME",
     "group": "NAME",
@@ -48,7 +57,7 @@ _METAVARS = {
     "metrics": "PORT",
     "seeds": "LIST",
 }
-_NAMES = {*TEXTS, *SWITCHES, "expect", "peers", "options"}
+_NAMES = {*TEXTS, *SWITCHES, *COUNTS, "peers", "options"}
 _BOOLEANS = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
 _OPTION_DEFAULTS = {field.name: field.default for field in fields(Options)}
 #: One item of COORD_OPTIONS. White space and commas separate items, except around "=" and within brackets.
@@ -75,6 +84,8 @@ class NodeSettings:
     seeds: list[str] | str | None = None
     leave_on_stop: bool = False
     expect: int | None = None
+    voters: int | None = None
+    on_majority_lost: Literal["wait", "recover"] = "wait"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -103,12 +114,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     for name, text in SWITCHES.items():
         flag = {"action": "store_true", "default": None, "help": f"{text} (COORD_{name.upper()}=1)"}
         parser.add_argument(f"--{name.replace('_', '-')}", **flag)  # type: ignore[arg-type]
-    parser.add_argument(
-        "--expect",
-        type=int,
-        metavar="COUNT",
-        help="how many of the peers or seeds must be up for a group to be founded (COORD_EXPECT)",
-    )
+    for name, text in COUNTS.items():
+        parser.add_argument(f"--{name}", type=int, metavar="COUNT", help=f"{text} (COORD_{name.upper()})")
     parser.add_argument(
         "--config", metavar="FILE", help="TOML with the same names, and tables [peers] and [options] (COORD_CONFIG)"
     )
@@ -129,6 +136,11 @@ def settings_of(args: argparse.Namespace, environment: Mapping[str, str]) -> Nod
         raise ConfigurationError(
             "key is missing: a member with a list of allowed keys needs a key of its own; see coord keygen"
         )
+    if found.get("control") and found.get("voters") is not None:
+        raise ConfigurationError(
+            "control cannot be combined with voters. Such a member takes commands only in its data directory. Remove "
+            "--control or COORD_CONTROL, and pass --data-dir to the other commands."
+        )
     options = found.pop("options", {})
     for name in options:
         if name not in _OPTION_DEFAULTS:
@@ -140,7 +152,7 @@ def settings_of(args: argparse.Namespace, environment: Mapping[str, str]) -> Nod
 
 
 def _from_flags(args: argparse.Namespace) -> dict[str, Any]:
-    names = (*TEXTS, *SWITCHES, "expect")
+    names = (*TEXTS, *SWITCHES, *COUNTS)
     found = {name: getattr(args, name) for name in names if getattr(args, name) is not None}
     if args.peers is not None:
         found["peers"] = parse_peers(args.peers, "--peers")
@@ -163,10 +175,11 @@ def _from_environment(environment: Mapping[str, str]) -> dict[str, Any]:
             if value.lower() not in _BOOLEANS:
                 raise ConfigurationError(f"COORD_{name.upper()}={value!r}: expected true or false")
             found[name] = _BOOLEANS[value.lower()]
-    if expect := variable("COORD_EXPECT", environment):
-        found["expect"] = _parse_number(expect)
-        if not isinstance(found["expect"], int):
-            raise ConfigurationError(f"COORD_EXPECT={expect!r}: expected a number of members")
+    for name in COUNTS:
+        if value := variable(f"COORD_{name.upper()}", environment):
+            found[name] = _parse_number(value)
+            if not isinstance(found[name], int):
+                raise ConfigurationError(f"COORD_{name.upper()}={value!r}: expected a number of members")
     return found
 
 
@@ -211,7 +224,7 @@ def _read_file(path: str) -> dict[str, Any]:
     for name, value in found.items():
         if name not in _NAMES:
             raise ConfigurationError(f"{path}: there is no setting {name!r}; there are {', '.join(sorted(_NAMES))}")
-        wanted = bool if name in SWITCHES else int if name == "expect" else str if name in TEXTS else dict
+        wanted = bool if name in SWITCHES else int if name in COUNTS else str if name in TEXTS else dict
         if type(value) is str and "\0" in value:
             raise ConfigurationError(f"{path}: {name} contains a NUL character")
         if name == "peers" and type(value) is str:

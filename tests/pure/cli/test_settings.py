@@ -205,3 +205,22 @@ def test_a_file_as_people_save_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 def test_huge_numbers_are_refused() -> None:
     assert "out of range" in refusal("-d", "/d", "--option", f"heartbeat={'9' * 400}")
     assert "expected a number of members" in refusal("-d", "/d", COORD_EXPECT="9" * 5000)
+
+
+@needs_toml
+def test_the_settings_of_an_elastic_group_in_all_three_places(tmp_path: Path) -> None:
+    seeds = "dns+tcp://orders:7400"
+    (file := tmp_path / "coord.toml").write_text(f'seeds = "{seeds}"\nvoters = 5\non_majority_lost = "recover"')
+    for found in (
+        read("-d", "/d", "--seeds", seeds, "--voters", "5", "--on-majority-lost", "recover"),
+        read("-d", "/d", COORD_SEEDS=seeds, COORD_VOTERS="5", COORD_ON_MAJORITY_LOST="recover"),
+        read("-d", "/d", "--config", str(file)),
+    ):
+        assert (found.seeds, found.voters, found.on_majority_lost) == (seeds, 5, "recover")
+    file.write_text('voters = "5"')
+    assert "expected a whole number" in refusal("-d", "/d", "--config", str(file))
+
+
+def test_invalid_settings_of_an_elastic_group() -> None:
+    assert "COORD_VOTERS='three'" in refusal("-d", "/d", COORD_VOTERS="three")
+    assert "Remove --control" in refusal("-d", "/d", "--voters", "3", "--control", "ipc:///c")

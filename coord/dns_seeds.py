@@ -109,6 +109,10 @@ class DnsResolver:
         self._answer = Answer()
         self._thread: threading.Thread | None = None
 
+    def __str__(self) -> str:
+        """Return the seeds as the user wrote them. The control socket reports this to `coord doctor`."""
+        return str(self.seeds)
+
     def __call__(self, urgent: bool) -> Answer:
         """Return the latest answer, and start a lookup if one is due. Never waits for a name server."""
         idle = self._thread is None or not self._thread.is_alive()

@@ -31,12 +31,13 @@ from coord.cli.measure import (
     listens,
     sync_times,
 )
+from coord.dns_seeds import DnsSeeds
 from coord.errors import ConfigurationError, CoordError
 from coord.machine.quotas import JOB_QUOTA_FACTOR
 from coord.member.conflict_file import read_conflict
 from coord.options import Options
 from coord.raft.quorum import majority
-from coord.runtime.member_config import ALONE, DESCRIPTORS
+from coord.runtime.member_config import ALONE, DESCRIPTORS, generate_name
 from coord.security.keys import Keys, check_keys
 from coord.storage.directory import DamagedIdentity, read_identity
 from coord.storage.files import OsFiles
@@ -71,11 +72,17 @@ class Place:
     #: Addresses of all members, by name.
     peers: Mapping[str, str] = field(default_factory=dict)
     voters: int = 1
+    #: The setting `voters` of an elastic group, whose data directories are disposable; 0 for other groups.
+    wanted_voters: int = 0
     keys: Keys | None = None
     #: Why there are no keys, though there should be.
     key_problem: str = ""
     encrypted: bool = False
     insecure: bool = False
+    #: With DNS seeds: their name, and how many addresses a bootstrap needs (0 if this member never bootstraps).
+    dns: DnsSeeds | None = None
+    expect: int = 0
+    advertise: str | None = None
     #: Id of the process that runs the member; None if there is none, or it cannot be seen.
     pid: int | None = None
     #: What the running member reports about itself; None if no member here answers commands.
@@ -126,7 +133,7 @@ def check_directory(place: Place) -> Finding:
     if identity is None:
         return Finding("directory", FINE, f"{path} has no member yet", why)
     whose = f"{path} is member {identity.name!r} of group {identity.group!r}"
-    if place.name is None and place.says is None and identity.name != ALONE:
+    if place.name is None and place.says is None and identity.name != ALONE and not place.wanted_voters:
         return Finding(
             "directory",
             DOUBTFUL,
@@ -170,6 +177,7 @@ def check_room(place: Place) -> Finding:
 
 
 _VOLATILE = ("tmpfs", "ramfs", "rootfs")
+_LAYERS = ("overlay", "aufs")
 _REMOTE = re.compile(r"nfs|cifs|smb|9p$|ceph|gluster|lustre|fuse\.(sshfs|s3fs|gcsfuse|rclone)")
 
 
@@ -179,6 +187,8 @@ def check_file_system(place: Place, mounts: Sequence[str] | None = None) -> Find
     if not kind:
         return None
     found = f"{place.data_dir} is on {kind}"
+    if place.wanted_voters and kind in (*_VOLATILE, *_LAYERS):
+        return Finding("file system", FINE, found, "with voters set, the group replaces a member that loses its data")
     if kind in _VOLATILE:
         return Finding(
             "file system",
@@ -195,7 +205,7 @@ def check_file_system(place: Place, mounts: Sequence[str] | None = None) -> Find
             "its locks do not keep a second process out for sure, and the member stops when the network does",
             "give a --data-dir on a disk of this machine",
         )
-    if kind in ("overlay", "aufs"):
+    if kind in _LAYERS:
         return Finding(
             "file system",
             DOUBTFUL,
@@ -431,9 +441,15 @@ def check_versions(place: Place) -> Finding | None:
 
 
 def check_voters(place: Place) -> Finding:
-    count = place.voters
+    count, wanted = place.voters, place.wanted_voters
+    if not count:
+        why = "a process that is a spare, or still waits for its group, has no list of members"
+        return Finding("voters", DOUBTFUL, "this process is not a member", why, "check its log, /readyz or a member")
     spare = count - majority(count)
     found = f"{count} voter{'s' * (count != 1)}: the group survives the loss of {spare or 'none'}"
+    if count < wanted:
+        why = f"voters={wanted} needs that many running replicas, which DNS seeds must list"
+        return Finding("voters", DOUBTFUL, found, why, "start more replicas, unless this size is intended")
     why = "an even number survives no more failures than one less, and has one more that can fail"
     if count % 2:
         return Finding("voters", FINE, found, why)
@@ -447,7 +463,8 @@ def check_encryption(place: Place) -> Finding:
         return Finding("keys", WRONG, place.key_problem, why, "correct the file of --key or --allowed, or its mode")
     if place.encrypted or place.keys is not None:
         try:
-            check_keys(place.keys, place.name)
+            generated = place.name is None and place.wanted_voters > 0
+            check_keys(place.keys, generate_name() if generated else place.name, generated=generated)
         except ConfigurationError as error:
             return Finding("keys", WRONG, str(error), why, "correct the file of --allowed")
         return Finding("keys", FINE, "connections are encrypted, and strangers are refused", why)

@@ -12,22 +12,26 @@ import shutil
 import sys
 import textwrap
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import asdict, fields, replace
 
 import coord.peer_list as peer_list
 from coord.cli import checks
 from coord.cli.checks import DOUBTFUL, FINE, WRONG, Finding, Place
 from coord.cli.control import seconds
+from coord.cli.dns_check import check_dns
 from coord.cli.measure import ClockRate, ask_members, holder_of, host_lag, hosts_of, member_lag
 from coord.cli.node import make
 from coord.cli.output import DIM, GREEN, RED, YELLOW, can_show, print_json, printable, style
 from coord.cli.settings import NodeSettings, add_arguments, settings_of
 from coord.control.client import ControlClient, control_address
 from coord.control.errors import FAILED, OK, CommandError
-from coord.errors import ConfigurationError
+from coord.dns_seeds import parse_dns
+from coord.errors import ConfigurationError, Unavailable
 from coord.options import Options
 from coord.peer_list import DnsName
-from coord.runtime.member_config import split_seeds
+from coord.runtime.discovery import locate
+from coord.runtime.member_config import MemberConfig, split_seeds
 from coord.security.keys import Keys
 from coord.system.clock import clock
 from coord.transports.address import Address
@@ -102,6 +106,8 @@ def _findings(settings: NodeSettings, place: Place, control: Address, duration: 
     addresses.pop(place.name or "", None)
     answers = ask_members(addresses, place.group, place.keys, _ANSWER_SECONDS)
     yield checks.check_members(place, answers)
+    running = {name: addresses[name] for name, answer in answers.items() if answer.round_trip is not None}
+    yield from _some(check_dns(place, running, _ANSWER_SECONDS))
     yield from _some(checks.check_group(place, answers))
     yield checks.check_software(place)
     yield from _some(checks.check_versions(place))
@@ -152,15 +158,19 @@ def _look_around(settings: NodeSettings, control: Address) -> Place:
     except CommandError:
         # No member runs here, or it takes its commands at another address.
         peers = _addresses(settings)
-        return replace(
+        seeds = split_seeds(settings.seeds or ())
+        described = replace(
             here,
             options=settings.options,
             name=settings.name,
             group=settings.group,
             bind=settings.bind,
             peers=peers,
-            voters=max(1, len(peers), len(split_seeds(settings.seeds or ())), settings.expect or 0),
+            voters=settings.voters or max(1, len(peers), len(seeds), settings.expect or 0),
+            wanted_voters=settings.voters or 0,
         )
+        return _with_dns_defaults(described, settings)
+    peers = {member["name"]: member["address"] for member in status["members"]}
     # A member of a newer release may have more options.
     options = {**says["options"], **says.get("later_options", {})}
     return replace(
@@ -169,10 +179,35 @@ def _look_around(settings: NodeSettings, control: Address) -> Place:
         name=status["name"],
         group=status["group"],
         bind=says["bind"],
-        peers={member["name"]: member["address"] for member in status["members"]},
+        peers=peers,
         voters=sum(member["voter"] for member in status["members"]),
         encrypted=says["encrypted"],
+        wanted_voters=says.get("voters", 0),
+        dns=parse_dns(says.get("dns"), "seeds"),
+        expect=says.get("expect", 0),
+        advertise=peers.get(status["name"]),
         says=says,
+    )
+
+
+def _with_dns_defaults(place: Place, settings: NodeSettings) -> Place:
+    """Add the DNS seeds, if there are any, and the addresses that the member would choose."""
+    try:
+        make(replace(settings, insecure=True), None)
+    except ConfigurationError:
+        return place  # the check of the settings reports it
+    dns = parse_dns(settings.seeds, "seeds")
+    if dns is None:
+        return place
+    config = MemberConfig(seeds=settings.seeds, bind=settings.bind, advertise=settings.advertise)
+    with suppress(Unavailable):  # the DNS check reports it
+        config, _ = locate(config, _ANSWER_SECONDS)
+    return replace(
+        place,
+        dns=dns,
+        bind=config.bind or f"tcp://0.0.0.0:{dns.port}",
+        advertise=config.advertise,
+        expect=0 if settings.join else settings.expect or settings.voters or 0,
     )
 
 

@@ -91,12 +91,8 @@ def locate(config: MemberConfig, timeout: float) -> tuple[MemberConfig, DnsResol
     seeds = parse_dns(config.seeds, "seeds")
     if seeds is None:
         return config, None
-    host = own_address(config)
-    if host is None:
-        resolver = DnsResolver(seeds, _family_of_bind(config.bind))
-        host = _discover(resolver, timeout)
-    else:
-        resolver = DnsResolver(seeds)
+    resolver = DnsResolver(seeds, family_of(config))
+    host = own_address(config) or _discover(resolver, timeout)
     resolver.family = _family(host)
     bind = config.bind or endpoint_of("::" if ":" in host else "0.0.0.0", seeds.port)
     return replace(config, bind=bind, advertise=endpoint_of(host, seeds.port)), resolver
@@ -106,9 +102,12 @@ def _family(host: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in host else socket.AF_INET
 
 
-def _family_of_bind(bind: str | None) -> socket.AddressFamily:
-    """Return the only address family on which `bind` accepts connections, or AF_UNSPEC."""
-    return socket.AF_UNSPEC if bind is None or ":" in parse_bind(bind).host else socket.AF_INET
+def family_of(config: MemberConfig) -> socket.AddressFamily:
+    """Return the address family that `advertise` or `bind` requires, or AF_UNSPEC if the DNS answer decides."""
+    if (host := own_address(config)) is not None:
+        return _family(host)
+    # A listener on [::] accepts both families.
+    return socket.AF_UNSPEC if config.bind is None or ":" in parse_bind(config.bind).host else socket.AF_INET
 
 
 def _discover(resolver: DnsResolver, timeout: float) -> str:

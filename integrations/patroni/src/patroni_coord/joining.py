@@ -26,7 +26,9 @@ _GROUP_ID = "patroni-group"
 def connect(settings: Settings, timeout: float) -> coord.Client:
     """A client without a member. Errors as for `coord.connect`."""
     own = settings.advertise or settings.bind
-    addresses = [*settings.seeds, own] if own and own not in settings.seeds else settings.seeds
+    addresses = settings.seeds
+    if own and own not in addresses and not settings.uses_dns:
+        addresses = [*addresses, own]
     return coord.connect(addresses, timeout=timeout, **settings.for_client())
 
 
@@ -58,6 +60,8 @@ def lacks_member(settings: Settings, handle: coord.Client) -> bool:
     """Return whether the member of `handle` could not start, or was dismissed. Raises CoordError if unknown."""
     if not runs_member(handle):
         return True
+    if settings.voters is not None:
+        return False  # it is a spare, or coord makes it join again
     # The local status needs no request to the leader, but may be stale.
     return not _lists(handle.status(), settings.name) and not _lists(_current(handle, _LATER_LOOK), settings.name)
 
@@ -102,15 +106,17 @@ def _as_member(settings: Settings, look: float, *, join: bool = False) -> coord.
     arguments = settings.for_member()
     if (group := _look(settings, look)) is not None:
         listed = next((member for member in group.members if member.name == settings.name), None)
-        if listed is None:
+        if listed is None and settings.voters is None:
             _set_aside(settings, directory, group.cluster_id)
-        elif _runs_elsewhere(settings, listed, look):
+        elif listed is not None and _runs_elsewhere(settings, listed, look):
             # As a client Patroni gets to its own check of the name, which ends a duplicate.
             _log.error("member %r runs at %s already; this Patroni runs no member", listed.name, listed.address)
             return None
     handle = coord.open(**arguments, join=join, process=settings.name, timeout=_ATTEMPT)
     try:
         group = _current(handle, _ATTEMPT)
+        if settings.voters is not None:
+            return handle  # it may be a spare, and coord itself sets the data of a removed member aside
         if not _lists(group, settings.name):
             raise coord.Unavailable(f"the group answers, but has no member {settings.name!r}")
         if not _belongs_to(directory, group.cluster_id):  # rewriting the file on a full disk would empty it

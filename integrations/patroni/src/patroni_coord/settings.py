@@ -12,6 +12,7 @@ from typing import Any, Literal
 import yaml
 
 import coord
+from coord.runtime.member_config import VOTERS
 from coord.system.paths import expand_path
 from coord.system.texts import split_list
 
@@ -30,6 +31,7 @@ class Settings:
     advertise: str | None = None
     data_dir: str | None = None
     expect: int | None = None
+    voters: int | None = None
     group: str = "patroni"
     key: str | None = None
     allowed: str | None = None
@@ -40,6 +42,11 @@ class Settings:
     metrics: str | None = None
     options: coord.Options = field(default_factory=coord.Options)
 
+    @property
+    def uses_dns(self) -> bool:
+        """Whether `seeds` is a DNS name, which cannot be combined with other addresses."""
+        return any(seed.startswith("dns+") for seed in self.seeds)
+
     def for_client(self) -> dict[str, Any]:
         """Arguments of `coord.connect`, but for the addresses. Reads the key files."""
         keys = coord.Keys.load(self.key, self.allowed) if self.key else None
@@ -47,9 +54,13 @@ class Settings:
 
     def for_member(self) -> dict[str, Any]:
         """Arguments of `coord.open` and `coord.Node`. Reads the key files."""
-        same = ("seeds", "bind", "advertise", "data_dir", "insecure", "mode", "leave_on_stop", "metrics")
-        expect = self.expect or len(self.seeds)
-        return {**self.for_client(), **{name: getattr(self, name) for name in same}, "expect": expect}
+        same = ("seeds", "bind", "advertise", "data_dir", "insecure", "mode", "metrics", "voters")
+        return {
+            **self.for_client(),
+            **{name: getattr(self, name) for name in same},
+            "expect": self.expect or (None if self.uses_dns else len(self.seeds)),
+            "leave_on_stop": self.leave_on_stop and self.voters is None,
+        }
 
     def check(self) -> None:
         """Raise the ConfigurationError that coord would raise at the start. Starts nothing."""
@@ -78,6 +89,12 @@ def read(section: Mapping[str, Any], environment: Mapping[str, str] = os.environ
     if "seeds" not in given:
         mistakes.append("coord.seeds is missing: list the addresses of the members, as [10.0.0.1:7400, ...]")
     mistakes += [f"coord.{a} needs coord.{b}, which is missing" for a, b in _NEEDS if a in given and b not in given]
+    if "voters" in given:
+        mistakes += [
+            f"coord.{name} cannot be combined with coord.voters, with which the group manages its members. Remove it."
+            for name in ("leave_on_stop", "dismiss_after")
+            if name in given
+        ]
     if mistakes:
         raise coord.ConfigurationError("\n".join(mistakes))
     return Settings(name=str(section["name"]), **values)
@@ -128,6 +145,13 @@ def _count(value: object) -> int:
     return count
 
 
+def _voters(value: object) -> int:
+    count = _parsed(value)
+    if type(count) is not int or count not in VOTERS:
+        raise ValueError("expected 3, 5 or 7")
+    return count
+
+
 def _seconds(value: object) -> float:
     seconds = math.inf if value == "never" else _parsed(value)
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not seconds >= 1:
@@ -155,6 +179,7 @@ _READERS: dict[str, Callable[[object], Any]] = {
     "advertise": _address,
     "data_dir": _path,
     "expect": _count,
+    "voters": _voters,
     "group": _text,
     "key": _path,
     "allowed": _path,

@@ -1,4 +1,7 @@
-"""Maintenance of the group by each Patroni with a member: remove lost members, and keep leadership off primaries."""
+"""Maintenance of the group by each Patroni with a member: remove lost members, and keep leadership off primaries.
+
+With the setting `voters`, coord manages the members, and only the second task is left.
+"""
 
 from __future__ import annotations
 
@@ -35,11 +38,14 @@ class Steward:
         status = handle.status()
         if handle.home != self._settings.name:
             return
-        if status.leader == self._settings.name:
-            self._check_members(handle, status)
-        elif self._should_lead(handle, status):
+        leads = status.leader == self._settings.name
+        if not leads and self._should_lead(handle, status):
             self._next_bid = time.monotonic() + _BETWEEN_BIDS
             handle.cluster.transfer_leadership(self._settings.name)
+        if self._settings.voters is not None:
+            return
+        if leads:
+            self._check_members(handle, status)
         if ESTABLISHED not in handle.config:
             names = [member.name for member in status.members]
             handle.config.compare_and_set(ESTABLISHED, names, revision=coord.ABSENT)

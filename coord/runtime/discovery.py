@@ -22,7 +22,7 @@ from coord.storage.files import OsFiles
 from coord.system.clock import clock
 from coord.system.ownership import keep_owner
 from coord.system.paths import expand_path
-from coord.transports.address import endpoint_of, parse_bind, parse_peer
+from coord.transports.address import Address, endpoint_of, parse_bind, parse_peer
 
 #: The file with the default name. Its prefix makes `open_directory` accept it in a directory without an identity.
 NAME_FILE = f"{IDENTITY}.name"
@@ -134,15 +134,27 @@ def _discover(resolver: DnsResolver, timeout: float) -> str:
 def local_address(listed: Sequence[str]) -> str | None:
     """Return the IP address of this machine among the `listed` addresses. If there is none, return the address from
     which this machine would connect to them, because DNS may list a new pod late. None if there is no route."""
-    fallback = None
-    for address in map(parse_peer, listed):
-        with suppress(OSError), socket.socket(_family(address.host), socket.SOCK_DGRAM) as probe:
-            probe.connect((address.host, address.port))  # selects a route, and sends nothing
-            source = str(ipaddress.ip_address(probe.getsockname()[0]))
-            if source == address.host:
-                return source
-            fallback = fallback or source
-    return fallback
+    addresses = [parse_peer(address) for address in listed]
+    sources = {address.host: _source_for(address) for address in addresses}
+    own = [host for host, source in sources.items() if source == host]
+    # Connections to a secondary IPv4 address start at the interface's primary address, unless they are bound.
+    own = own or [each.host for each in addresses if ":" not in each.host and _source_for(each, bound=True)]
+    return next(filter(None, (*own, *sources.values())), None)
+
+
+def _source_for(address: Address, *, bound: bool = False) -> str | None:
+    """Return the source IP of a connection to `address`, or None if there is no route. Sends nothing.
+
+    bound: require that the source is `address` itself.
+    """
+    try:
+        with socket.socket(_family(address.host), socket.SOCK_DGRAM) as probe:
+            if bound:
+                probe.bind((address.host, 0))
+            probe.connect((address.host, address.port))
+            return str(ipaddress.ip_address(probe.getsockname()[0]))
+    except OSError:
+        return None
 
 
 def interface_addresses() -> list[str]:

@@ -31,12 +31,12 @@ from coord.cli.measure import (
     listens,
     sync_times,
 )
-from coord.dns_seeds import DnsSeeds
 from coord.errors import ConfigurationError, CoordError
 from coord.machine.quotas import JOB_QUOTA_FACTOR
 from coord.member.conflict_file import read_conflict
 from coord.options import Options
 from coord.raft.quorum import majority
+from coord.runtime.dns_seeds import DnsSeeds
 from coord.runtime.member_config import ALONE, DESCRIPTORS, generate_name
 from coord.security.keys import Keys, check_keys
 from coord.storage.directory import DamagedIdentity, read_identity

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from coord.cli.checks import DOUBTFUL, FINE, WRONG, Finding, Place
-from coord.dns_seeds import DnsResolver
 from coord.runtime.discovery import family_of, local_address
+from coord.runtime.dns_seeds import DnsResolver
 from coord.runtime.member_config import MemberConfig, own_address
 from coord.transports.address import endpoint_of
 

@@ -26,11 +26,11 @@ from coord.cli.output import DIM, GREEN, RED, YELLOW, can_show, print_json, prin
 from coord.cli.settings import NodeSettings, add_arguments, settings_of
 from coord.control.client import ControlClient, control_address
 from coord.control.errors import FAILED, OK, CommandError
-from coord.dns_seeds import parse_dns
 from coord.errors import ConfigurationError, Unavailable
 from coord.options import Options
 from coord.peer_list import DnsName
 from coord.runtime.discovery import locate
+from coord.runtime.dns_seeds import parse_dns
 from coord.runtime.member_config import MemberConfig, split_seeds
 from coord.security.keys import Keys
 from coord.system.clock import clock

@@ -16,7 +16,6 @@ from coord.api.lifecycle import Lifecycle
 from coord.api.once import end_work
 from coord.api.remote_view import RemoteView
 from coord.api.status import Member, Status
-from coord.dns_seeds import DnsResolver, parse_dns
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError
 from coord.health import ClientHealth, Health
@@ -27,6 +26,7 @@ from coord.options import KEY_BYTES_MAX
 from coord.raft.membership import is_name
 from coord.remote.engine import Remote
 from coord.remote.member_selector import MemberSelector
+from coord.runtime.dns_seeds import DnsResolver, parse_dns
 from coord.runtime.member_config import check_group
 from coord.runtime.metric_readers import ClientReader
 from coord.security.keys import Keys, check_keys

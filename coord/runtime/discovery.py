@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from coord.dns_seeds import URGENT_SECONDS, DnsResolver, parse_dns
 from coord.errors import ConfigurationError, Unavailable
 from coord.raft.membership import is_name
+from coord.runtime.dns_seeds import URGENT_SECONDS, DnsResolver, parse_dns
 from coord.runtime.member_config import MemberConfig, generate_name, own_address
 from coord.storage.directory import IDENTITY, DamagedIdentity, make, read_identity
 from coord.storage.files import OsFiles

@@ -10,7 +10,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
-from coord.dns_seeds import DnsSeeds, parse_dns
 from coord.errors import ConfigurationError
 from coord.member.seeking import Seeds
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
@@ -18,6 +17,7 @@ from coord.options import Options
 from coord.peer_list import MEMBERS_MAX, DnsName
 from coord.raft.membership import is_long, is_name, membership_of
 from coord.raft.membership_changes import fits
+from coord.runtime.dns_seeds import DnsSeeds, parse_dns
 from coord.security.keys import Keys, check_keys
 from coord.system.logs import Log
 from coord.system.texts import split_list

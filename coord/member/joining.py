@@ -11,6 +11,7 @@ What must not live here: who is a member (`coord.raft.membership`), who counts a
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Protocol, TypeVar
@@ -100,6 +101,9 @@ class Joining:
         #: By name: (incarnation, address) of the members that introduced themselves.
         self._introduced: dict[str, tuple[int, str]] = {}
         self._introduce_at = float("-inf")
+        #: By name: since when `peers` has included it although it is not a member; and the earliest of these times.
+        self._left_at: dict[str, float] = {}
+        self.former_since = math.inf
 
     def listed(self) -> dict[str, str]:
         """Return the names in the `peers` of this start, by address."""
@@ -112,7 +116,20 @@ class Joining:
             _note(self._former, name, record.address)
         strangers = {name: address for name, (_, address) in self._introduced.items() if name not in members}
         found = {**self._former, **strangers, **{name: self.address_of(name, members[name]) for name in members}}
+        self._left_at = {name: self._left_at.get(name, self._replica.now) for name in found if name not in members}
+        self.former_since = min(self._left_at.values(), default=math.inf)
         return {name: address for name, address in found.items() if address and name != self._replica.identity.name}
+
+    def forget_oldest_former(self) -> None:
+        """Stop dialing the addresses that have not been a member's since `former_since`."""
+        core = self._replica.core
+        for name in [name for name, since in self._left_at.items() if since == self.former_since]:
+            del self._left_at[name]
+            # A leader or a candidate may be a member by entries that this member lacks.
+            if name != core.leader and (core.leader is not None or name not in core.heard_as):
+                self._former.pop(name, None)
+                self._introduced.pop(name, None)
+        self._replica.connect()
 
     def address_of(self, name: str, record: MemberRecord) -> str:
         """Where a member of the group is reached, whose record in the log is `record`. Any thread may ask."""

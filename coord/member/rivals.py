@@ -8,6 +8,9 @@ This member stops if the rivals of one group are at least as many as its own quo
 has just confirmed its leader, or the rivals are a majority of the list. Of two groups that serve, the smaller one
 therefore stops. A stray member cannot get a leader confirmed and is not a majority, so it stops nobody.
 
+A DNS answer changes and lists many spares. So a majority of it proves nothing, and an address without another group is
+probed only occasionally.
+
 What must not live here: joining a group (`coord.member.seeking`), refusing its frames (`coord.member.refusals`).
 """
 
@@ -20,6 +23,7 @@ from typing import NamedTuple, Protocol
 from coord.engine.reads import Confirmation, Reads
 from coord.errors import CoordError, IdentityError
 from coord.member.admission import Admitting
+from coord.member.listing import Listing
 from coord.raft.membership import ANY, Membership
 from coord.raft.quorum import majority
 from coord.transports.base import NAMELESS
@@ -32,6 +36,9 @@ from coord.wire.version import features
 FIRST_PROBE = 1 << 32
 #: Longest election timeouts that the startup check lasts after a conflict, so that a slow answer does not end it.
 _RECHECK_TIMEOUTS = 3
+#: With DNS: the longest election timeouts after which harmless addresses are probed again, and how many addresses are
+#: connected at a time.
+_HARMLESS_TIMEOUTS, _OUTSIDERS_MAX = 20, 32
 #: The texts of `Standing.APART` between groups of one name. Members compare them, so they must not change.
 _UNRELATED = "is of another group of this name"
 _RIVAL = "is of another group of this name, which lists this member"
@@ -58,11 +65,16 @@ class Probing(Admitting, Protocol):
 class Rivals:
     """Probes this member's outsiders, and answers the probes of other groups. Idle if there are no outsiders."""
 
-    def __init__(self, replica: Probing, group: str, address: str, seeds: Sequence[str]) -> None:
-        self._replica, self._group, self._address = replica, group, address
+    def __init__(self, replica: Probing, group: str, address: str, seeds: Listing | None, recovers: bool) -> None:
+        """`recovers`: the group replaces itself after a lost majority, and its members then join the successor."""
+        self._replica, self._group, self._address, self._recovers = replica, group, address, recovers
         #: Names by address, from `peers`. Seeds have no names.
-        self._listed = dict.fromkeys(seeds, "") or replica.joining.listed()
-        self._addresses = list(self._listed)
+        self._listed = dict.fromkeys(seeds.addresses, "") if seeds else replica.joining.listed()
+        self._listing = seeds or Listing(self._listed)
+        self._addresses = self._listing.addresses
+        #: The addresses from DNS that are not probed before `_recheck_at`.
+        self._harmless: set[str] = set()
+        self._recheck_at = -math.inf
         self._record: Callable[[str], None] = lambda conflict: None
         self._stopped_before = False
         #: The addresses to connect to, by the names that the transport has for them.
@@ -78,7 +90,7 @@ class Rivals:
         #: so its election waits for the check.
         self._checking_until: float | None = replica.now + replica.options.election_timeout[0]
         self._election_due = replica.core.election.due
-        self._holds_election = replica.core.lone and bool(self._current_outsiders())
+        self._holds_election = replica.core.lone and (self._listing.pending or bool(self._current_outsiders()))
         if self._holds_election:
             replica.core.schedule_election(math.inf)
 
@@ -99,6 +111,8 @@ class Rivals:
     def when_due(self) -> None:
         replica = self._replica
         core, now = replica.core, replica.now
+        if self._harmless and now >= self._recheck_at:
+            self._harmless, self._membership = set(), None
         if self._current_outsiders() != self.dialled:
             self.dialled = dict(self._outsiders)
             replica.connect()
@@ -106,7 +120,7 @@ class Rivals:
             hurried = now < self._hurry_until or self._checking_until is not None
             self._probe_at = now + (replica.options.heartbeat if hurried else replica.options.election_timeout[1])
             for peer, address in self.dialled.items():
-                self._probe(peer, FIRST_PROBE + self._addresses.index(address))
+                self._probe(peer, FIRST_PROBE + self._listing.number_of(address))
         if self._ends_check():
             self._checking_until, self._stopped_before = None, False
             self._record("")
@@ -132,6 +146,9 @@ class Rivals:
             )
 
         self.hurry()
+        if seek.address in self._harmless:
+            self._harmless.remove(seek.address)
+            self._membership = None
         if replica.refusals.yields_to_successor(sender) or not self._lists(sender, seek.address):
             reply(_UNRELATED)
         elif replica.core.leader is None:
@@ -143,9 +160,13 @@ class Rivals:
     def on_response(self, sender: Identity, response: SeekResponse) -> None:
         """Handle the response to a probe, and stop this member if it completes the evidence."""
         replica, number = self._replica, response.seed - FIRST_PROBE
-        if number >= len(self._addresses) or NAMELESS + self._addresses[number] not in self._current_outsiders():
+        outsiders, foreign = self._current_outsiders().values(), self._is_foreign(sender)
+        address = next((address for address in outsiders if self._listing.number_of(address) == number), None)
+        if address is None:
             return
-        address, foreign = self._addresses[number], self._is_foreign(sender)
+        if not foreign and self._listing.dynamic:
+            self._postpone(address)
+            return
         if not foreign and sender.group_number and self._has_joined(sender.name):
             del self._outsiders[NAMELESS + address]  # another spelling of a member's address
             return
@@ -161,9 +182,23 @@ class Rivals:
             self._record(conflict)
             replica.fail(IdentityError(conflict))
 
+    def _postpone(self, address: str) -> None:
+        """Disconnect from an address that has no other group, until the next recheck."""
+        replica = self._replica
+        if not self._harmless:
+            self._recheck_at = replica.now + _HARMLESS_TIMEOUTS * replica.options.election_timeout[1]
+        self._harmless.add(address)
+        self._answers.pop(address, None)
+        self._membership = None
+
     def _current_outsiders(self) -> dict[str, str]:
         """Return the outsiders in the form of `dialled`. Cached, because every loop iteration asks."""
         replica = self._replica
+        if self._listing.addresses is not self._addresses:
+            self._addresses, self._membership = self._listing.addresses, None
+            self._listed = dict.fromkeys(self._addresses, "")
+            self._answers = {address: each for address, each in self._answers.items() if address in self._listed}
+            self._harmless.intersection_update(self._listed)
         if replica.core.membership is not self._membership or replica.identity.group_number != self._group_number:
             self._membership, self._group_number = replica.core.membership, replica.identity.group_number
             self._outsiders = {NAMELESS + address: address for address in self._find_outsiders()}
@@ -176,11 +211,14 @@ class Rivals:
         if not founded or not membership.has(identity.name, identity.incarnation):
             return []
         members = {record.address for name, record in membership.members.items() if self._has_joined(name)}
-        return [
+        outsiders = [
             address
             for address, name in self._listed.items()
             if address != self._address and not (self._has_joined(name) if name else address in members)
         ]
+        if not self._listing.dynamic:
+            return outsiders
+        return [address for address in outsiders if address not in self._harmless][:_OUTSIDERS_MAX]
 
     def _has_joined(self, name: str) -> bool:
         """Return whether `name` is a member, and not only added: the process of that name may be in another group."""
@@ -206,7 +244,9 @@ class Rivals:
         replica = self._replica
         if self._checking_until is None:
             return False
-        return replica.now >= self._checking_until or all(
+        if replica.now >= self._checking_until:
+            return True
+        return not self._listing.pending and all(
             address in self._answers and not self._answers[address].text for address in self._outsiders.values()
         )
 
@@ -221,9 +261,10 @@ class Rivals:
             and answer.sender.cluster_id == sender.cluster_id
             and answer.received_at >= since
         }
-        if len(rivals) < majority(len(replica.core.voters)):
+        awaits_recovery = self._recovers and replica.core.leader is None and not replica.core.lone
+        if awaits_recovery or len(rivals) < majority(len(replica.core.voters)):
             return []
-        outnumbered = len(rivals) >= max(2, majority(len(self._listed)))
+        outnumbered = not self._listing.dynamic and len(rivals) >= max(2, majority(len(self._listed)))
         # A known conflict does not end because the other group is between two leaders.
         return sorted(rivals) if _SERVING in rivals.values() or outnumbered or self._stopped_before else []
 

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from coord.raft.founding import Pledge
 from coord.storage.directory import DataDirectory
 from coord.storage.pledge import keep_pledge, load_pledge
+from coord.storage.seen_group import has_seen_group, record_seen_group
 
 
 class Answer(NamedTuple):
@@ -40,7 +41,15 @@ class Seeds(NamedTuple):
     #: Returns the latest answer without blocking, and schedules a refresh: about once a second if the argument
     #: (`urgent`) is true, otherwise rarely.
     dns: Callable[[bool], Answer] | None = None
+    #: Whether this host has seen the elastic group since its start, and the function that records that on disk.
+    seen_group: bool = False
+    record_seen_group: Callable[[], None] = lambda: None
 
     def kept_in(self, directory: DataDirectory) -> Seeds:
-        """Return these settings with the bootstrap record of `directory`. Raises StorageError if it is unreadable."""
-        return self._replace(pledge=load_pledge(directory), keep=partial(keep_pledge, directory))
+        """Return these settings with the records in `directory`. Raises StorageError if they are damaged."""
+        return self._replace(
+            pledge=load_pledge(directory),
+            keep=partial(keep_pledge, directory),
+            seen_group=self.voters > 0 and has_seen_group(directory.files, directory.path),
+            record_seen_group=partial(record_seen_group, directory.files, directory.path),
+        )

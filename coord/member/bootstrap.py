@@ -1,0 +1,202 @@
+"""Bootstraps a group from a static list of seeds: once `expect` of them have no data, they agree on its first members.
+
+`coord.member.seeking` asks the seeds and passes their responses in. The agreement itself is in `coord.raft.founding`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+
+from coord.errors import StorageError
+from coord.member.listing import Listing
+from coord.member.rivals import Probing
+from coord.member.seeds import Seeds
+from coord.raft import election, founding, sender_check
+from coord.raft.founding import FOUNDERS_MAX, Pledge
+from coord.raft.membership import MemberRecord, Membership
+from coord.system.logs import Log
+from coord.transports.base import NAMELESS
+from coord.wire.frame import Identity, fingerprint
+from coord.wire.version import features
+
+_log = Log("coord.raft")
+
+#: Longest election timeouts for which a response counts.
+_FRESH = 2
+#: Each attempt gets more time than the last, up to this many election timeouts.
+_BACKOFF_MAX = 8
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class EmptySeed:
+    """A seed that has no data."""
+
+    who: Identity
+    #: The address that it advertises.
+    address: str
+    heard_at: float
+    pledge: Pledge = field(default_factory=Pledge)
+
+
+def is_fresh(replica: Probing, heard_at: float) -> bool:
+    """Return whether a response that arrived at `heard_at` still counts."""
+    return replica.now <= heard_at + _FRESH * replica.options.election_timeout[1]
+
+
+class Bootstrap:
+    """One process's part in the agreement."""
+
+    def __init__(self, replica: Probing, group: str, seeds: Seeds, listing: Listing) -> None:
+        self._replica, self._group, self._seeds, self._listing = replica, group, seeds, listing
+        self.pledge = seeds.pledge
+        #: Whether a group of this name is known to exist.
+        self.group_exists = seeds.seen_group
+        #: By listed address: the seeds without data, and the reasons of those that take no part.
+        self._empty: dict[str, EmptySeed] = {}
+        self._objections: dict[str, str] = {}
+        self._started_at, self._attempt_at = replica.now, -math.inf
+        #: How many heartbeats a round of requests takes. An attempt gets that many times longer.
+        self.slowdown = 1.0
+
+    @property
+    def is_possible(self) -> bool:
+        """Whether this process takes part in a bootstrap, and therefore answers "no data"."""
+        return self._seeds.expect > 0 and not self.group_exists and not self._replica.identity.group_number
+
+    def note_empty(self, listed: str, sender: Identity, address: str) -> None:
+        """Record that the process at the address `listed` has no data, and advertises `address`."""
+        before = self._empty.get(listed)
+        pledge = before.pledge if before is not None and before.who == sender else Pledge()
+        self._empty[listed] = EmptySeed(sender, address, self._replica.now, pledge)
+
+    def note_other(self, listed: str, objection: str | None) -> None:
+        """Record any other response from that address."""
+        self._empty.pop(listed, None)
+        if objection is not None:
+            self._objections[listed] = objection
+
+    def forget_unlisted(self) -> None:
+        """Drop the responses of addresses that are no longer listed: another process may get such an address."""
+        listed = set(self._listing.addresses)
+        self._empty = {address: seed for address, seed in self._empty.items() if address in listed}
+        self._objections = {address: text for address, text in self._objections.items() if address in listed}
+
+    def empty_seeds(self) -> dict[str, EmptySeed]:
+        """Return the seeds that recently answered "no data", in the order of the list. Any thread may call this."""
+        found = ((address, self._empty.get(address)) for address in self._listing.addresses)
+        return {address: seed for address, seed in found if seed and is_fresh(self._replica, seed.heard_at)}
+
+    def unlisted_members(self) -> list[str]:
+        """Return further addresses to ask, because a group may have started there."""
+        return []
+
+    def why(self) -> str:
+        """Return what the bootstrap waits for. Any thread may call this."""
+        empty, expect = self.empty_seeds(), self._seeds.expect
+        responses = ", ".join(
+            f"{address}: {'has no data' if address in empty else self._objection(address)}"
+            for address in self._listing.addresses
+        )
+        alternative = f", or for {expect} seeds of different names without data, itself among them"
+        return f"it waits for a group{alternative if expect else ''} ({responses})"
+
+    def on_pledge(self, sender: Identity, pledge: Pledge) -> None:
+        """Handle the bootstrap record that followed a seed's response."""
+        self._note_pledge(sender, pledge)
+        self.advance()
+
+    def advance(self) -> None:
+        """Take the next step of the agreement, if enough seeds have no data."""
+        replica = self._replica
+        own, timeout = replica.identity, replica.options.election_timeout
+        # Two addresses may lead to one process, and two processes may have one name.
+        seeds = {seed.who.name: seed for seed in self.empty_seeds().values()}
+        is_seed = own.name in seeds and seeds[own.name].who == own
+        if not self.is_possible or not is_seed or not (quorum := self._quorum(seeds)):
+            return
+        others = [seed.pledge for name, seed in seeds.items() if name != own.name]
+        pledge = self.pledge
+        for other in others:
+            pledge = founding.follow(pledge, other)
+        if pledge == self.pledge and replica.now >= self._attempt_at:
+            pledge = founding.attempt(pledge, own.incarnation)
+        pledge = self._propose(pledge, others, quorum, seeds)
+        if pledge != self.pledge:
+            backoff = min(pledge.promised[0], _BACKOFF_MAX) * replica.core.rng.uniform(*timeout)
+            self._attempt_at = replica.now + self.slowdown * backoff
+        if self._keep(pledge) and founding.is_chosen(pledge, others, quorum) and self._can_start(pledge, seeds):
+            self._chosen(pledge)
+
+    def start_if_chosen(self) -> None:
+        """Start as an initial member. Until the log has the membership, it comes from the bootstrap record."""
+        replica, founders = self._replica, self.pledge.founders
+        core = replica.core
+        if founders is None or founders.group_number != replica.identity.group_number or core.leader is not None:
+            return
+        if not core.log.last_index and not core.membership.members and founders.has(core.name, core.incarnation):
+            _log.info("%s: the group is founded by %s", core.name, ", ".join(founders.members))
+            sender_check.join(core, replica.now, founders)
+            election.found(core)
+
+    def _objection(self, address: str) -> str:
+        return self._objections.get(address) or self._replica.refusals.denied.get(NAMELESS + address, "no answer")
+
+    def _note_pledge(self, sender: Identity, pledge: Pledge) -> None:
+        if pledge.founders is not None and pledge.founders.group_number == sender.group_number:
+            self._chosen(pledge)
+        for seed in self._empty.values():
+            if seed.who == sender:
+                seed.pledge = pledge
+
+    def _quorum(self, seeds: Mapping[str, EmptySeed]) -> int:
+        """Return how many of `seeds` must agree, or 0 if the bootstrap has to wait."""
+        replica, expect = self._replica, self._seeds.expect
+        # An existing group gets time to be found, also through members that are not seeds.
+        waited = replica.now >= self._started_at + replica.options.election_timeout[1]
+        return expect if waited and len(seeds) >= expect else 0
+
+    def _propose(self, own: Pledge, others: Collection[Pledge], quorum: int, seeds: Mapping[str, EmptySeed]) -> Pledge:
+        return founding.propose(own, self._replica.identity.incarnation, others, quorum, self._membership_of(seeds))
+
+    def _can_start(self, pledge: Pledge, seeds: Mapping[str, EmptySeed]) -> bool:
+        """Return whether to act on a chosen membership."""
+        return True
+
+    def _membership_of(self, seeds: Mapping[str, EmptySeed]) -> Membership:
+        """Return a new first membership. The other seeds join afterwards."""
+        voters = self._seeds.voters
+        names = sorted(seeds)[: min(FOUNDERS_MAX, voters or FOUNDERS_MAX)]
+        records = {name: MemberRecord(seeds[name].address, seeds[name].who.incarnation) for name in names}
+        protocol = features["elastic groups" if voters else "seeds"]
+        return Membership(records, self._replica.core.rng.getrandbits(64) | 1, protocol=protocol)
+
+    def _keep(self, pledge: Pledge) -> bool:
+        try:
+            if pledge != self.pledge:
+                self._seeds.keep(pledge)
+        except OSError as error:
+            self._replica.fail(unwritable(error))
+            return False
+        self.pledge = pledge
+        return True
+
+    def _chosen(self, pledge: Pledge) -> None:
+        """Act on the final membership in `pledge`. A seed that is not in it joins once the group has a leader."""
+        replica, founders = self._replica, pledge.founders
+        own = replica.identity
+        if founders is None or not founders.has(own.name, own.incarnation):
+            return
+        if self.pledge.founders != founders:
+            pledge = Pledge(max(pledge.promised, self.pledge.promised), pledge.accepted, founders)
+        else:
+            pledge = self.pledge
+        if own.group_number in (0, founders.group_number) and self._keep(pledge):
+            replica.keep_group(founders.group_number, fingerprint(self._group, founders.members))
+            self.start_if_chosen()
+
+
+def unwritable(error: OSError) -> StorageError:
+    """Return the error that stops a member that cannot store what it knows about the bootstrap."""
+    return StorageError(f"data_dir cannot be written ({error}); fix its mount or space")

@@ -1,0 +1,179 @@
+"""Finds an elastic group, or waits as a spare until the group has room.
+
+There may be hundreds of listed addresses, so a process asks only a few unknown ones at a time, and a spare asks only
+the leader. A process that has seen the group records that, and takes no part in a bootstrap afterwards.
+"""
+
+from __future__ import annotations
+
+import math
+
+from coord.member import admission
+from coord.member.bootstrap import Bootstrap, is_fresh, unwritable
+from coord.member.elastic.dns_bootstrap import DnsBootstrap
+from coord.member.listing import DnsListing, address_number
+from coord.member.rivals import Probing
+from coord.member.seeds import Seeds
+from coord.member.seeking import Seeking
+from coord.system.logs import Log
+from coord.wire.frame import Identity, group_hash, same_cluster
+from coord.wire.peer_codec import TEXT_BYTES_MAX
+from coord.wire.peer_messages import Seek, SeekResponse, Standing
+
+_log = Log("coord.raft")
+
+#: How many listed addresses are asked at a time, in addition to known members and seeds without data.
+_WINDOW = 16
+#: Requests per heartbeat, on average. A round with more addresses takes longer.
+_REQUESTS = 8
+#: How often a spare asks the leader within the longest election timeout.
+_POLLS = 3
+#: Longest election timeouts for which a former member is still dialed, so that it can learn of its removal.
+_FORMER = 10
+
+
+class ElasticSeeking(Seeking):
+    """`Seeking` for a member with `voters=`."""
+
+    def __init__(self, replica: Probing, group: str, address: str, seeds: Seeds | None) -> None:
+        super().__init__(replica, group, address, seeds)
+        self._window: list[str] = []
+        self._rotate_at = -math.inf
+        #: From the last `SPARE` response: the leader's address, the members' addresses, and when it arrived.
+        self._leader, self._members, self._refused_at = "", list[str](), -math.inf
+        #: Until when only that leader is asked.
+        self._resting_until = -math.inf
+        self._contact_at = replica.now
+
+    def deadline(self) -> float:
+        return min(super().deadline(), self.listing.deadline(), self._forget_at())
+
+    def when_due(self) -> None:
+        replica, listed = self._replica, self.listing.addresses
+        if replica.core.leader is not None:
+            self.spare, self._members = False, []
+        self.listing.refresh(replica.now, urgent=self._is_lost() and not self._is_waiting_for_room())
+        if self.listing.addresses is not listed:
+            self._bootstrap.forget_unlisted()
+        if replica.now >= self._forget_at():
+            replica.joining.forget_oldest_former()
+        super().when_due()
+
+    def member_addresses(self) -> list[str]:
+        return list(dict.fromkeys([*self._members, *reversed(self._leaders)]))
+
+    def why(self) -> str:
+        replica = self._replica
+        if replica.identity.group_number or not self._bootstrap.group_exists:
+            return super().why()
+        if self.spare and is_fresh(replica, self._refused_at):
+            return "it is a spare, because its group has all the members that it admits"
+        if is_fresh(replica, self._contact_at):
+            return "its group exists, and no leader has admitted it yet"
+        problem = self.listing.problem(replica.now)
+        return (
+            f"it has seen its group, but no member answers now{f', and {problem}' if problem else ''}. It does not "
+            "bootstrap a second group. If all members are gone, restart all hosts together to start an empty group"
+        )
+
+    def _make_bootstrap(self) -> Bootstrap:
+        if isinstance(self.listing, DnsListing):
+            return DnsBootstrap(self._replica, self._group, self._seeds, self.listing, self._address)
+        return super()._make_bootstrap()
+
+    def _forget_at(self) -> float:
+        replica = self._replica
+        return replica.joining.former_since + _FORMER * replica.options.election_timeout[1]
+
+    def _is_waiting_for_room(self) -> bool:
+        return self.spare and self._replica.now < self._refused_at + self._replica.options.election_timeout[1]
+
+    def _is_resting(self) -> bool:
+        return self._replica.now < self._resting_until
+
+    def _should_log(self) -> bool:
+        return not self._is_waiting_for_room() and super()._should_log()
+
+    def _choose_targets(self) -> dict[int, str]:
+        if self._is_resting():
+            addresses = [self._leader]
+        elif self._is_waiting_for_room():
+            addresses = self.member_addresses()
+        else:
+            known = [*self.member_addresses(), *self._bootstrap.unlisted_members()]
+            if self._bootstrap.is_possible:
+                known += self._bootstrap.empty_seeds()
+            addresses = [*known, *self._fill_window(set(known))]
+        return {address_number(address): address for address in addresses}
+
+    def _fill_window(self, known: set[str]) -> list[str]:
+        """Return the other listed addresses to ask. Each keeps its place long enough to connect and respond."""
+        replica = self._replica
+        if replica.now >= self._rotate_at:
+            self._window, self._rotate_at = [], replica.now + replica.options.election_timeout[1]
+        candidates = [address for address in self.listing.addresses if address not in known]
+        kept = [address for address in candidates if address in self._window]
+        rest = [address for address in candidates if address not in self._window]
+        self._window = kept + replica.core.rng.sample(rest, min(len(rest), _WINDOW - len(kept)))
+        return self._window
+
+    def _interval(self) -> float:
+        options = self._replica.options
+        if self._is_resting():
+            return options.election_timeout[1] / _POLLS
+        interval = min(options.heartbeat * max(1.0, len(self._targets) / _REQUESTS), options.election_timeout[0])
+        self._bootstrap.slowdown = interval / options.heartbeat
+        return interval
+
+    def _answer(self, sender: Identity, seek: Seek) -> None:
+        # This finds the group even if the local DNS answer omits all of its members.
+        if sender.group_number and seek.group == group_hash(self._group) and not self._replica.identity.group_number:
+            self._heard_of_group(sender, "" if self._is_waiting_for_room() else seek.address)
+        super()._answer(sender, seek)
+
+    def _without_group(self) -> tuple[Standing, str]:
+        if self._is_resting():
+            return Standing.MEMBER, self._leader
+        if self._bootstrap.group_exists:
+            return Standing.APART, "has seen a group, and does not bootstrap another until it is restarted"
+        return super()._without_group()
+
+    def _on_response(self, sender: Identity, message: SeekResponse) -> None:
+        replica, address = self._replica, self._targets.get(message.seed)
+        if message.standing == Standing.SPARE and address is not None:
+            self._become_spare(sender, address, message.text)
+        elif address == self._leader and self._is_resting():
+            # The group has room or another leader.
+            self._resting_until, self._ask_at = -math.inf, min(self._ask_at, replica.now + replica.options.heartbeat)
+        super()._on_response(sender, message)
+
+    def _become_spare(self, leader: Identity, address: str, members: str) -> None:
+        replica = self._replica
+        if not self.spare:
+            _log.info("%s: the group has no room for another member, so this host is a spare", replica.core.name)
+        self._heard_of_group(leader, address)
+        # The last address may have been cut off with the text.
+        addresses = members.split()[: -1 if len(members.encode()) >= TEXT_BYTES_MAX else None]
+        self._leader, self._members = address, [address, *filter(admission.is_address, addresses)]
+        self.spare, self._refused_at = True, replica.now
+        # One response may be lost or late.
+        self._resting_until = replica.now + 2 * replica.options.election_timeout[1] / _POLLS
+
+    def _may_be_removed(self, sender: Identity) -> bool:
+        # A member may be removed before its log shows that it was added.
+        identity = self._replica.identity
+        return identity.group_number != 0 and same_cluster(sender, identity)
+
+    def _heard_of_group(self, sender: Identity, leader: str) -> None:
+        replica = self._replica
+        if not self._bootstrap.group_exists and not replica.identity.group_number:
+            try:
+                self._seeds.record_seen_group()
+            except OSError as error:
+                replica.fail(unwritable(error))
+        self._contact_at = replica.now
+        self.heard_group = sender.group_number or self.heard_group
+        self._bootstrap.group_exists = True
+        # Unlike a static seed, a listed address is not always asked.
+        if leader != self._address and admission.is_address(leader):
+            self._note_leader(leader)

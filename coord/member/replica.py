@@ -31,6 +31,7 @@ from coord.member.absence import Absence
 from coord.member.applying import Applier
 from coord.member.clients.service import Service
 from coord.member.divergence import Comparison
+from coord.member.elastic.seeking import ElasticSeeking
 from coord.member.fast_path import FastPath
 from coord.member.freshness import Freshness
 from coord.member.full_disk import FullDisk
@@ -167,7 +168,8 @@ class Replica(Turn):
         self.registers = Registers(self, recovered, background, volatile)
         self.membership_requests, self.service = MembershipRequests(self, self.registers.changes), Service(self, group)
         self.joining = Joining(self, group, addresses, volatile)
-        self.seeking, self.absence = Seeking(self, group, addresses.get(identity.name, ""), seeds), Absence(self)
+        seeking = ElasticSeeking if seeds is not None and seeds.voters else Seeking
+        self.seeking, self.absence = seeking(self, group, addresses.get(identity.name, ""), seeds), Absence(self)
         self.refusals, self.leaders, self.peer_news = Refusals(self, group), LeaderHistory(self), PeerNews(self)
         self.outbox = Outbox(lambda: rng.getrandbits(64), 4 * options.heartbeat, options.max_batch_bytes)
         self._outbox_term = 0

@@ -87,6 +87,8 @@ class Standing(IntEnum):
     REMOVED = 4
     #: It neither belongs to the group nor would found it.
     APART = 5
+    #: It leads an elastic group that has no room. The text has addresses of members, separated by spaces.
+    SPARE = 6
 
 
 @dataclass(slots=True)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import math
 import random
+import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -121,11 +122,12 @@ class Replica(Turn):
         join: bool = False,
         volatile: bool = False,
         seeds: Seeds | None = None,
+        wall_clock: Callable[[], float] = time.time,
     ) -> None:
         """Recover from `storage`. Raises StorageError when it cannot be read. `epoch`: the group's, should this member
         found it. `alone`: an older process of this member is certainly dead. `keep_group_number` is given the
         fingerprint too. `expect`: see `Start`. `join`: never found a group, wait to be taken into one. `volatile`:
-        `storage` forgets everything when the member stops."""
+        `storage` forgets everything when the member stops. `wall_clock`: Unix time, for an elastic group's epoch."""
         self.identity = identity
         self.options = options
         self.counters = Counters()
@@ -175,7 +177,7 @@ class Replica(Turn):
         self._outbox_term = 0
         self._housekeeping_due = now
         self.reads, self.freshness = Reads(), Freshness(self)
-        self._epoch = epoch
+        self._epoch, self.wall_clock, self._is_elastic = epoch, wall_clock, bool(seeds and seeds.voters)
         self.leader_tasks: LeaderTasks | None = None
         #: When the next turn is due.
         self._due = now
@@ -476,7 +478,8 @@ class Replica(Turn):
         if self.core.heard_as:
             self.connect()  # a leader has other addresses for those names: see `sender_check.stand_in`
         if command.role == LEADER:
-            self.leader_tasks = LeaderTasks(self.core, self.machine, self.options, self.reads.add, self._epoch)
+            clock = self.wall_clock if self._is_elastic else None
+            self.leader_tasks = LeaderTasks(self.core, self.machine, self.options, self.reads.add, self._epoch, clock)
         if command.leader is not None:
             self.refusals.over()
             self.own.renew_now()

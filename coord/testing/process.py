@@ -155,6 +155,8 @@ class Surroundings(Protocol):
 
     def local_time(self, name: str) -> float: ...
 
+    def wall_time(self, name: str) -> float: ...
+
     def time_of(self, name: str, local: float) -> float: ...
 
     def want_turn(self, process: Process, at: float) -> None: ...
@@ -232,6 +234,7 @@ class Process:
             expect=self.start.expect,
             join=self.start.join,
             seeds=self.start.seeds and self.start.seeds.kept_in(self._directory),
+            wall_clock=lambda: simulation.wall_time(self.name),
         )
         self.replica.service.reply, self.replica.peer_news.doubt = self._reply, self._doubt
 

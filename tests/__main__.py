@@ -17,6 +17,7 @@ COMMANDS = {
     "commits": "two-phase commits in virtual time, with coordinators that die anywhere",
     "paxos": "random schedules of the registers alone, and of three-phase commit",
     "scheduling": "schedules for days or months in virtual time, with outages, restarts and changes of leader",
+    "elastic": "elastic groups in virtual time: roll-outs, scaling, kills and bootstrap by DNS",
     "exhaustive": "every order of events, in a scope of your choice",
     "fuzz": "hostile bytes, guided by coverage, for everything that reads any",
     "faults": "real processes, sockets and disks under real faults",

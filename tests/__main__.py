@@ -28,12 +28,13 @@ COMMANDS = {
     "opening": "processes that share a member, and the one that runs it killed again and again",
     "deployed": "three hosts with keys, forked workers and cached clients, under partitions, resets, kills and pauses",
     "rollouts": "elastic groups of real processes: roll-outs, scaling, killed voters, stale DNS",
+    "kubernetes": "the Kubernetes guide's application, rolled out in network namespaces with gunicorn and dnsmasq",
     "starved": "what a busy host costs the group that it leads",
     "hostile": "a group with keys under ten attacks",
     "scale": "a million keys",
 }
 #: Those that are no package of that name.
-_MODULES = {"mutants": "simulation.mutants", "rollouts": "elastic.rollouts"}
+_MODULES = {"mutants": "simulation.mutants", "rollouts": "elastic.rollouts", "kubernetes": "elastic.kubernetes"}
 
 
 def main() -> int:

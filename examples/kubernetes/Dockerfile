@@ -1,0 +1,7 @@
+# Build from the root of the repository: docker build -f examples/kubernetes/Dockerfile -t example.com/orders:1 .
+FROM python:3.13-slim
+COPY . /src
+RUN pip install --no-cache-dir /src flask gunicorn
+WORKDIR /app
+COPY examples/kubernetes/*.py ./
+USER 1000

@@ -1,0 +1,40 @@
+"""A web application with shared settings, a lock and a scheduled job."""
+
+import logging
+
+from flask import Flask, request
+
+import coord
+from coordination import here
+
+logging.basicConfig(level=logging.INFO, format="%(asctime)s %(process)d %(levelname)s %(name)s %(message)s")
+log = logging.getLogger("orders")
+app = Flask(__name__)
+
+
+@app.put("/settings/<name>")
+def put_setting(name):
+    return {"revision": here.config.put(f"settings/{name}", request.get_data(as_text=True))}
+
+
+@app.post("/export")
+def export():
+    hold = here.lock("export").acquire(timeout=2)
+    if hold is None:
+        return {"error": "the export lock is not available"}, 409
+    with hold:
+        log.info("export %d started", hold.token)
+        here.config["export/token"] = hold.token  # your work goes here
+        log.info("export %d finished", hold.token)
+        return {"token": hold.token}
+
+
+@here.schedule("report", 5)
+def report(due):
+    log.info("report for %s", due.isoformat())
+
+
+@app.errorhandler(coord.Unavailable)
+@app.errorhandler(coord.OutcomeUnknown)
+def unavailable(error):
+    return {"error": str(error)}, 503

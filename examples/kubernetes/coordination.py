@@ -1,0 +1,15 @@
+"""The coordinator. The call is the same in every pod."""
+
+import os
+
+import coord
+
+here = coord.open(
+    data_dir=os.environ["STATE_DIRECTORY"],
+    seeds="dns+tcp://orders-coord:7400",  # the headless Service
+    voters=3,
+    keys=coord.Keys(os.environ["COORD_SECRET"]),
+    group="orders",
+    metrics="0.0.0.0:9464",
+    on_fork="attach",
+)

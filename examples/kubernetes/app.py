@@ -2,10 +2,10 @@
 
 import logging
 
+from coordination import here
 from flask import Flask, request
 
 import coord
-from coordination import here
 
 logging.basicConfig(level=logging.INFO, format="%(asctime)s %(process)d %(levelname)s %(name)s %(message)s")
 log = logging.getLogger("orders")

@@ -81,6 +81,7 @@ ELSEWHERE = {
     "etcd": "on_etcd/test_limits.py",
     "fencing": "test_fence.py",
     "index": "test_readme.py",
+    "kubernetes": "elastic/test_kubernetes.py",
     "testing": "testing/test_plugin.py",
     "tutorial": "test_tutorial.py",
 }

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from coord.system.clock import clock
 from elastic import pod_history
+from elastic.fleet import DEADLINE
 from elastic.loopback import LoopbackFleet
 from safety import never
 
@@ -149,6 +150,25 @@ def recreate(fleet: LoopbackFleet, times: int) -> Results:
         "shortest wait for a lock (s)": round(min(waits), 2),
         "longest wait for a lock (s)": round(max(waits), 2),
     }
+
+
+def rest(fleet: LoopbackFleet, seconds: float) -> Results:
+    """Count log entries and DNS lookups of seven members and two spares, in an empty fleet without load."""
+    fleet.scale(9)
+    fleet.wait_members(voters=3, members=7)
+    with fleet.connect() as client:
+        # The end of a new group's wait for its first lock is a log entry.
+        hold = client.lock("first").acquire(timeout=DEADLINE)
+        assert hold is not None, "the group granted no lock"
+        hold.release()
+        fleet.run_for(10)
+        started, before = clock(), client.status().commit_index
+        fleet.run_for(seconds)
+        entries = client.status().commit_index - before
+    lookups = max(sum(started < at <= started + seconds for at in fleet.lookups(pod)) for pod in fleet.running)
+    assert entries == 0, f"the log grew by {entries} entries at rest"
+    assert lookups <= seconds / 5 + 1, f"a pod resolved the name {lookups} times in {seconds:g} s"
+    return {"log entries": entries, "most lookups by one pod": lookups}
 
 
 def _finish(fleet: LoopbackFleet, started: float) -> Results:

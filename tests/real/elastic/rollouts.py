@@ -24,6 +24,7 @@ SCENARIOS = {
     "stale-dns": (10, "starts of 3 to 12 pods, with DNS answers up to 30 s stale"),
     "partition": (300, "seconds that three new pods must wait for a paused group"),
     "recreate": (20, "times all pods killed right after a grant"),
+    "rest": (60, "seconds of nine idle pods"),
 }
 
 
@@ -33,6 +34,10 @@ def run(name: str, size: int, directory: Path, modes: list[str], rng: random.Ran
             (directory / str(number)).mkdir()
             with LoopbackFleet(directory / str(number), modes=modes, pace=0.5) as fleet:
                 yield acceptance.start_with_stale_dns(fleet, rng.randint(3, 12), 30.0, rng)
+        return
+    if name == "rest":
+        with LoopbackFleet(directory, modes=modes, pace=0) as fleet:
+            yield acceptance.rest(fleet, size)
         return
     # Thirty pods at the usual pace would need more than two cores.
     with LoopbackFleet(directory, modes=modes, pace=0.5 if name == "scale" else 0.1) as fleet:

@@ -48,8 +48,8 @@ class NewGroup:
     before: int
 
 
-def force_new_group(stopped: Stopped, found: Survey, group_number: int, epoch: int) -> NewGroup:
-    """Replace the data in `stopped` by that of a new group with this one member, and with this `epoch`."""
+def force_new_group(stopped: Stopped, found: Survey, group_number: int, set_epoch: bytes) -> NewGroup:
+    """Replace the data in `stopped` by that of a new group with this one member. See `begin_anew` for `set_epoch`."""
     replayed = found.replayed
     known = replayed.membership
     address, version = "", FIRST_PROTOCOL
@@ -65,10 +65,10 @@ def force_new_group(stopped: Stopped, found: Survey, group_number: int, epoch: i
         roster = replayed.machine.roster
         seat = Seat(roster.last_number + _ROSTER_LEAP, found.name, stopped.identity.incarnation, 0)
         replayed.machine.roster = Roster(roster.epoch + _ROSTER_LEAP, (seat,), (seat.number,), (), seat.number)
-    cut = begin_anew(replayed.machine, stopped.hard_state.term, LEAP, epoch)
+    cut = begin_anew(replayed.machine, stopped.hard_state.term, LEAP, set_epoch)
     meta = describe(cut, stopped.hard_state.term, membership)
     stopped.take_over(meta, cut.chunks())
-    return NewGroup(meta, found.name, epoch, before)
+    return NewGroup(meta, found.name, replayed.machine.epoch, before)
 
 
 def next_epoch(epoch: int) -> int:
@@ -83,20 +83,20 @@ def next_epoch(epoch: int) -> int:
     return following
 
 
-def begin_anew(machine: Machine, term: int, leap: int, epoch: int) -> Cut:
+def begin_anew(machine: Machine, term: int, leap: int, set_epoch: bytes) -> Cut:
     """The state that a new group takes over from an old one, whose last state `machine` has: `leap` entries later, with
-    the new `epoch`, and with every session ended.
+    the higher epoch of the command `set_epoch`, and with every session ended.
 
     Ordinary commands of the log make it, so the result is the same on every machine: sessions expire, their ephemeral
     keys are deleted, and a lock that was held stays closed for its lock-delay, as its holder may still be at work.
     """
     machine.transactions.id_prefix = 0  # the old group's transactions must not pass for the new group's
-    index, time = machine.applied_index + leap, machine.time
+    index, time, old_epoch = machine.applied_index + leap, machine.time, machine.epoch
     machine.skip(index, time)
-    for payload in _commands_to_begin(machine, term, epoch):
+    for payload in _commands_to_begin(machine, term, set_epoch):
         index += 1
         machine.apply(index, term, time, payload)
-    assert not machine.sessions and machine.epoch == epoch
+    assert not machine.sessions and machine.epoch > old_epoch
     state = read_state(machine.cut().chunks())
     # The new group does not know the changes before this index. The store begins here, so that a watch from an older
     # revision fails with Compacted instead of waiting.
@@ -104,8 +104,8 @@ def begin_anew(machine: Machine, term: int, leap: int, epoch: int) -> Cut:
     return Cut(replace(state, store=store))
 
 
-def _commands_to_begin(machine: Machine, term: int, epoch: int) -> Iterator[bytes]:
-    yield commands.set_epoch(epoch)
+def _commands_to_begin(machine: Machine, term: int, set_epoch: bytes) -> Iterator[bytes]:
+    yield set_epoch
     for session in sorted(machine.sessions):
         yield commands.expire_session(session, term)
 

@@ -87,7 +87,7 @@ def found(
     epoch = machine.epoch + attempt
     if epoch > commands.EPOCH_MAX:
         raise CommandError(f"no token of a new group could be above those of epoch {machine.epoch}: there are no more")
-    cut = begin_anew(machine, term + 1, attempt * LEAP, epoch)
+    cut = begin_anew(machine, term + 1, attempt * LEAP, commands.set_epoch(epoch))
     parts = [digest, group, str(attempt), *(f"{name}={peers[name]}" for name in sorted(peers))]
     framed = b"".join(len(part.encode()).to_bytes(4, "little") + part.encode() for part in parts)
     number = int.from_bytes(blake2b(framed, digest_size=8, person=b"coord restored").digest(), "little") or 1

@@ -15,6 +15,7 @@ from coord.backup.survey import Survey, survey
 from coord.cli.control import data_dir_variable
 from coord.cli.output import print_json, printable
 from coord.control.errors import OK, USAGE, CommandError
+from coord.machine.commands import set_epoch
 from coord.storage.offline import Stopped, open_stopped
 
 _DESCRIPTION = """\
@@ -63,7 +64,7 @@ def recover(args: argparse.Namespace) -> int:
         if not args.dry_run:
             _confirm(found.group, args.yes_i_know)
             copy = "" if args.no_backup else _keep_copy(stopped, args.backup)
-            done = force_new_group(stopped, found, mint(), next_epoch(found.replayed.machine.epoch))
+            done = force_new_group(stopped, found, mint(), set_epoch(next_epoch(found.replayed.machine.epoch)))
             _say(args, _result_lines(done, copy), {**_result_row(done), "copy": copy or None})
     finally:
         stopped.close()

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from coord.raft.founding import Pledge
 from coord.storage.directory import DataDirectory
 from coord.storage.pledge import keep_pledge, load_pledge
+from coord.storage.promise import Promise, keep_promise, load_promise
 from coord.storage.seen_group import has_seen_group, record_seen_group
 
 
@@ -44,6 +45,9 @@ class Seeds(NamedTuple):
     #: Whether this host has seen the elastic group since its start, and the function that records that on disk.
     seen_group: bool = False
     record_seen_group: Callable[[], None] = lambda: None
+    #: The promise for a recovery on this member's disk, and the function that replaces it.
+    promise: Promise = Promise()
+    keep_promise: Callable[[Promise], None] = lambda promise: None
 
     def kept_in(self, directory: DataDirectory) -> Seeds:
         """Return these settings with the records in `directory`. Raises StorageError if they are damaged."""
@@ -52,4 +56,6 @@ class Seeds(NamedTuple):
             keep=partial(keep_pledge, directory),
             seen_group=self.voters > 0 and has_seen_group(directory.files, directory.path),
             record_seen_group=partial(record_seen_group, directory.files, directory.path),
+            promise=load_promise(directory.files, directory.path, directory.identity),
+            keep_promise=partial(keep_promise, directory),
         )

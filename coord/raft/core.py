@@ -94,7 +94,7 @@ class Core(State):
         """A message arrived. The driver has checked that its frame is of this group; who sent it is checked here."""
         self.begin(now)
         self.speaker = incarnation
-        if self.halted or not sender_check.known(self, sender, incarnation, message):
+        if self.halted or self.withdrawn or not sender_check.known(self, sender, incarnation, message):
             return
         self.gone.discard(sender)
         handle = _HANDLERS.get(type(message))
@@ -192,6 +192,12 @@ class Core(State):
         """Record that the group has removed this member, as another member reported. The next `take` halts it."""
         self.begin(now)
         self.removed = reason
+
+    def withdraw(self, now: float) -> None:
+        """Take no further part in this group: ignore all messages, and never campaign. The driver makes it durable."""
+        self.begin(now)
+        self.withdrawn = True
+        self.become_follower(self.term, None, "left the group, which has lost its majority")
 
     def note_version(self, name: str, version: int) -> None:
         """Record the newest protocol version that member `name` supports. `name` may be this member."""

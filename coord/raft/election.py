@@ -73,6 +73,7 @@ def may_campaign(core: State) -> bool:
     return (
         _is_voter(core)
         and not core.damage
+        and not core.withdrawn
         and (core.settings.priority >= 0 or core.election.needed)
         and core.pull is None
         and not core.disk_stalled()

@@ -115,6 +115,8 @@ class State:
         self._told: tuple[str, int, str | None] = (FOLLOWER, self.term, None)
         #: Why this member has stopped, or "".
         self.halted = ""
+        #: Whether this member has promised to leave its group, so that the survivors can recover it.
+        self.withdrawn = False
 
         note_membership(self, start.membership_index, self.history.at(start.membership_index)[1])
         #: Whether this member started as the only voter.

@@ -72,6 +72,8 @@ from coord.wire.peer_messages import (
     Keepalives,
     MemberAlive,
     PaxosMessages,
+    RecoveryProbe,
+    RecoveryReport,
     Seek,
     SeekResponse,
 )
@@ -309,6 +311,8 @@ _KINDS: dict[int, _Kind] = {
         _kind(29, Founding, "", _Pledge(), since=2),
         _kind(30, IndexedKeepaliveResponse, "QNN?N", since=3),
         _kind(31, LeaderPersisted, "N", since=3),
+        _kind(100, RecoveryProbe, "QN", since=3),
+        _kind(101, RecoveryReport, "NBNNNQN", since=3),
     )
 }
 _KIND_OF: dict[Callable[..., AnyMessage], _Kind] = {kind.build: kind for kind in _KINDS.values()}
@@ -421,10 +425,10 @@ def _check_parties(
     """Check, before the body is read, that the frame is for us, and of our group or of a kind that any may send."""
     if not is_name(sender.name) or sender.incarnation == ANY:
         raise BadFrame("sender", f"{sender.name!r}, incarnation {sender.incarnation}")
-    if kind.build is Seek and not recipient and recipient_incarnation == ANY:
+    if kind.build in (Seek, RecoveryProbe) and not recipient and recipient_incarnation == ANY:
         return  # its sender knows only an address
     if not same_cluster(sender, receiver):
-        if kind.build in (Unknown, SeekResponse, Founding):
+        if kind.build in (Unknown, SeekResponse, RecoveryReport, Founding):
             # The answer to a frame of ours: only its recipient knows our incarnation. It is not answered itself.
             admitted, stranger = recipient_incarnation == receiver.incarnation != ANY, None
         else:

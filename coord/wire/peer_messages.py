@@ -109,6 +109,50 @@ class Founding:
 
 
 @dataclass(slots=True)
+class RecoveryProbe:
+    """Asks the process at an address for a `RecoveryReport`. Since version 3."""
+
+    #: Always 0, as in the report: they belong to no term.
+    term: int
+    #: As in Introduction.
+    group: int
+    #: The report repeats it.
+    number: int
+
+
+class RecoveryState(IntEnum):
+    """Whether a process can take part in the recovery of a lost majority."""
+
+    #: Its group has another name.
+    UNRELATED = 1
+    #: It belongs to no group.
+    EMPTY = 2
+    #: It has a leader.
+    SERVING = 3
+    #: It has no leader, and does not recover automatically.
+    DISABLED = 4
+    #: It has not been without a leader for long enough.
+    WAITING = 5
+    #: It is ready to promise, or has promised.
+    READY = 6
+
+
+@dataclass(slots=True)
+class RecoveryReport:
+    term: int
+    number: int
+    #: A `RecoveryState`; any other number counts as WAITING.
+    state: int
+    #: Of the sender's last log entry.
+    last_term: int
+    last_index: int
+    #: As in `coord.storage.promise.Promise`; all 0 if the sender has promised nothing.
+    serial: int
+    candidate: int
+    candidate_serial: int
+
+
+@dataclass(slots=True)
 class PaxosMessages:
     """For the registers: see `coord.paxos.messages`."""
 
@@ -174,7 +218,16 @@ class KeepaliveResponses:
 
 SessionMessage = Keepalive | KeepaliveResponse | IndexedKeepaliveResponse | Keepalives | KeepaliveResponses
 SeedMessage = Seek | SeekResponse | Founding
+RecoveryMessage = RecoveryProbe | RecoveryReport
 #: Every message between members.
 AnyMessage = (
-    Message | SessionMessage | SeedMessage | Introduction | MemberAlive | PaxosMessages | ChangeRequest | ChangeResponse
+    Message
+    | SessionMessage
+    | SeedMessage
+    | RecoveryMessage
+    | Introduction
+    | MemberAlive
+    | PaxosMessages
+    | ChangeRequest
+    | ChangeResponse
 )

@@ -61,7 +61,7 @@ class Old:
 def test_nobody_of_the_old_group_holds_anything() -> None:
     old = Old()
     last = old.machine.applied_index
-    cut = begin_anew(old.machine, 3, LEAP, 41)
+    cut = begin_anew(old.machine, 3, LEAP, commands.set_epoch(41))
     state = read_state(cut.chunks())
     assert cut.index == last + LEAP + 3, "the leap, the epoch, the end of two sessions"
     assert not state.sessions.live
@@ -88,7 +88,7 @@ def test_every_later_token_is_higher(delay: int) -> None:
     old = Old(delay=delay)
     before = old.token
     new = Machine()
-    new.install(read_state(begin_anew(old.machine, 3, LEAP, 41).chunks()))
+    new.install(read_state(begin_anew(old.machine, 3, LEAP, commands.set_epoch(41)).chunks()))
     index, later = new.applied_index, new.time + 10
     new.apply(index + 1, 9, later, commands.open_session(5, "c", 1, 1000))
     new.apply(index + 2, 9, later, commands.tick())

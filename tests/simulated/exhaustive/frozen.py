@@ -161,6 +161,7 @@ KNOWN_FIELDS: dict[type, set[str]] = {
         *("leading", "election", "writes", "refusing", "forwarded", "clock_base", "led_since", "belonged", "handouts"),
         *("heard_as", "removed", "speaks", "speaker", "overslept", "verified", "answered_round", "pull"),
         *("leader_contact", "leader_persisted", "lone", "_out", "looked", "_told", "reason", "halted", "membership"),
+        "withdrawn",
     },
     LeaderState: {
         *("term_start", "heartbeat_due", "progress", "notices", "rounds", "reads", "proposed", "lease_not_before"),
@@ -305,7 +306,7 @@ def _check_constants(core: Core) -> None:
     assert not any(unused + changing), f"not in the scope of this search: {unused}, {changing}"
     assert core.snapshot is None and core.older_snapshot is None and log.base == 0, "a snapshot"
     assert core.history.latest is MEMBERSHIP and core.membership_committed == 0, "a membership"
-    assert not core.damage and not core.lone, "damage"
+    assert not core.damage and not core.lone and not core.withdrawn, "damage"
     assert core.handed == core.applied == core.commit, "not between two turns"
     pending = (core._out, core.writes.reset, core.writes.truncate, core.writes.appended, core.writes.riding)
     assert not any(pending), f"not between two turns: {pending}"

@@ -5,6 +5,7 @@ import pytest
 from coord.backup.new_group import force_new_group, next_epoch
 from coord.backup.survey import survey
 from coord.errors import IdentityError
+from coord.machine.commands import set_epoch
 from coord.member.membership_requests import Wish
 from coord.options import Options
 from coord.raft.membership import ADD, REMOVE
@@ -67,7 +68,7 @@ class Machines(Simulation):
     def recover(self, name):
         stopped = open_stopped(DATA, mint=lambda: 7, files=self.down(name).disks[name], segment_bytes=4096)
         found = survey(stopped)
-        force_new_group(stopped, found, 7, next_epoch(found.replayed.machine.epoch))
+        force_new_group(stopped, found, 7, set_epoch(next_epoch(found.replayed.machine.epoch)))
         stopped.close()
         return self
 

@@ -1,0 +1,57 @@
+"""The file in which a survivor records its promise to leave a group that has lost its majority: magic, crc, fields."""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from typing import NamedTuple
+
+from coord.errors import StorageError
+from coord.storage.directory import DataDirectory, StoredIdentity
+from coord.storage.files import Files
+
+PROMISE = "promise"
+_MAGIC = b"coordpr1"
+_HEADER_BYTES = len(_MAGIC) + 4
+#: The incarnation and the group number for which the promise holds, then the fields of `Promise`.
+_FIELDS = struct.Struct("<QQQQQ?")
+
+
+class Promise(NamedTuple):
+    """A member's promise to leave its group, and to support one candidate. The default value is no promise."""
+
+    #: Counts this member's promises.
+    serial: int = 0
+    #: The incarnation of the survivor that may recover the group, and the serial of that survivor's promise to itself.
+    candidate: int = 0
+    candidate_serial: int = 0
+    #: This member is the candidate and has all promises. Its next start creates the new group.
+    decided: bool = False
+
+
+def load_promise(files: Files, path: str, identity: StoredIdentity) -> Promise:
+    """Return the promise in the data directory `path`, unless it was made in an earlier group or incarnation. Raises
+    StorageError if the file is damaged or unreadable."""
+    try:
+        data = files.read(f"{path}/{PROMISE}", 0, _HEADER_BYTES + _FIELDS.size + 1)
+        if data != _framed(data[_HEADER_BYTES:]):
+            raise ValueError("its checksum does not match")
+        incarnation, group_number, *fields = _FIELDS.unpack(data[_HEADER_BYTES:])
+    except FileNotFoundError:
+        return Promise()
+    except (OSError, ValueError, struct.error) as error:
+        raise StorageError(
+            f"Cannot read the file {PROMISE!r} in data_dir {path!r}: {error}. This member may have promised to leave "
+            "its group, so it has not started. Move the directory away to let it join as a new member."
+        ) from error
+    is_current = (incarnation, group_number) == (identity.incarnation, identity.group_number)
+    return Promise(*fields) if is_current else Promise()
+
+
+def keep_promise(directory: DataDirectory, promise: Promise) -> None:
+    """Store `promise` durably. Blocks on the disk; may raise OSError."""
+    directory.write(PROMISE, _framed(_FIELDS.pack(directory.incarnation, directory.group_number, *promise)))
+
+
+def _framed(payload: bytes) -> bytes:
+    return _MAGIC + zlib.crc32(payload).to_bytes(4, "little") + payload

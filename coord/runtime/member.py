@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import time
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,6 +18,7 @@ from coord.api.healthcheck import watch_health
 from coord.api.local_view import LocalView
 from coord.api.once import end_work
 from coord.api.status import Member, Status
+from coord.backup.automatic import finish_recovery
 from coord.control.on_demand import Control
 from coord.engine.loop import Loop
 from coord.errors import ClosedError, ConfigurationError, CoordError, IdentityError, Unavailable
@@ -236,6 +238,9 @@ class MemberBackend:
     def _open_directory(self) -> DataDirectory | None:
         if self._data_dir is None:
             return None
+        if self.config.voters:
+            ttl, segment_bytes = self.options.session_ttl, self.options.wal_segment_bytes
+            finish_recovery(OsFiles(), self._data_dir, ttl, segment_bytes, mint=_mint, wall_clock=time.time)
         lock = partial(
             open_directory, self._data_dir, group=self.group, name=self.name, fingerprint=self._fingerprint, mint=_mint
         )

@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
+from coord.backup.automatic import finish_recovery
 from coord.engine.proposals import Maker, Proposal
 from coord.engine.reads import Read
 from coord.errors import ClosedError, CoordError
@@ -249,6 +250,9 @@ class Process:
             self._formatted = True
             return mint()
 
+        if self.start.seeds is not None and self.start.seeds.voters:
+            ttl, now = simulation.options[self.name].session_ttl, simulation.wall_time(self.name)
+            finish_recovery(self.disk, DATA, ttl, hardware.segment_bytes, mint=mint, wall_clock=lambda: now)
         self._directory = open_directory(
             DATA,
             group=simulation.group,

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import count
 
-from coord.errors import ClosedError
+from coord.errors import ClosedError, Unavailable
 from coord.member.replica import Replica
 from coord.member.seeds import Seeds
 from coord.options import Options
@@ -309,6 +309,8 @@ class World(Simulation):
             self.timeline.after(_POLL_SECONDS, self._delete, pod)
         elif process.replica.core.removed:
             self._rejoin(pod)
+        elif isinstance(failure, Unavailable) and process.replica.core.withdrawn:
+            self.timeline.after(1.0, self._delete if pod.terminating else self.start_pod, pod)  # it recovers the group
         else:
             self.checkers.require(False, f"{pod} stopped itself: {failure}")
 

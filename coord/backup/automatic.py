@@ -1,0 +1,57 @@
+"""The step on disk of an automatic recovery. `coord.member.elastic.recovery` decides which survivor takes it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from coord.backup.new_group import force_new_group
+from coord.backup.survey import survey
+from coord.errors import ConfigurationError
+from coord.member.epoch import gate_command
+from coord.storage.directory import DamagedIdentity, read_identity
+from coord.storage.files import Files
+from coord.storage.offline import open_stopped
+from coord.storage.promise import load_promise
+from coord.system.logs import Log
+
+_log = Log("coord.raft")
+
+
+def finish_recovery(
+    files: Files,
+    path: str,
+    session_ttl: float,
+    segment_bytes: int,
+    *,
+    mint: Callable[[], int],
+    wall_clock: Callable[[], float],
+) -> None:
+    """Turn the data directory `path` into that of a new group, if its member has decided to. Otherwise do nothing.
+
+    Call this before the member starts. It blocks on the disk, and can be repeated after a crash at any point.
+    Raises the errors of `open_stopped`, and ConfigurationError if the clock is too far ahead for an epoch.
+    """
+    try:
+        identity = read_identity(files, path)
+    except (OSError, DamagedIdentity):
+        return  # the member's start reports it
+    if identity is None or not load_promise(files, path, identity).decided:
+        return
+    stopped = open_stopped(path, mint=mint, files=files, segment_bytes=segment_bytes)
+    try:
+        if stopped.identity != identity:
+            return  # another process of this host had the lock first
+        found = survey(stopped)
+        try:
+            close_gate = gate_command(found.replayed.machine, wall_clock(), session_ttl, recovered=True)
+        except ValueError as error:
+            raise ConfigurationError(f"Cannot recover group {found.group!r}. {error}") from error
+        # Its last step stores the new group number, which makes the promise obsolete.
+        done = force_new_group(stopped, found, mint(), close_gate)
+    finally:
+        stopped.close()
+    _log.error(
+        "%s: recovered group %r after the loss of its majority. Writes after log index %d are lost, even if they were "
+        "acknowledged. All sessions and locks have ended. Fencing tokens continue with epoch %d.",
+        *(found.name, found.group, done.before, done.epoch),
+    )

@@ -1,0 +1,119 @@
+"""Finds out which processes still run after a group has lost its leader, and what each of them has.
+
+An address is *expected* to respond while DNS lists it or it responds, and for a while afterwards, so that one stale or
+partial DNS answer cannot hide a running member. The members' own addresses are probed too, even if DNS omits them.
+
+What must not live here: what follows from the reports (`coord.member.elastic.recovery`).
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import NamedTuple, Protocol
+
+from coord.member.context import MemberContext
+from coord.member.seeds import Answer
+from coord.transports.base import NAMELESS
+from coord.wire.frame import Identity, group_hash
+from coord.wire.peer_codec import encode
+from coord.wire.peer_messages import RecoveryProbe, RecoveryReport
+from coord.wire.version import features
+
+#: In longest election timeouts: how long an address stays expected (30 s), and how long a report or a DNS answer is
+#: valid after it was requested (6 s).
+MEMORY, _FRESH = 10, 2
+
+
+class Prober(MemberContext, Protocol):
+    """The part of a `Replica` that a census uses."""
+
+    def send_frame(self, name: str, frame: bytes, /) -> bool: ...
+
+    def peers(self) -> dict[str, str]: ...
+
+
+class Response(NamedTuple):
+    address: str
+    sender: Identity
+    report: RecoveryReport
+    probed_at: float
+
+
+class Census:
+    """Probes the addresses during one period without a leader."""
+
+    def __init__(self, replica: Prober, group: str, address: str, dns: Callable[[bool], Answer]) -> None:
+        self._replica, self._group, self._address, self._dns = replica, group_hash(group), address, dns
+        self._memory = MEMORY * replica.options.election_timeout[1]
+        self._fresh = _FRESH * replica.options.election_timeout[1]
+        #: The addresses to connect to, by the names that the transport has for them.
+        self.dialled: dict[str, str] = {}
+        self._answer = Answer()
+        #: When the first usable DNS answer arrived.
+        self._resolving_since = math.inf
+        #: When each expected address was last listed or last responded.
+        self._expected: dict[str, float] = {}
+        #: Random, so that a late response to an earlier process matches no probe.
+        self._number = replica.core.rng.getrandbits(48)
+        #: The address and time of each recent probe, by its number.
+        self._probes: dict[int, tuple[str, float]] = {}
+        self._responses: dict[str, Response] = {}
+
+    def update(self) -> None:
+        """Read the latest DNS answer, forget what is outdated, and update `dialled`."""
+        now = self._replica.now
+        self._answer = self._dns(True)
+        if not self._dns_problem():
+            self._resolving_since = min(self._resolving_since, now)
+            self._expected = {address: at for address, at in self._expected.items() if now < at + self._memory}
+            self._expected.update(dict.fromkeys(self._answer.addresses, now))
+        self._probes = {number: probe for number, probe in self._probes.items() if now < probe[1] + self._fresh}
+        self._responses = {key: one for key, one in self._responses.items() if now < one.probed_at + self._fresh}
+        addresses = [*self._expected, *self._replica.peers().values()]
+        self.dialled = {NAMELESS + address: address for address in addresses if address != self._address}
+
+    def probe(self) -> None:
+        """Send a probe to every address in `dialled`."""
+        replica = self._replica
+        for peer, address in self.dialled.items():
+            self._number += 1
+            self._probes[self._number] = address, replica.now
+            probe = RecoveryProbe(0, self._group, self._number)
+            replica.send_frame(peer, encode(replica.identity, "", probe, version=features["elastic groups"]))
+
+    def on_report(self, sender: Identity, report: RecoveryReport) -> None:
+        if (probe := self._probes.pop(report.number, None)) is None:
+            return
+        address, probed_at = probe
+        self._expected[address] = self._replica.now
+        if address not in self._responses or self._responses[address].report.number < report.number:
+            self._responses[address] = Response(address, sender, report, probed_at)
+
+    def responses(self) -> list[Response]:
+        """Return the valid responses of other processes, as of the last `update`."""
+        return [one for one in self._responses.values() if not self._is_own(one.address)]
+
+    def gap(self) -> str:
+        """Return why `responses` may lack a running process, or "" if it is complete."""
+        if problem := self._dns_problem():
+            return problem
+        if not any(map(self._is_own, self._answer.addresses)):
+            return f"DNS does not list this member ({self._address})"
+        silent = [address for address in self._expected if address != self._address and address not in self._responses]
+        if silent:
+            return f"no response from {', '.join(sorted(silent))} (listed in DNS or running within {self._memory:g} s)"
+        if self._replica.now < self._resolving_since + self._memory:
+            return f"DNS has been observed for less than {self._memory:g} s"
+        return ""
+
+    def _dns_problem(self) -> str:
+        if self._answer.error:
+            return f"the DNS lookup failed ({self._answer.error})"
+        return "there is no recent DNS answer" if self._replica.now > self._answer.resolved_at + self._fresh else ""
+
+    def _is_own(self, address: str) -> bool:
+        """Return whether `address` leads to this member, which may advertise another spelling of it."""
+        response = self._responses.get(address)
+        responds = response is not None and response.sender.incarnation == self._replica.identity.incarnation
+        return responds or address == self._address

@@ -1,0 +1,293 @@
+"""Recovers an elastic group that has lost its majority, for `on_majority_lost="recover"`.
+
+1. A member without a leader probes all addresses (`census`). Nothing happens until all have responded, and every one
+   that has data has been without a leader for 60 s.
+2. The survivor with the newest log becomes the *candidate*, by a promise to itself. The others then promise to it.
+   A promise is durable, and ends the member's part in the old group: it never votes or accepts an entry there again.
+3. Once the candidate has every promise, it records its decision and stops. Its next start creates the new group
+   (`coord.backup.automatic`). The other survivors stop as removed members, and join that group.
+
+A survivor supports one candidate at a time, until that candidate gives up or is gone. So two candidates cannot both
+succeed, even with different DNS answers, as long as one survivor is in contact with both.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Protocol
+
+from coord.errors import CoordError, StorageError, Unavailable
+from coord.machine.state_machine import Machine
+from coord.member.elastic.census import MEMORY, Census, Prober, Response
+from coord.member.refusals import Refusals
+from coord.member.replay import Replayed
+from coord.member.seeds import Seeds
+from coord.raft.quorum import majority
+from coord.storage.promise import Promise
+from coord.system.logs import Log
+from coord.wire.frame import Identity, group_hash, same_cluster
+from coord.wire.peer_codec import encode
+from coord.wire.peer_messages import RecoveryProbe, RecoveryReport, RecoveryState
+from coord.wire.version import active, features
+
+_log = Log("coord.raft")
+
+#: Longest election timeouts without a leader before a member promises anything (60 s).
+_LEADERLESS = 20
+
+
+class Survivor(Prober, Protocol):
+    """The part of a `Replica` that recovery uses."""
+
+    @property
+    def refusals(self) -> Refusals: ...
+
+    def connect(self) -> None: ...
+
+    def reply(self, route: bytes, frame: bytes) -> bool: ...
+
+    def fail(self, error: CoordError) -> None: ...
+
+
+class Recovery:
+    """Responds to recovery probes, and with `Seeds.recover` takes part in a recovery. Idle while there is a leader."""
+
+    def __init__(self, replica: Survivor, group: str, address: str, seeds: Seeds) -> None:
+        self._replica, self._group, self._address, self._seeds = replica, group, address, seeds
+        self._promise = seeds.promise
+        self._dns = seeds.dns if seeds.recover else None
+        #: Since when this member has belonged to a group and had no leader.
+        self._lost_at: float | None = None
+        self._census: Census | None = None
+        self._due = math.inf
+        self._why = ""
+        #: The result of `_refusal`, and the last log index for which it holds.
+        self._checked = -1, ""
+        if self._promise.serial:
+            replica.core.withdraw(replica.now)
+
+    @property
+    def dialled(self) -> dict[str, str]:
+        """The addresses to connect to, by the names that the transport has for them."""
+        return {} if self._census is None else self._census.dialled
+
+    def why(self) -> str:
+        """Return what the recovery waits for, or "" if none is pending. Any thread may call this."""
+        if self._dns is None and self._promise.serial:
+            return "it has promised to leave its group for a recovery. Start it with on_majority_lost='recover' again"
+        return self._why
+
+    def deadline(self) -> float:
+        """Return when `when_due` next has work to do."""
+        return self._due if self._is_lost() == (self._lost_at is not None) else self._replica.now
+
+    def when_due(self) -> None:
+        replica = self._replica
+        shortest, longest = replica.options.election_timeout
+        dialled = self.dialled
+        if not self._is_lost():
+            self._lost_at, self._census, self._due, self._why = None, None, math.inf, ""
+        elif self._lost_at is None:
+            self._lost_at = replica.now
+            self._due = replica.now + (0 if self._promise.serial else (_LEADERLESS - MEMORY) * longest)
+        due = replica.now >= self._due
+        if due:
+            assert self._dns is not None
+            self._due = replica.now + shortest / 2
+            self._census = self._census or Census(replica, self._group, self._address, self._dns)
+            self._census.update()
+        if self.dialled != dialled:
+            replica.connect()
+        if due and self._census is not None:
+            self._census.probe()
+            self._note(self._advance(self._census))
+
+    def step(self, sender: Identity, message: RecoveryProbe | RecoveryReport) -> None:
+        replica = self._replica
+        if isinstance(message, RecoveryProbe):
+            to, version = sender.incarnation, features["elastic groups"]
+            frame = encode(
+                replica.identity, sender.name, self._report(message), recipient_incarnation=to, version=version
+            )
+            replica.reply(replica.refusals.route, frame)
+        elif self._census is not None:
+            self._census.on_report(sender, message)
+
+    def _report(self, probe: RecoveryProbe) -> RecoveryReport:
+        replica, promise = self._replica, self._promise
+        if probe.group != group_hash(self._group):
+            state = RecoveryState.UNRELATED
+        elif not replica.identity.group_number:
+            state = RecoveryState.EMPTY
+        elif replica.status.quorum_ok():
+            state = RecoveryState.SERVING
+        elif self._dns is None:
+            state = RecoveryState.DISABLED
+        else:
+            state = RecoveryState.READY if self._is_ready() else RecoveryState.WAITING
+        log = replica.core.log
+        supports = promise.candidate, promise.candidate_serial
+        return RecoveryReport(0, probe.number, state, log.last_term, log.last_index, promise.serial, *supports)
+
+    def _is_lost(self) -> bool:
+        replica = self._replica
+        return self._dns is not None and replica.core.leader is None and replica.identity.group_number != 0
+
+    def _is_ready(self) -> bool:
+        """Return whether this member has been without a leader for long enough to make a promise."""
+        wait = _LEADERLESS * self._replica.options.election_timeout[1]
+        return self._promise.serial > 0 or (self._lost_at is not None and self._replica.now >= self._lost_at + wait)
+
+    def _note(self, obstacle: str) -> None:
+        why = obstacle and f"its group has no leader, and automatic recovery is waiting: {obstacle}"
+        if why and why != self._why:
+            _log.warning("%s: %s", self._replica.identity.name, why)
+        self._why = why
+
+    # -- the rules
+
+    def _advance(self, census: Census) -> str:
+        """Take the next step that the reports allow. Returns what the recovery then waits for."""
+        if not self._is_ready():
+            return f"it starts after {_LEADERLESS * self._replica.options.election_timeout[1]:g} s without a leader"
+        others = [one for one in census.responses() if one.report.state != RecoveryState.EMPTY]
+        gap = census.gap()
+        if (successor := self._successor(others, complete=not gap)) is not None:
+            self._rejoin(successor)
+            return ""
+        if obstacle := gap or next(filter(None, map(self._objection, others)), ""):
+            return obstacle
+        if (supported := self._supported(others)) is not None:
+            return f"this member has promised to follow {supported.sender.name}"
+        newest = max(others, key=_rank, default=None)
+        if newest is None or _rank(newest) < self._own_rank():
+            return self._lead(others)
+        if newest.report.candidate == newest.sender.incarnation:
+            self._make_promise(newest.sender, newest.report.serial)
+        return f"{newest.sender.name} has the newest log, and has not recovered the group yet"
+
+    def _successor(self, others: Sequence[Response], complete: bool) -> Response | None:
+        """Return a member of a group that this member can only reach by joining it again."""
+        own = self._replica.identity
+        related = [one for one in others if one.report.state != RecoveryState.UNRELATED]
+        serving = [one for one in related if one.report.state == RecoveryState.SERVING]
+        if not self._promise.serial and (not complete or any(same_cluster(one.sender, own) for one in serving)):
+            return None
+        # The log of a recovered group is newer than any log of its predecessor, even while it has no leader.
+        newer = [one for one in related if not same_cluster(one.sender, own) and _rank(one) > self._own_rank()]
+        return next(iter(serving + newer), None)
+
+    def _objection(self, response: Response) -> str:
+        """Return why the process that sent `response` prevents a recovery, or ""."""
+        who, state = f"{response.sender.name} at {response.address}", response.report.state
+        if state == RecoveryState.UNRELATED or not same_cluster(response.sender, self._replica.identity):
+            return f"{who} belongs to another group"
+        if state == RecoveryState.SERVING:
+            return f"{who} has a leader"
+        if state == RecoveryState.DISABLED:
+            return f"{who} does not run with on_majority_lost='recover'"
+        return "" if state == RecoveryState.READY else f"{who} has not been without a leader for long enough"
+
+    def _supported(self, others: Sequence[Response]) -> Response | None:
+        """Return the other survivor that has this member's promise, unless it has given up or is gone."""
+        promise = self._promise
+        for one in others:
+            if one.sender.incarnation == promise.candidate and one.report.serial <= promise.candidate_serial:
+                return one
+        return None
+
+    def _lead(self, others: Sequence[Response]) -> str:
+        """Act as the survivor with the newest log. Returns what the recovery then waits for."""
+        own = self._replica.identity
+        if self._has_quorum(others):
+            return "a majority of the voters is running, and may still elect a leader"
+        if refusal := self._refusal():
+            return f"{refusal}. Restart the missing voters with their data, or run `coord recover`"
+        if self._promise.candidate != own.incarnation and not self._make_promise(own, self._promise.serial + 1):
+            return ""
+        wanted = own.incarnation, self._promise.serial
+        missing = [one.sender.name for one in others if (one.report.candidate, one.report.candidate_serial) != wanted]
+        if missing:
+            return f"no promise yet from {', '.join(sorted(missing))}"
+        if self._keep(self._promise._replace(decided=True)):
+            self._replica.fail(
+                Unavailable(
+                    f"Group {self._group!r} has lost its majority. Member {own.name!r} has the newest surviving log, "
+                    "and restarts to create a new group from it. Acknowledged writes may be lost."
+                )
+            )
+        return ""
+
+    def _has_quorum(self, others: Sequence[Response]) -> bool:
+        """Return whether the survivors that have promised nothing could elect a leader."""
+        core = self._replica.core
+        free = [one.sender for one in others if not one.report.serial]
+        if not self._promise.serial:
+            free.append(self._replica.identity)
+        names = {one.name for one in free if core.membership.has(one.name, one.incarnation)}
+        return all(len(names.intersection(voters)) >= majority(len(voters)) for voters in core.quorums)
+
+    def _refusal(self) -> str:
+        """Return why this member's state must not be recovered automatically, or ""."""
+        core = self._replica.core
+        if not core.log.last_index or not active("elastic groups", core.membership.protocol):
+            return "no survivor has the log of an elastic group"
+        if self._checked[0] != core.log.last_index:
+            machine, refusal = self._final_state(), ""
+            if machine.roster.epoch:
+                refusal = "the group uses registers, whose latest values may be lost"
+            elif machine.transactions.unfinished():
+                refusal = "the group has unfinished database transactions"
+            self._checked = core.log.last_index, refusal
+        return self._checked[1]
+
+    def _final_state(self) -> Machine:
+        """Return the state after the whole log: a recovery also keeps entries that are not known to be committed."""
+        core, machine = self._replica.core, self._replica.machine
+        if machine.applied_index == core.log.last_index:
+            return machine
+        replayed = Replayed(Machine(history_revisions=0), membership=core.history.at(machine.applied_index)[1])
+        replayed.machine.restore(machine.cut().chunks())
+        for batch in core.log.between(machine.applied_index + 1, core.log.last_index):
+            replayed.apply(batch)
+        return replayed.machine
+
+    def _own_rank(self) -> tuple[int, int, int]:
+        core = self._replica.core
+        return core.log.last_term, core.log.last_index, core.incarnation
+
+    # -- their effects
+
+    def _make_promise(self, candidate: Identity, candidate_serial: int) -> bool:
+        """Leave the old group, and support `candidate`. Returns False if the disk failed."""
+        replica = self._replica
+        replica.core.withdraw(replica.now)
+        _log.warning(
+            "%s: leaving its group, which has lost its majority, so that %s can recover it",
+            *(replica.identity.name, candidate.name),
+        )
+        return self._keep(Promise(self._promise.serial + 1, candidate.incarnation, candidate_serial))
+
+    def _keep(self, promise: Promise) -> bool:
+        try:
+            self._seeds.keep_promise(promise)
+        except OSError as error:
+            self._replica.fail(StorageError(f"Cannot write to data_dir: {error}. Check its mount and free space."))
+            return False
+        self._promise = promise
+        return True
+
+    def _rejoin(self, successor: Response) -> None:
+        replica = self._replica
+        reason = (
+            f"Group {self._group!r} has continued without {replica.identity.name!r}, at {successor.address}. This "
+            "member's data is obsolete, and it must join again as a new member."
+        )
+        _log.warning("%s: %s", replica.identity.name, reason)
+        replica.core.note_removal(replica.now, reason)
+
+
+def _rank(response: Response) -> tuple[int, int, int]:
+    """Order logs as an election does (5.4.1). The incarnation breaks ties."""
+    return response.report.last_term, response.report.last_index, response.sender.incarnation

@@ -77,6 +77,10 @@ class Counters:
     leader_changes: int = 0
     #: Times this member led and stopped leading.
     step_downs: int = 0
+    #: Membership changes that the role policy of an elastic group started while this member led.
+    promotions: int = 0
+    demotions: int = 0
+    removals: int = 0
     frames_sent: int = 0
     #: Frames the transport would not take; a part of `frames_sent`.
     frames_unsent: int = 0

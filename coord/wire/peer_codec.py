@@ -70,6 +70,7 @@ from coord.wire.peer_messages import (
     KeepaliveResponse,
     KeepaliveResponses,
     Keepalives,
+    Leave,
     MemberAlive,
     PaxosMessages,
     RecoveryProbe,
@@ -313,6 +314,7 @@ _KINDS: dict[int, _Kind] = {
         _kind(31, LeaderPersisted, "N", since=3),
         _kind(100, RecoveryProbe, "QN", since=3),
         _kind(101, RecoveryReport, "NBNNNQN", since=3),
+        _kind(110, Leave, "B", since=3),
     )
 }
 _KIND_OF: dict[Callable[..., AnyMessage], _Kind] = {kind.build: kind for kind in _KINDS.values()}

@@ -153,6 +153,16 @@ class RecoveryReport:
 
 
 @dataclass(slots=True)
+class Leave:
+    """A member of an elastic group is stopping, and asks to be replaced and removed. Since version 3."""
+
+    #: Always 0: it belongs to no term.
+    term: int
+    #: How urgent that is: a `coord.member.elastic.roles.Leaving`. Any other number is ignored.
+    stage: int
+
+
+@dataclass(slots=True)
 class PaxosMessages:
     """For the registers: see `coord.paxos.messages`."""
 
@@ -226,6 +236,7 @@ AnyMessage = (
     | SeedMessage
     | RecoveryMessage
     | Introduction
+    | Leave
     | MemberAlive
     | PaxosMessages
     | ChangeRequest

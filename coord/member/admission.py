@@ -3,6 +3,9 @@
 A free name is added. A name that is taken goes to a process without data only if the member is silent, and what is
 sent to its address arrives at that process. Silence alone proves nothing: the member may be cut off, or restart.
 
+An elastic group (`voters=`) adds learners, up to a limit. Its data directories are disposable, so a silent member's
+name also goes to a process at another address, if DNS lists that.
+
 Nothing is remembered here. The process asks until it hears a leader, and each question is judged by the present facts.
 
 What must not live here: the side that asks (`coord.member.seeking`).
@@ -13,12 +16,15 @@ from __future__ import annotations
 from typing import Protocol
 
 from coord.errors import ConfigurationError
+from coord.member.elastic.spares import Spares
 from coord.member.joining import Joinable, Joining
-from coord.raft.membership import ADD, REPLACE, Change
+from coord.member.seeds import Seeds
+from coord.raft.membership import ADD, REPLACE, Change, ghost_name
 from coord.raft.membership_changes import note_address
 from coord.system.logs import Log
 from coord.transports.address import parse_peer
 from coord.wire.frame import Identity
+from coord.wire.peer_codec import TEXT_BYTES_MAX
 from coord.wire.peer_messages import Introduction, Seek, Standing
 
 _log = Log("coord.raft")
@@ -28,7 +34,17 @@ _SILENCE = 2
 _WAIT = Standing.MEMBER, ""
 
 
+class _Elastic(Protocol):
+    waiting: Spares
+
+
 class Admitting(Joinable, Protocol):
+    @property
+    def seeds(self) -> Seeds: ...
+
+    @property
+    def elastic(self) -> _Elastic | None: ...
+
     @property
     def joining(self) -> Joining: ...
 
@@ -68,8 +84,11 @@ def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Stand
     if record is not None and record.incarnation == sender.incarnation:
         return _WAIT
     if core.history.names(name, sender.incarnation):
-        return Standing.REFUSES, f"this data directory was {name!r} before, and lost its place; give it an empty one"
+        standing = Standing.REFUSES if replica.elastic is None else Standing.REMOVED
+        return standing, f"this data directory was {name!r} before, and lost its place; give it an empty one"
     if record is None:
+        if replica.elastic is not None and not replica.elastic.waiting.has_room_for(name):
+            return Standing.SPARE, _addresses(replica)
         return _change(replica, ADD, name, seek.address)
     address = replica.joining.address_of(name, record)
     patience = _SILENCE * replica.options.election_timeout[1]
@@ -78,6 +97,10 @@ def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Stand
     if not record.incarnation and not record.has_vote and silent and address != seek.address:
         return _change(replica, REPLACE, name, seek.address)  # nobody has ever taken that place
     if address != seek.address:
+        dns = replica.seeds.dns
+        if replica.elastic is not None and silent and (dns is None or seek.address in dns(True).addresses):
+            # Otherwise a silent voter would block the only process that can succeed it.
+            return _change(replica, REPLACE, name, seek.address)
         return Standing.REFUSES, (
             f"the name {name!r} is taken by the member at {address}; give this one another name, or if that member is "
             "lost, replace or remove it"
@@ -87,9 +110,21 @@ def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Stand
     return _WAIT
 
 
+def _addresses(replica: Admitting) -> str:
+    """Return as many addresses of members as fit in a response, separated by spaces, with the voters' first."""
+    members, text = replica.core.membership.members, ""
+    for name in sorted(members, key=lambda name: not members[name].voter):
+        longer = f"{text} {replica.joining.address_of(name, members[name])}".strip()
+        if len(longer.encode()) <= TEXT_BYTES_MAX:
+            text = longer
+    return text
+
+
 def _change(replica: Admitting, kind: str, name: str, address: str) -> tuple[Standing, str]:
     core = replica.core
-    verdict = replica.membership_requests.attempt(Change(kind, name, core.history.latest_index, address))
+    # In an elastic group the role policy promotes. Only the successor of a voter gets its vote without that.
+    learner = replica.elastic is not None and name not in (*core.voters, *map(ghost_name, core.membership.ghosts))
+    verdict = replica.membership_requests.attempt(Change(kind, name, core.history.latest_index, address, learner))
     if verdict.index:
         _log.info("%s: %s %s, which asked for a place from %s", core.name, kind, name, address)
     return _WAIT if verdict.index or verdict.again else (Standing.REFUSES, verdict.reason)

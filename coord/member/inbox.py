@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from coord.engine.session import OwnSession
 from coord.member.clients.service import Service
 from coord.member.context import MemberContext
+from coord.member.elastic.manager import Elastic
 from coord.member.freshness import Freshness
 from coord.member.joining import Joining
 from coord.member.leader_tasks import LeaderTasks
@@ -46,6 +47,7 @@ from coord.wire.peer_messages import (
     Introduction,
     Keepalive,
     KeepaliveResponse,
+    Leave,
     PaxosMessages,
     SeedMessage,
 )
@@ -60,6 +62,7 @@ _FREQUENT = {Append, AppendResponse, Heartbeat, HeartbeatResponse, LeaderPersist
 class Owner(MemberContext, Protocol):
     """The part of a `Replica` that its inbox uses."""
 
+    elastic: Elastic | None
     leader_tasks: LeaderTasks | None
     freshness: Freshness
     joining: Joining
@@ -173,6 +176,9 @@ class Inbox:
             replica.membership_requests.answer(sender, message)
         elif isinstance(message, ChangeResponse):
             replica.membership_requests.on_response(message)
+        elif isinstance(message, Leave):
+            if replica.elastic is not None:
+                replica.elastic.step(sender, message)
         elif isinstance(message, PaxosMessages):
             replica.registers.step(sender, message)
         else:

@@ -32,6 +32,7 @@ from coord.member.absence import Absence
 from coord.member.applying import Applier
 from coord.member.clients.service import Service
 from coord.member.divergence import Comparison
+from coord.member.elastic.manager import Elastic
 from coord.member.elastic.seeking import ElasticSeeking
 from coord.member.fast_path import FastPath
 from coord.member.freshness import Freshness
@@ -129,7 +130,7 @@ class Replica(Turn):
         fingerprint too. `expect`: see `Start`. `join`: never found a group, wait to be taken into one. `volatile`:
         `storage` forgets everything when the member stops. `wall_clock`: Unix time, for an elastic group's epoch."""
         self.identity = identity
-        self.options = options
+        self.options, self.seeds = options, seeds or Seeds()
         self.counters = Counters()
         self.watches = Watches()
         self.now = now
@@ -173,6 +174,7 @@ class Replica(Turn):
         seeking = ElasticSeeking if seeds is not None and seeds.voters else Seeking
         self.seeking, self.absence = seeking(self, group, addresses.get(identity.name, ""), seeds), Absence(self)
         self.refusals, self.leaders, self.peer_news = Refusals(self, group), LeaderHistory(self), PeerNews(self)
+        self.elastic = Elastic(self, self.seeds) if self.seeds.voters else None
         self.outbox = Outbox(lambda: rng.getrandbits(64), 4 * options.heartbeat, options.max_batch_bytes)
         self._outbox_term = 0
         self._housekeeping_due = now
@@ -351,6 +353,8 @@ class Replica(Turn):
                 self.leader_tasks.when_due()
             self.joining.when_due()
             self.seeking.when_due()
+            if self.elastic is not None:
+                self.elastic.when_due()
             self.own.when_due()
             if heartbeat and self.leader_tasks is not None:
                 self.leader_tasks.with_heartbeat()
@@ -417,6 +421,8 @@ class Replica(Turn):
             service.due(),
             self.freshness.deadline() if self.leader_tasks is None else self.leader_tasks.deadline(),
         )
+        if self.elastic is not None:
+            deadline = min(deadline, self.elastic.deadline())
         if core.leader is None:
             deadline = min(deadline, self.joining.deadline())
         else:
@@ -492,6 +498,8 @@ class Replica(Turn):
         if problem:
             self.fail(IdentityError(problem))
             return
+        if self.elastic is not None:
+            self.elastic.on_membership(command.index, command.membership, command.committed)
         if command.committed:
             self.keep_group(command.membership.group_number, self.identity.fingerprint)
             self.membership_requests.look()

@@ -134,6 +134,24 @@ class Core(State):
         self.begin(now)
         return membership_changes.begin(self, change) if not self.halted else Verdict(0, f"stopped: {self.halted}")
 
+    def check_caught_up(self, name: str) -> bool:
+        """Return whether this member leads and `name` keeps up with its log. Call this with each heartbeat: a call ends
+        a round of catching up, and only a short round counts."""
+        progress = self.progress_of(name)
+        if progress is None:
+            return False
+        membership_changes.note_catch_up(self, progress)
+        return progress.caught_up and self.now - progress.round_began <= self.settings.election_timeout[0]
+
+    def forget_member(self, name: str) -> None:
+        """Free what is recorded about `name`, whose removal has committed."""
+        self.gone.discard(name)
+        for records in (self.seen, self.speaks, self.refusing):
+            records.pop(name, None)
+        if self.leading is not None and name not in self.leading.progress:
+            for table in (self.leading.proposed, self.leading.awaited, self.leading.notices.awaited):
+                table.pop(name, None)
+
     def persisted(self, now: float, seq: int) -> None:
         """Every Persist up to `seq` is on disk."""
         self.now = now

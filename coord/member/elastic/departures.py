@@ -1,0 +1,95 @@
+"""Tracks which members are stopping cleanly, and announces this member's own stop.
+
+A stopping member repeats `Leave` to all members, so that a new leader knows of it from its first decision. Nothing is
+stored: an announcement expires unless it is repeated, because the member may start again with the same data directory.
+"""
+
+from __future__ import annotations
+
+import math
+
+from coord.member.context import MemberContext
+from coord.member.elastic.roles import Leaving
+from coord.wire.frame import Identity
+from coord.wire.peer_messages import Leave
+from coord.wire.version import active
+
+#: The fractions of its timeout after which a departure is `Leaving.URGENT` and `Leaving.FINAL`.
+_URGENT_AFTER, _FINAL_AFTER = 0.3, 0.6
+#: How many addresses of departed members are remembered.
+_ADDRESSES_MAX = 128
+
+
+class Departures:
+    """The clean stops that one member knows of."""
+
+    def __init__(self, replica: MemberContext) -> None:
+        self._replica = replica
+        #: When this member's own departure started, and when it times out.
+        self._started_at = self.ends_at = math.inf
+        self._announce_at = math.inf
+        #: By name: the incarnation and stage in the latest announcement, and when it arrived.
+        self._announced: dict[str, tuple[int, Leaving, float]] = {}
+        #: The addresses of members that announced their stop, oldest first. DNS may list them for a while.
+        self.addresses: dict[str, None] = {}
+
+    @property
+    def own(self) -> Leaving:
+        """The stage of this member's own departure."""
+        if self._started_at == math.inf:
+            return Leaving.NO
+        waited, timeout = self._replica.now - self._started_at, self.ends_at - self._started_at
+        if waited >= _FINAL_AFTER * timeout:
+            return Leaving.FINAL
+        return Leaving.URGENT if waited >= _URGENT_AFTER * timeout else Leaving.PATIENT
+
+    @property
+    def is_supported(self) -> bool:
+        """Whether all members can read `Leave`."""
+        core = self._replica.core
+        return active("elastic groups", core.history.at(core.commit)[1].protocol)
+
+    def start(self, timeout: float) -> None:
+        """Start this member's departure, which may take `timeout` seconds. Later calls have no effect."""
+        if self._started_at == math.inf:
+            now = self._replica.now
+            self._started_at, self.ends_at, self._announce_at = now, now + timeout, now
+            self.when_due()
+
+    def deadline(self) -> float:
+        """Return when the next announcement is due."""
+        return self._announce_at
+
+    def when_due(self) -> None:
+        """Repeat this member's announcement, if that is due."""
+        replica = self._replica
+        if replica.now >= self._announce_at:
+            self._announce_at = replica.now + replica.options.heartbeat
+            if self.is_supported:
+                for name in replica.core.others:
+                    replica.send(name, Leave(0, self.own))
+
+    def on_leave(self, sender: Identity, message: Leave) -> bool:
+        """Record another member's announcement. Returns whether its stage has changed."""
+        membership = self._replica.core.membership
+        if not membership.has(sender.name, sender.incarnation) or not Leaving.NO < message.stage <= Leaving.FINAL:
+            return False
+        before = self.stage_of(sender.name)
+        self._announced[sender.name] = sender.incarnation, Leaving(message.stage), self._replica.now
+        self.addresses[membership.members[sender.name].address] = None
+        if len(self.addresses) > _ADDRESSES_MAX:
+            del self.addresses[next(iter(self.addresses))]
+        return message.stage != before
+
+    def stage_of(self, name: str) -> Leaving:
+        """Return whether the member `name` is stopping. It may be this member."""
+        replica = self._replica
+        if name == replica.core.name:
+            return self.own
+        incarnation, stage, heard_at = self._announced.get(name, (0, Leaving.NO, -math.inf))
+        is_current = replica.now <= heard_at + replica.options.election_timeout[1]
+        return stage if is_current and replica.core.membership.has(name, incarnation) else Leaving.NO
+
+    def forget(self, name: str) -> None:
+        """Drop the announcement of a removed member."""
+        self._announced.pop(name, None)

@@ -1,0 +1,141 @@
+"""Holds the parts of a member that was started with `voters=`, and is their only interface to the `Replica`."""
+
+from __future__ import annotations
+
+import math
+from typing import Protocol
+
+from coord.errors import CoordError
+from coord.member.elastic.departures import Departures
+from coord.member.elastic.role_driver import RoleDriver
+from coord.member.elastic.roles import VOTER_SILENCE, Leaving
+from coord.member.elastic.spares import Spares
+from coord.member.freshness import Freshness
+from coord.member.joining import Joinable
+from coord.member.seeds import Seeds
+from coord.member.seeking import Seeking
+from coord.member.status import ReplicaStatus
+from coord.raft.membership import Membership
+from coord.wire.frame import Identity
+from coord.wire.peer_messages import Leave
+
+#: Seconds that a clean stop may take by default.
+LEAVE_SECONDS = 20.0
+
+
+class Owner(Joinable, Protocol):
+    """The part of a `Replica` that its elastic parts use."""
+
+    failure: CoordError | None
+    freshness: Freshness
+    seeking: Seeking
+
+    @property
+    def status(self) -> ReplicaStatus: ...
+
+
+class Elastic:
+    """Manages one member's role in an elastic group. On the loop's thread."""
+
+    def __init__(self, replica: Owner, seeds: Seeds) -> None:
+        self._replica, self._seeds = replica, seeds
+        self.voters = seeds.voters
+        self.waiting = Spares(replica, seeds)
+        self._departures = Departures(replica)
+        self._driver = RoleDriver(replica, seeds, self._departures)
+        #: When the leader next runs the policy. At rest it does so with a heartbeat, and needs no timer of its own.
+        self._policy_at = -math.inf
+        #: While leaving: since when a majority of the voters is known to be gone.
+        self._majority_gone_at = math.inf
+        #: The members in the last committed membership, and those that it removed.
+        self._names, self._removed = set[str](), set[str]()
+
+    def deadline(self) -> float:
+        """Return when `when_due` has something to do, apart from the work that follows the leader's heartbeats."""
+        is_prompted = self._policy_at == -math.inf and self._replica.core.leading is not None
+        return min(self._replica.now if is_prompted else math.inf, self._departures.deadline())
+
+    def when_due(self) -> None:
+        """Run the timers."""
+        replica = self._replica
+        self._departures.when_due()
+        if self._departures.own:
+            has_majority = replica.status.may_decide()
+            self._majority_gone_at = math.inf if has_majority else min(replica.now, self._majority_gone_at)
+        if replica.core.leading is not None and replica.now >= self._policy_at:
+            self._policy_at = replica.now + replica.options.heartbeat / 2
+            self._driver.run(bool(self.spares()))
+
+    def step(self, sender: Identity, message: Leave) -> None:
+        """Handle a message that only elastic groups use."""
+        if self._departures.on_leave(sender, message):
+            self._policy_at = -math.inf
+
+    def on_membership(self, index: int, membership: Membership, committed: bool) -> None:
+        """Handle a membership that was appended, restored or committed."""
+        core = self._replica.core
+        if not committed or index == core.history.latest_index:
+            self._driver.note_membership(index, membership)
+        if not committed:
+            return
+        self._policy_at = -math.inf
+        # Every roll-out brings new names. Removed members are forgotten one change later, once they were notified.
+        for name in self._removed - membership.members.keys() - core.membership.members.keys():
+            core.forget_member(name)
+            self._replica.status.last_contact.pop(name, None)
+            self._departures.forget(name)
+        self._names, self._removed = set(membership.members), self._names - membership.members.keys()
+
+    def spares(self) -> list[str]:
+        """Return the names of the hosts that this member has recently rejected because the group is full."""
+        return self.waiting.names()
+
+    def leave(self, timeout: float = LEAVE_SECONDS) -> None:
+        """Start to hand over this member's leadership and vote, and to have it removed. The caller then waits for
+        `has_left`, which becomes true within `timeout` seconds. A removed member ends with IdentityError."""
+        self._departures.start(timeout)
+        self._policy_at = -math.inf
+
+    @property
+    def has_left(self) -> bool:
+        """Whether `leave` was called, and waiting any longer is of no use."""
+        replica, departures = self._replica, self._departures
+        core = replica.core
+        if not departures.own:
+            return False
+        if replica.failure is not None or replica.now >= departures.ends_at:
+            return True
+        record = core.membership.members.get(core.name)
+        if not core.belonged and (record is None or record.incarnation != core.incarnation):
+            return True  # it was never admitted, as far as it knows
+        if not departures.is_supported:
+            return True
+        # A voter is also gone for a moment while its member moves to another process of its host.
+        if replica.now >= self._majority_gone_at + VOTER_SILENCE * replica.options.election_timeout[1]:
+            return True
+        # The only member stays a voter, so that it can resume with its data directory.
+        is_alone = core.leading is not None and not core.leading.progress and core.history.latest_index <= core.commit
+        return is_alone and not self._expects_successor()
+
+    def _expects_successor(self) -> bool:
+        """Return whether another host may still join. A new leader knows of spares only from the seeds."""
+        core, seeds = self._replica.core, self._seeds
+        listed = seeds.dns(True).addresses if seeds.dns is not None else seeds.addresses
+        unknown = {*listed} - self._departures.addresses.keys() - {core.membership.members[core.name].address}
+        return bool(self.spares() or unknown) and self._departures.own < Leaving.FINAL
+
+    @property
+    def caught_up(self) -> bool:
+        """Whether this member has been admitted, and has had the group's current state at least once."""
+        return self._replica.core.belonged and self._replica.freshness.fresh_at > -math.inf
+
+    def why(self) -> str:
+        """Return what this member waits for, or "" if it has joined its group and caught up, and is not leaving."""
+        replica = self._replica
+        if self._departures.own:
+            return "it is leaving the group"
+        if reason := replica.seeking.why():
+            return reason
+        if not replica.core.belonged:
+            return "it is waiting to be admitted to the group"
+        return "" if self.caught_up else "it is catching up with the group"

@@ -1,0 +1,124 @@
+"""Runs the role policy on the leader: describes the members to `coord.member.elastic.roles`, and starts its steps.
+
+Each decision is made from the current state, so a step that is rejected or lost needs no bookkeeping.
+"""
+
+from __future__ import annotations
+
+from coord.member.elastic.departures import Departures
+from coord.member.elastic.roles import TRANSFER, Member, Step, lacks_voters, next_step
+from coord.member.joining import Joinable
+from coord.member.seeds import Seeds
+from coord.raft.membership import DEMOTE, PROMOTE, Change, MemberRecord, Membership, ghost_name
+from coord.raft.progress import Progress
+from coord.system.logs import Log
+
+_log = Log("coord.raft")
+
+#: Heartbeats, beyond its round trip time, within which a responsive member has responded.
+_RESPONSIVE_HEARTBEATS = 3
+#: Failed leadership transfers to one voter after which no more are tried. Each can block writes for a while.
+_TRANSFERS_MAX = 2
+
+
+class RoleDriver:
+    """Applies the role policy while this member leads."""
+
+    def __init__(self, replica: Joinable, seeds: Seeds, departures: Departures) -> None:
+        self._replica, self._seeds, self._departures = replica, seeds, departures
+        #: By name and incarnation: the log index of the first known membership with that member.
+        self._joined: dict[tuple[str, int], int] = {}
+        #: By name: the time of the last response, and how many voters there were then.
+        self._last_heard: dict[str, tuple[float, int]] = {}
+        #: The last rejection that was logged.
+        self._rejection = ""
+        for index, membership in replica.core.history.between(-1, replica.core.log.last_index):
+            self.note_membership(index, membership)
+
+    def note_membership(self, index: int, membership: Membership) -> None:
+        """Record the order in which the members joined. Followers do this too, because they may lead later."""
+        members = [(name, record.incarnation) for name, record in membership.members.items()]
+        self._joined = {member: min(index, self._joined.get(member, index)) for member in members}
+
+    def run(self, spares: bool) -> None:
+        """Start the next step, if there is one and no change is in flight. `spares`: hosts wait to be admitted."""
+        core = self._replica.core
+        if core.leading is None or not core.leads_surely:
+            return
+        members = self._members()
+        if core.history.latest_index > core.commit or core.membership.outgoing or core.leading.transfer_state:
+            return
+        step = next_step(members, core.name, self._seeds.voters, spares)
+        if step is not None:
+            self._start(step)
+
+    def _members(self) -> list[Member]:
+        core, dns = self._replica.core, self._seeds.dns
+        records, count = core.membership.members, len(core.voters)
+        heard = {}
+        for name in records:
+            progress, before = core.progress_of(name), self._last_heard.get(name)
+            contact = progress.contact if progress is not None else core.now
+            heard[name] = before if before is not None and before[0] == contact else (contact, count)
+        self._last_heard = heard
+        members = [self._member(name, record) for name, record in records.items()]
+        if dns is None:
+            return members
+        listed = dns(False).addresses
+        members = [member._replace(listed=records[member.name].address in listed) for member in members]
+        waits_for_dns = any(member.is_fit and not member.voter and not member.listed for member in members)
+        if waits_for_dns and lacks_voters(members, self._seeds.voters):
+            dns(True)
+        return members
+
+    def _member(self, name: str, record: MemberRecord) -> Member:
+        core = self._replica.core
+        # A learner that replaces a lost data directory holds its predecessor's vote as a placeholder, which never
+        # responds. Removing that learner removes a voter.
+        has_placeholder = name in map(ghost_name, core.membership.ghosts)
+        joined = self._joined.get((name, record.incarnation), 0)
+        member = Member(
+            name,
+            voter=record.voter or has_placeholder,
+            joined=joined,
+            leaving=self._departures.stage_of(name),
+            promoting=record.promote,
+            voters_then=self._last_heard[name][1],
+        )
+        progress = core.progress_of(name)
+        if progress is None:
+            return member
+        # A learner must have the entry that names it. Otherwise it could stop without waiting for its removal.
+        knows_its_place = bool(record.incarnation) and progress.match >= joined
+        return member._replace(
+            silence=(core.now - progress.contact) / self._replica.options.election_timeout[1],
+            responsive=self._is_responsive(name, progress) and not has_placeholder,
+            caught_up=core.check_caught_up(name) and knows_its_place and not progress.disk_slow,
+            declines=progress.declined >= _TRANSFERS_MAX,
+        )
+
+    def _is_responsive(self, name: str, progress: Progress) -> bool:
+        core = self._replica.core
+        limit = _RESPONSIVE_HEARTBEATS * self._replica.options.heartbeat + progress.round_trip
+        return progress.acked_round > 0 and core.now - progress.contact <= limit and name not in core.gone
+
+    def _start(self, step: Step) -> None:
+        replica = self._replica
+        core, counters = replica.core, replica.counters
+        if step.kind == TRANSFER:
+            if not core.transfer_leadership(replica.now, step.name):
+                _log.info("%s: transferring leadership to %s: %s", core.name, step.name, step.reason)
+            return
+        change = Change(step.kind, step.name, core.history.latest_index, learner=step.kind == DEMOTE)
+        verdict = replica.membership_requests.attempt(change)
+        if verdict.index:
+            _log.info("%s: %s %s: %s", core.name, step.kind, step.name, step.reason)
+            if step.kind == PROMOTE:
+                counters.promotions += 1
+            elif step.kind == DEMOTE:
+                counters.demotions += 1
+            else:
+                counters.removals += 1
+        elif not verdict.again and verdict.reason != self._rejection:
+            self._rejection = verdict.reason
+            _log.warning("%s: cannot %s %s yet: %s", core.name, step.kind, step.name, verdict.reason)

@@ -1,0 +1,181 @@
+"""The role policy of an elastic group: a pure function that chooses the leader's next membership change.
+
+The voter count falls below its earlier value only because a voter leaves cleanly, or because it is above the target.
+Removing dead voters without successors would shrink the quorum unnoticed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import IntEnum
+from typing import NamedTuple
+
+from coord.raft.membership import DEMOTE, PROMOTE, REMOVE
+from coord.raft.quorum import majority
+
+#: A step that transfers leadership. The other kinds of steps are membership changes.
+TRANSFER = "transfer"
+#: How many members a group admits beyond its voters.
+EXTRA_MEMBERS = 4
+#: Longest election timeouts of silence after which a voter is replaced, and after which a learner is removed.
+VOTER_SILENCE, LEARNER_SILENCE = 2, 10
+
+
+class Leaving(IntEnum):
+    """Whether a member is stopping cleanly, and how much longer it can wait for a successor."""
+
+    NO = 0
+    #: It waits for a successor that is still joining, catching up or missing from DNS.
+    PATIENT = 1
+    #: The group shrinks if no successor is ready.
+    URGENT = 2
+    #: As the last voter, it accepts a successor that DNS does not list.
+    FINAL = 3
+
+
+class Member(NamedTuple):
+    """The leader's view of one member."""
+
+    name: str
+    voter: bool
+    #: Higher for members that joined later.
+    joined: int = 0
+    #: Time since its last response, in longest election timeouts.
+    silence: float = 0.0
+    #: It responded within the last few heartbeats, so a quorum can rely on it.
+    responsive: bool = True
+    #: It keeps up with the log.
+    caught_up: bool = True
+    #: DNS lists its address.
+    listed: bool = True
+    leaving: Leaving = Leaving.NO
+    #: A learner whose promotion has been requested and is not complete.
+    promoting: bool = False
+    #: Leadership transfers to it have failed repeatedly.
+    declines: bool = False
+    #: How many voters the group had at its last response. A higher count now means that it has a successor.
+    voters_then: int = 0
+
+    @property
+    def is_silent(self) -> bool:
+        return self.silence >= VOTER_SILENCE
+
+    @property
+    def stays(self) -> bool:
+        return not self.leaving and not self.is_silent
+
+    @property
+    def is_fit(self) -> bool:
+        """Whether it can take over a vote or the leadership now."""
+        return self.stays and self.responsive and self.caught_up
+
+
+class Step(NamedTuple):
+    """One change. `reason` is for the log."""
+
+    kind: str
+    name: str
+    reason: str
+
+
+def next_step(members: Sequence[Member], leader: str, target: int, spares: bool = False) -> Step | None:
+    """Return the next change towards `target` voters, or None if there is nothing to do now.
+
+    No other change may be in flight. `spares`: hosts are waiting to be admitted.
+    """
+    newest_first = sorted(members, key=lambda member: (-member.joined, member.name))
+    voters = [member for member in newest_first if member.voter]
+    learners = [member for member in newest_first if not member.voter]
+    for learner in learners:
+        if learner.leaving:
+            return Step(REMOVE, learner.name, "it is stopping")
+    if any(learner.promoting and learner.is_fit for learner in learners):
+        return None
+    expected = spares or any(learner.stays for learner in learners)
+    return (
+        _remove_replaced(voters, leader, target)
+        or _promote(voters, learners, target)
+        or _transfer(voters, leader)
+        or _remove_silent_learner(voters, learners, target)
+        or _shrink(voters, leader, expected)
+        or _demote_surplus(voters, leader, target)
+    )
+
+
+def lacks_voters(members: Sequence[Member], target: int) -> bool:
+    """Return whether fewer than `target` voters will stay."""
+    return sum(member.voter and member.stays for member in members) < target
+
+
+def _remove_replaced(voters: list[Member], leader: str, target: int) -> Step | None:
+    """Remove a silent or leaving voter whose successor votes already."""
+    for voter in voters:
+        if voter.is_silent and len(voters) > min(target, voter.voters_then) and _has_quorum_without(voters, voter):
+            return Step(REMOVE, voter.name, "it is silent, and has been replaced")
+    for voter in voters:
+        if voter.leaving and voter.name != leader and len(voters) > target and _has_quorum_without(voters, voter):
+            return Step(REMOVE, voter.name, "it is stopping, and has been replaced")
+    return None
+
+
+def _promote(voters: list[Member], learners: list[Member], target: int) -> Step | None:
+    if not lacks_voters(voters, target):
+        return None
+    fit = [learner for learner in learners if learner.is_fit]
+    for learner in fit:
+        if learner.listed:
+            return Step(PROMOTE, learner.name, f"fewer than {target} voters are staying")
+    if fit and len(voters) == 1 and voters[0].leaving == Leaving.FINAL:
+        # Learners cannot elect a leader, so the group would be lost with its last voter.
+        return Step(PROMOTE, fit[0].name, "DNS does not list it, but the last voter is stopping")
+    return None
+
+
+def _transfer(voters: list[Member], leader: str) -> Step | None:
+    """Move the leadership of a leaving leader to the newest voter, which a roll-out replaces last."""
+    if any(voter.name == leader and voter.leaving for voter in voters):
+        for voter in voters:
+            if voter.is_fit and not voter.declines:
+                return Step(TRANSFER, voter.name, "the leader is stopping")
+    return None
+
+
+def _remove_silent_learner(voters: list[Member], learners: list[Member], target: int) -> Step | None:
+    is_full = len(voters) + len(learners) >= target + EXTRA_MEMBERS
+    blocks_successor = is_full and lacks_voters(voters, target)
+    for learner in learners:
+        if learner.silence >= LEARNER_SILENCE or (learner.is_silent and blocks_successor):
+            return Step(REMOVE, learner.name, "it is silent")
+    return None
+
+
+def _shrink(voters: list[Member], leader: str, expected: bool) -> Step | None:
+    """Remove a leaving voter that has no successor. `expected`: a successor may be ready soon."""
+    leaving = [voter for voter in voters if voter.leaving >= (Leaving.URGENT if expected else Leaving.PATIENT)]
+    # The leader goes last. It removes itself only if it has failed to transfer leadership to a voter that stays.
+    removable = [voter for voter in leaving if voter.name != leader]
+    if not removable and any(voter.stays for voter in voters):
+        removable = [voter for voter in leaving if voter.leaving >= Leaving.URGENT]
+    for voter in removable:
+        if _has_quorum_without(voters, voter):
+            return Step(REMOVE, voter.name, "it is stopping, and has no successor")
+    if leaving:
+        # The leaving voter will stop anyway, and the remaining ones would never have a majority again.
+        for voter in voters:
+            if voter.is_silent and _has_quorum_without(voters, voter) and not _has_quorum_without(voters, leaving[0]):
+                return Step(REMOVE, voter.name, f"it is silent, and no majority would remain without {leaving[0].name}")
+    return None
+
+
+def _demote_surplus(voters: list[Member], leader: str, target: int) -> Step | None:
+    if sum(voter.stays for voter in voters) <= target:
+        return None
+    for voter in sorted(voters, key=lambda voter: (voter.responsive, voter.listed, voter.joined)):
+        if voter.name != leader and _has_quorum_without(voters, voter):
+            return Step(DEMOTE, voter.name, f"the group has more than {target} voters")
+    return None
+
+
+def _has_quorum_without(voters: list[Member], removed: Member) -> bool:
+    remaining = [voter for voter in voters if voter is not removed]
+    return sum(voter.responsive for voter in remaining) >= majority(len(remaining))

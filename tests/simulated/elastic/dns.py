@@ -5,11 +5,10 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection
 
+from coord.dns_seeds import REST_SECONDS, URGENT_SECONDS
 from coord.member.seeds import Answer
 from coord.testing.timeline import Timeline
 
-#: Seconds between two lookups of a resolver, if its member waits for the answer and if it does not.
-URGENT_INTERVAL, IDLE_INTERVAL = 1.0, 10.0
 _LOOKUP_SECONDS = 0.004
 
 
@@ -46,14 +45,13 @@ class Resolver:
         self.lag = 0.0
         #: If set, answers omit all other addresses.
         self.visible: Collection[str] | None = None
-        #: When each lookup started, and the distinct successful answers.
+        #: When each lookup started.
         self.lookups: list[float] = []
-        self.answers: set[frozenset[str]] = set()
         self._answer = Answer()
 
     def __call__(self, urgent: bool) -> Answer:
         now = self._timeline.now
-        if not self.lookups or now >= self.lookups[-1] + (URGENT_INTERVAL if urgent else IDLE_INTERVAL):
+        if not self.lookups or now >= self.lookups[-1] + (URGENT_SECONDS if urgent else REST_SECONDS):
             self.lookups.append(now)
             self._timeline.after(_LOOKUP_SECONDS, self._finish, self._clock())
         return self._answer
@@ -69,5 +67,4 @@ class Resolver:
         if self._zone.error or not listed:
             self._answer = Answer((), self._zone.error or "Name or service not known", started_at)
         else:
-            self.answers.add(listed)
             self._answer = Answer(tuple(sorted(listed)), "", started_at)

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import pairwise
 
 from coord.testing.chance import stream
 from coord.testing.hardware import Hardware
 from coord.testing.network import Conditions
 from elastic.faults import Faults
-from elastic.world import STOP_SECONDS, Pod, World
+from elastic.world import OPTIONS, STOP_SECONDS, Pod, World
 
 Results = dict[str, float]
 #: The least seconds between two lookups at rest. A lookup is two queries: A and AAAA.
@@ -189,15 +189,94 @@ def partitioned(run: Run) -> Results:
     for pod in new:
         why = pod.replica.elastic.why()
         world.checkers.require(any(silent.address in why for silent in old), f"{pod} names no silent address")
+    return _reunite(world)
+
+
+def _start_hidden(world: World, count: int, **arguments: object) -> list[Pod]:
+    """Start pods that cannot reach the running ones, and whose DNS answers list only the new pods."""
+    old, new = world.running(), [world.create_pod(**arguments) for _ in range(count)]
+    world.partition(old, new)
+    for pod in new:
+        pod.resolver.visible = {each.address for each in new}
+        world.start_pod(pod)
+    return new
+
+
+def _reunite(world: World) -> Results:
+    """End all partitions and DNS faults. The pods must then form one group."""
     world.heal()
+    world.zone.error = ""
+    for pod in world.running():
+        pod.resolver.visible = None
     joined = world.wait_until_settled()
     world.finish()
     return {"longest time to join (s)": joined}
 
 
+def brief_omission(run: Run) -> Results:
+    """DNS omits the partitioned members for under 5 s, and then lists them or fails. Nothing may bootstrap."""
+    world = run.world()
+    _serve(world, 3)
+    new = _start_hidden(world, 3)
+    world.run(world.rng.uniform(1, 4))
+    if world.rng.random() < 0.5:
+        world.zone.error = "Temporary failure in name resolution"
+    for pod in new:
+        pod.resolver.visible = None
+    world.run(20)
+    return _reunite(world)
+
+
+def too_few(run: Run) -> Results:
+    """DNS omits the partitioned members. The new pods are fewer than `expect`, or have `join=True`."""
+    world = run.world()
+    _serve(world, 3)
+    if world.rng.random() < 0.5:
+        _start_hidden(world, world.rng.choice((1, 2)))
+    else:
+        _start_hidden(world, 3, expect=0)
+    world.run(20)
+    return _reunite(world)
+
+
+def stranded_spares(run: Run) -> Results:
+    """DNS omits the partitioned members. Spares have seen the group, so they must not bootstrap another."""
+    world = run.world()
+    world.deploy(7)
+    world.wait_until_settled()
+    spares = world.deploy(3)
+    world.wait_for(lambda: all(pod.replica.seeking.spare for pod in spares), "three spares")
+    world.partition(spares)
+    moves = world.rng.random() < 0.5
+    for pod in spares:
+        pod.resolver.visible = {each.address for each in spares}
+        if moves:  # another process of the host takes over
+            world.kill(pod.name, power=False)
+            world.start_pod(pod)
+    world.run(25)
+    return _reunite(world)
+
+
+def one_shared_address(run: Run) -> Results:
+    """Two partitioned sets of empty pods have one address in common in their DNS answers. Only one may bootstrap."""
+    world = run.world()
+    rng = world.rng
+    shared = world.add_pod()
+    sides = [world.deploy(rng.randint(2, 4)) for _ in range(2)]
+    world.partition(*sides)
+    for side in sides:
+        for pod in side:
+            pod.resolver.visible = {each.address for each in (shared, *side)}
+    shared.resolver.visible = rng.choice((None, sides[0][0].resolver.visible))
+    if rng.random() < 0.5:
+        world.timeline.after(rng.uniform(5, 9), world.restart, shared, rng.uniform(0, 1))
+    world.run(run.size(20, 120))
+    return _reunite(world)
+
+
 def recreate(run: Run) -> Results:
     """Kill all pods right after a grant and start new ones, whose clocks differ by up to 10 s."""
-    world = run.world()
+    world = run.world(options=replace(OPTIONS, session_ttl=stream(run.seed, "ttl").choice((10.0, 10.0, 60.0))))
     rng, longest = world.rng, 0.0
     world.wall_start += rng.uniform(0, 60)
     world.workload.start()

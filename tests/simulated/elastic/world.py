@@ -24,8 +24,9 @@ from coord.errors import ClosedError, Unavailable
 from coord.member.replica import Replica
 from coord.member.seeds import Seeds
 from coord.options import Options
+from coord.storage.seen_group import forget_seen_group, record_seen_group
 from coord.testing.chance import stream
-from coord.testing.disk import SimDisk
+from coord.testing.disk import DATA, SimDisk
 from coord.testing.hardware import Hardware, Start
 from coord.testing.network import Conditions, between
 from coord.testing.process import Process
@@ -191,6 +192,7 @@ class World(Simulation):
         """Kill the pod's container, and start it again on the same disk."""
         self.kill(pod.name)
         pod.rejoining = False
+        forget_seen_group(self.disks[pod.name], DATA)
         self.timeline.after(after, self._delete if pod.terminating else self.start_pod, pod)
 
     def partition(self, some: Iterable[Pod], others: Iterable[Pod] | None = None) -> None:
@@ -323,6 +325,8 @@ class World(Simulation):
 
     def _rejoin(self, pod: Pod) -> None:
         pod.rejoining, self.disks[pod.name] = True, SimDisk()
+        self.disks[pod.name].make_directory(DATA)
+        record_seen_group(self.disks[pod.name], DATA)
         self._name_member(pod)
         self.start_pod(pod)
 

@@ -8,6 +8,7 @@ import logging
 import sys
 import time
 
+from elastic.mutants import MUTANTS, first_catch
 from elastic.scenarios import SCENARIOS, Results, Run
 
 _FAILURES_SHOWN = 3
@@ -36,6 +37,13 @@ def run_seeds(name: str, seeds: range, full: bool, trace: bool) -> bool:
     return not failed
 
 
+def report_mutant(name: str, seeds: range) -> bool:
+    """Print the first seed that catches a mutant, and return whether there is one."""
+    seed = first_catch(MUTANTS[name], seeds)
+    print(f"{name}: {'NOT CAUGHT' if seed is None else f'seed {seed}'}", flush=True)
+    return seed is not None
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python tests elastic", description=__doc__)
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"default: all of {', '.join(SCENARIOS)}")
@@ -43,6 +51,7 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=100, help="how many seeds to run of each scenario")
     parser.add_argument("--full", action="store_true", help="use the sizes of the tests with real processes")
     parser.add_argument("--trace", action="store_true", help="print the events and the members' logs")
+    parser.add_argument("--mutants", action="store_true", help="find the first seed that catches each mutant")
     options = parser.parse_args()
     if unknown := set(options.scenarios) - SCENARIOS.keys():
         parser.error(f"unknown scenarios: {', '.join(sorted(unknown))}")
@@ -54,7 +63,11 @@ def main() -> int:
         logging.disable()
     gc.set_threshold(50_000)
     seeds = range(options.first, options.first + options.seeds)
-    passed = [run_seeds(name, seeds, options.full, options.trace) for name in options.scenarios or SCENARIOS]
+    names = options.scenarios or list(SCENARIOS)
+    if options.mutants:
+        passed = [report_mutant(name, seeds) for name, mutant in MUTANTS.items() if mutant.scenario in names]
+    else:
+        passed = [run_seeds(name, seeds, options.full, options.trace) for name in names]
     return 0 if all(passed) else 1
 
 

@@ -92,6 +92,10 @@ class Checkers(Watcher):
         if membership.outgoing:
             return
         before, group.voters = group.voters, frozenset(membership.voters)
+        for name in group.voters - before:
+            # The last voter accepts any successor before it stops.
+            listed = world.zone.ever_listed(membership.members[name].address)
+            self.require(listed or before & world.left_cleanly, f"unlisted voter: {name}")
         dropped = sorted(before - group.voters)
         group.successors += (len(group.voters - before) if before else 0) - len(dropped)
         # A voter that stops cleanly may take a silent one with it, if the rest would otherwise have no majority.

@@ -31,6 +31,9 @@ class Zone:
     def remove(self, address: str) -> None:
         self._history.append((self._timeline.now, self.addresses - {address}))
 
+    def ever_listed(self, address: str) -> bool:
+        return any(address in addresses for _, addresses in self._history)
+
     def at(self, time: float) -> frozenset[str]:
         """Return the addresses that were listed at `time`."""
         return next(addresses for since, addresses in reversed(self._history) if since <= time)

@@ -134,7 +134,7 @@ def no_successor(run: Run) -> Results:
     _serve(world, 3)
     world.kill_pod(world.rng.choice(world.running()))
     world.run(40)
-    world.add_pod()
+    world.add_pod(listed_after=world.rng.choice((0.0, 10.0)))
     replaced = world.wait_until_settled()
     world.finish()
     return {"longest time to replace (s)": replaced}
@@ -367,6 +367,10 @@ SCENARIOS: dict[str, Callable[[Run], Results]] = {
         no_successor,
         bootstrap,
         partitioned,
+        brief_omission,
+        too_few,
+        stranded_spares,
+        one_shared_address,
         recreate,
         at_rest,
         chaos,

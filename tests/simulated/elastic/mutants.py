@@ -1,0 +1,121 @@
+"""Mutants of the rules that prevent a second group, a shrinking quorum or a falling token."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from coord.machine import gate_commands
+from coord.member import epoch
+from coord.member.bootstrap import Bootstrap
+from coord.member.elastic import roles
+from coord.member.elastic.dns_bootstrap import DnsBootstrap
+from coord.member.elastic.seeking import ElasticSeeking
+from coord.member.elastic.spares import Spares
+from coord.member.leader_tasks import LeaderTasks
+from coord.member.listing import DnsListing
+from coord.raft import founding
+from elastic.checkers import Violation
+from elastic.scenarios import SCENARIOS, Run
+from simulation.rewrite import Edit, rewritten
+
+_TWO_GROUPS, _SHRINKING, _FALLING = "two groups", "shrinking quorum", "falling token"
+
+
+class Mutant(NamedTuple):
+    scenario: str
+    #: The start of the violation that must be reported. Any other failure is an error.
+    violation: str
+    edit: Edit
+
+
+MUTANTS = {
+    "a silent address does not prevent a bootstrap": Mutant(
+        "partitioned", _TWO_GROUPS, Edit(DnsBootstrap, "_obstacle", " or self._not_empty()", "")
+    ),
+    "a bootstrap does not wait for a stable answer": Mutant(
+        "brief_omission", _TWO_GROUPS, Edit(DnsBootstrap, "_obstacle", "listing.unchanged_for() < settle", "False")
+    ),
+    "a failed lookup does not prevent a bootstrap": Mutant(
+        "brief_omission", _TWO_GROUPS, Edit(DnsListing, "problem", "if answer.error:", "if False:")
+    ),
+    "fewer than expect hosts bootstrap": Mutant(
+        "too_few", _TWO_GROUPS, Edit(DnsBootstrap, "_obstacle", "len(processes) < expect", "False")
+    ),
+    "join=True does not prevent a bootstrap": Mutant(
+        "too_few", _TWO_GROUPS, Edit(Bootstrap, "is_possible", "self._seeds.expect > 0 and ", "")
+    ),
+    "a spare helps to bootstrap": Mutant(
+        "stranded_spares", _TWO_GROUPS, Edit(Bootstrap, "is_possible", " and not self.group_exists", "")
+    ),
+    "a spare forgets the group when its member moves": Mutant(
+        "stranded_spares",
+        _TWO_GROUPS,
+        Edit(ElasticSeeking, "_heard_of_group", "self._seeds.record_seen_group()", "pass"),
+    ),
+    "a majority of the answer is a quorum": Mutant(
+        "one_shared_address",
+        _TWO_GROUPS,
+        Edit(DnsBootstrap, "_quorum", "return len(seeds)", "return majority(len(seeds))"),
+    ),
+    "a proposer ignores an accepted membership": Mutant(
+        "one_shared_address", _TWO_GROUPS, Edit(founding, "propose", "newest.founders or founders", "founders")
+    ),
+    "a silent voter is removed without a successor": Mutant(
+        "no_successor",
+        _SHRINKING,
+        Edit(roles, "_remove_replaced", "len(voters) > min(target, voter.voters_then)", "True"),
+    ),
+    "a silent voter is removed like a learner": Mutant(
+        "no_successor", _SHRINKING, Edit(roles, "_remove_silent_learner", "in learners:", "in learners + voters:")
+    ),
+    "a silent voter counts as leaving": Mutant(
+        "no_successor",
+        _SHRINKING,
+        Edit(roles, "_shrink", "if voter.leaving >= (", "if voter.is_silent or voter.leaving >= ("),
+    ),
+    "a needed voter is demoted": Mutant(
+        "no_successor", _SHRINKING, Edit(roles, "_demote_surplus", "<= target", "< target")
+    ),
+    "a learner that DNS omits is promoted": Mutant(
+        "no_successor", "unlisted voter", Edit(roles, "_promote", "if learner.listed:", "if True:")
+    ),
+    "one member too many is admitted": Mutant(
+        "scaling", "too many members", Edit(Spares, "has_room_for", "< self._members_max", "<= self._members_max")
+    ),
+    "the gate does not close": Mutant(
+        "recreate", (_FALLING, "two holders"), Edit(gate_commands, "_close", "min(now + wait, TIME_MAX)", "0")
+    ),
+    "the wait ends before the epoch's minute": Mutant(
+        "recreate", _FALLING, Edit(epoch, "gate_command", "min(ahead, _AHEAD_MAX) + CLOCK_SKEW", "CLOCK_SKEW")
+    ),
+    "the wait has no margin for clock skew": Mutant(
+        "recreate", _FALLING, Edit(epoch, "gate_command", " + CLOCK_SKEW", "")
+    ),
+    "the wait is shorter than session_ttl": Mutant(
+        "recreate", "two holders", Edit(epoch, "gate_command", "CLOCK_SKEW, session_ttl)", "CLOCK_SKEW, 0)")
+    ),
+    "the epoch comes from the start of the process": Mutant(
+        "recreate",
+        _FALLING,
+        Edit(
+            LeaderTasks,
+            "_settle_gate",
+            "gate_command(machine, unix_time,",
+            "gate_command(machine, 1_735_689_600 + 60 * self._epoch,",
+        ),
+    ),
+}
+
+
+def first_catch(mutant: Mutant, seeds: Iterable[int]) -> int | None:
+    """Return the first of `seeds` in which the checkers report the mutant's violation, or None."""
+    with rewritten([mutant.edit]):
+        for seed in seeds:
+            try:
+                SCENARIOS[mutant.scenario](Run(seed))
+            except Violation as violation:
+                if str(violation).startswith(mutant.violation):
+                    return seed
+                raise
+    return None

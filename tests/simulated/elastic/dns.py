@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection
 
-from coord.dns_seeds import REST_SECONDS, URGENT_SECONDS
 from coord.member.seeds import Answer
+from coord.runtime.dns_seeds import REST_SECONDS, URGENT_SECONDS
 from coord.testing.timeline import Timeline
 
 _LOOKUP_SECONDS = 0.004

@@ -72,7 +72,7 @@ class Checkers(Watcher):
         if term is None:
             group.terms[batch.last] = batch.term
             if batch.kind == MEMBERSHIP:
-                self._check_membership(group, read_membership(batch.payloads()[0]))
+                self._check_membership(group, read_membership(next(batch.payloads())))
         elif term != batch.term:
             self.require(False, f"diverged logs: entry {batch.last} was committed in terms {term} and {batch.term}")
 

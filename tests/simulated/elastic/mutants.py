@@ -5,16 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from coord.machine import gate_commands
+from coord.member import epoch
 from coord.member.bootstrap import Bootstrap
 from coord.member.elastic import roles
 from coord.member.elastic.dns_bootstrap import DnsBootstrap
 from coord.member.elastic.seeking import ElasticSeeking
 from coord.member.elastic.spares import Spares
-from coord.member.listing import DnsListing
-
-from coord.machine import gate_commands
-from coord.member import epoch
 from coord.member.leader_tasks import LeaderTasks
+from coord.member.listing import DnsListing
 from coord.raft import founding
 from elastic.checkers import Violation
 from elastic.scenarios import SCENARIOS, Run

@@ -24,6 +24,7 @@ from coord.errors import ClosedError, Unavailable
 from coord.member.replica import Replica
 from coord.member.seeds import Seeds
 from coord.options import Options
+from coord.storage.seen_group import forget_seen_group, record_seen_group
 from coord.testing.chance import stream
 from coord.testing.disk import DATA, SimDisk
 from coord.testing.hardware import Hardware, Start

@@ -32,7 +32,10 @@ from coord.member.epoch import gate_command
 from coord.options import Options
 from coord.raft.batch import encode_entry
 from coord.raft.core import Core
+from coord.system.logs import Log
 from coord.wire.version import active
+
+_log = Log("coord.raft")
 
 #: A renewal waits for the next heartbeat if its session has this share of its ttl left even then.
 _UNHURRIED = 0.8
@@ -122,7 +125,16 @@ class LeaderTasks:
             return True
         if machine.locks.gate.ttl_max != ttl and not self._propose(commands.limit_ttl(ttl)):
             return False
-        return machine.epoch != 0 or bool(self._propose(gate_command(machine, unix_time, self._session_ttl)))
+        if machine.epoch:
+            return True
+        if not self._propose(gate_command(machine, unix_time, self._session_ttl)):
+            return False
+        _log.warning(
+            "%s: The group has started empty. If it ran before, its config and job records are lost, and jobs may run "
+            "again. It grants locks once the leases of any earlier group have ended.",
+            self._core.name,
+        )
+        return True
 
     def deadline(self) -> float:
         """When `when_due` has something to do again."""

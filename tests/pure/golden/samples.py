@@ -191,6 +191,8 @@ COMMANDS_OF[3] = [
     ("report branch", make.report_branch(*own(ONE, 4), FOREIGN, "p@1", None), (41, ONE, 4, 0, FOREIGN, "p@1", None)),
     ("resolve, by hand", make.resolve(*own(ONE, 5), FOREIGN, "p@1"), (36, ONE, 5, 0, FOREIGN, "p@1", False)),
     ("close session", make.close_session(*own(ONE, 6)), (16, ONE, 6, 0)),
+    ("limit ttl", make.limit_ttl(10 * SECOND), (10, 10 * SECOND)),
+    ("close gate", make.close_gate(EPOCH, 70 * SECOND, 1_800_000_000), (9, EPOCH, 70 * SECOND, 1_800_000_000, False)),
 ]
 
 

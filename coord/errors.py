@@ -116,7 +116,8 @@ class SessionExpired(CoordError):
 class QuotaExceeded(CoordError):
     """The write would exceed a limit on the replicated state, so it was refused and had no effect.
 
-    The message names the limit. Delete what is not needed, or raise the limit on every member alike.
+    The message names the limit. Delete what is not needed, or raise the limit on every member alike. A group with
+    `voters=` also refuses sessions and holds whose TTL is longer than its members' `session_ttl`.
     """
 
 

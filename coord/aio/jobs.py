@@ -107,6 +107,7 @@ async def execute(bridge: Bridge, job: JobSettings, run: Run, call: Callable[...
     if hold is None and not job.waits and (grace := await bridge.query(run.grace)):
         hold = await acquire(bridge, lock, True, grace)
     if hold is None:
+        run.check_gate()
         return job.report(run)
     try:
         run.enter(hold, task)

@@ -13,8 +13,8 @@ from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.api import lock as locks
 from coord.api.callables import Decorated
 from coord.api.hold import Hold, end_of, give_up, leave
-from coord.api.lock import LockInfo
-from coord.errors import AlreadyHeld, LockTimeout
+from coord.api.lock import LockInfo, timed_out
+from coord.errors import AlreadyHeld
 from coord.system.event_loops import TaskWaiter, this_task
 
 
@@ -87,7 +87,7 @@ class Lock:
         user = weakref.ref(this_task()) if self._acquired is not None and not end_of(self._acquired) else None
         hold = await _acquire(self._bridge, self.sync, True, self.timeout, user, True)
         if hold is None:
-            raise LockTimeout(f"lock {self.name!r} was not granted in time; lock.describe() says who has it")
+            raise timed_out(self.sync)
         self._blocks.append(blocks.Block(self, self._bridge.caller, hold, sys._getframe(1)))
         return hold
 
@@ -181,7 +181,7 @@ def locked(
             if hold is None:
                 if on_busy == "skip":
                     return None
-                raise LockTimeout(f"lock {lock.name!r} was not granted in time, so {function.label} was not called")
+                raise timed_out(lock, function.label)
             siblings = blocks.of_lock(bridge.caller, lock.name)
             block = blocks.Block(lock, bridge.caller, hold, sys._getframe())
             siblings.append(block)

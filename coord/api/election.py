@@ -29,7 +29,7 @@ from coord.api.checks import check_name, check_number, check_ttl, patience
 from coord.api.election_term import Term
 from coord.api.hold import why_not_held
 from coord.api.leadership import Leader, Leadership, Observation, encode, read
-from coord.api.lock import ELECTION, check_delay
+from coord.api.lock import ELECTION, check_delay, gate_notice
 from coord.errors import (
     AlreadyHeld,
     ClosedError,
@@ -325,6 +325,8 @@ class Election:
             return LockTimeout(f"election {self.name!r}: resigned or closed before it was won")
         refusal = self._caller.running_loop().engine.own.refusal or self._candidate.refusal
         why = f"; it was refused: {refusal}" if refusal is not None else ""
+        if not why and (notice := gate_notice(self._caller)):
+            why = f". {notice}"
         return LockTimeout(f"election {self.name!r} was not won within {seconds:g} s{why}")
 
     def _serve(

@@ -18,7 +18,7 @@ from coord.api.hold import Hold, end_of, give_up
 from coord.api.job_cleanup import commit_start
 from coord.api.job_keys import KeyHistory, Seen
 from coord.api.job_records import BUSY, DONE, FAILED, GIVEN_UP, LOCK, RAN, RUNNING
-from coord.api.lock import Lock
+from coord.api.lock import Lock, gate_notice
 from coord.errors import (
     AlreadyHeld,
     ClosedError,
@@ -105,6 +105,12 @@ class Run:
         locks for a moment. 0 if the lock is in use."""
         lock = Lock(self._caller, self.lock_name).describe()
         return 0.0 if lock.holders or lock.waiting or lock.delay else _READY_SECONDS
+
+    def check_gate(self) -> None:
+        """After the lock was not granted, raise Unavailable if the group grants none yet. Reporting BUSY would hide
+        that no other worker runs the job either. Never blocks."""
+        if notice := gate_notice(self._caller):
+            raise Unavailable(f"Job {self._period.name!r} was not started. {notice}")
 
     def check_not_inside(self, owner: object, timeout: float | None) -> None:
         """Raise AlreadyHeld if the thread or task `owner` runs this job, and would wait forever for its lock."""

@@ -212,7 +212,7 @@ class Lock:
             blocks.add(block, is_released)
             hold = self._acquire(acquisition)
             if hold is None:
-                raise LockTimeout(f"lock {self.name!r} was not granted in time; lock.describe() says who has it")
+                raise timed_out(self)
             check_granted(hold)
             block.hold = hold
             return hold
@@ -449,7 +449,7 @@ def locked(
             if hold is None:
                 if on_busy == "skip":
                     return None
-                raise LockTimeout(f"lock {lock.name!r} was not granted in time, so {decorated.label} was not called")
+                raise timed_out(lock, decorated.label)
             with hold:
                 return decorated.call(arguments, keywords, hold=hold)
 
@@ -477,6 +477,20 @@ def check_sequencer(caller: Caller, text: str, *, linearizable: bool = True, tim
 
 # ---------------------------------------------------------------------------------------------------------------------
 # Checks and small helpers, which elections use too.
+
+
+def timed_out(lock: Lock, function: str = "") -> LockTimeout:
+    """Return the error for a lock that was not granted in time. `function`: the function that was not called."""
+    failure = f"lock {lock.name!r} was not granted in time" + (f", so {function} was not called" if function else "")
+    if notice := gate_notice(lock._caller):
+        return LockTimeout(f"{failure}. {notice}")
+    return LockTimeout(failure if function else f"{failure}; lock.describe() says who has it")
+
+
+def gate_notice(caller: Caller) -> str:
+    """Return why the group grants no locks, according to its latest reply to `caller`; otherwise "". Never blocks."""
+    loop = caller.loop
+    return "" if loop is None else loop.engine.requests.gate.text(loop.clock())
 
 
 def check_delay(lock_delay: object) -> None:
@@ -514,7 +528,7 @@ def _describe(facts: LockFacts, lock: Lock, pins: Sequence[tuple[str, int, bool]
     delay = min(left.values(), default=0.0)
     pinned = {slot: id for id, slot, shared in pins if slot not in taken and not (shared and lock.shared)}
     if not facts.ready:
-        why = "the group is not ready to grant anything yet"
+        why = "the group is new or was just recovered, and grants no locks yet"
     elif permits not in (0, lock.permits):
         why = f"it is in use with permits={permits}, and this handle has permits={lock.permits}"
     elif pinned and (lock.permits == 1 or len(taken | pinned.keys()) >= lock.permits):

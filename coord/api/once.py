@@ -151,6 +151,7 @@ def execute(
     if hold is None and not job.waits and (grace := run.grace()):
         hold = lock.acquire(timeout=grace)
     if hold is None:
+        run.check_gate()
         return job.report(run)
     try:
         run.enter(hold, threading.get_ident())

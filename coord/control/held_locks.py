@@ -21,7 +21,7 @@ from coord.api.caller import Caller
 from coord.api.checks import check_name
 from coord.api.hold import Hold, end_of, give_up, reason_of, request_of
 from coord.api.leadership import encode
-from coord.api.lock import ELECTION, Lock, check_delay, lock_delay
+from coord.api.lock import ELECTION, Lock, check_delay, gate_notice, lock_delay
 from coord.control.errors import FAILED, NO_QUORUM, TIMEOUT, CommandError
 from coord.control.protocol import (
     ENDING,
@@ -237,6 +237,8 @@ class _Held:
         info = describe(self.hold.name, self._caller.view.lock(self.hold.name))
         if not has_quorum(self._caller):
             return CommandError(f"{what} was not granted in time: the group has no quorum", NO_QUORUM)
+        if notice := gate_notice(self._caller):
+            return CommandError(f"{what} was not granted in time. {notice}", NO_QUORUM)
         if info is None:
             return CommandError(f"{what} was not granted in time, though nobody holds it any more", TIMEOUT)
         holders = ", ".join(

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from coord.engine.gate_notice import GateNotice, ttl_refusal
 from coord.engine.lease import LAPSED, TTL, HoldLease, Lease, Renewal
 from coord.engine.moved import moved
 from coord.errors import ConfigurationError, CoordError, OutcomeUnknown, QueueFull, QuotaExceeded
@@ -177,6 +178,7 @@ class Requests:
         self._observers: dict[str, list[Callable[[], object]]] = {}
         #: Why this member has stopped for good, or None.
         self._error: CoordError | None = None
+        self.gate = GateNotice()
 
     def __len__(self) -> int:
         """How many are not over."""
@@ -383,6 +385,8 @@ class Requests:
         """The reply to the acquire. Callers are being answered already, so this one is told at once."""
         if request.state != ASKED:
             return
+        if not isinstance(reply, CoordError):
+            self.gate.record(request.name, reply, self._context.now)
         if isinstance(reply, OutcomeUnknown) and self._error is None:
             # It was sent in a session that is over, and any effect it had ended with that session.
             self._forget(request)
@@ -578,6 +582,8 @@ def refusal(request: Request, reply: replies.Reply) -> CoordError:
         )
     if status == replies.QUEUE_FULL:
         return QueueFull(f"{reply[1]} requests wait for lock {name!r} already (max_waiters); this one had no effect")
+    if too_long := ttl_refusal(reply):
+        return QuotaExceeded(f"The request for lock {name!r} was refused and had no effect. {too_long}")
     if status == replies.QUOTA:
         return QuotaExceeded(f"lock {name!r} would exceed the limit max_{reply[1]}={reply[2]}; nothing was changed")
     if status == replies.NOT_ALLOWED:

@@ -12,6 +12,7 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from coord.engine.gate_notice import ttl_refusal
 from coord.engine.lease import EXPIRED, JEOPARDY, LAPSED, SUSPENDED, VALID, Lease
 from coord.errors import ClosedError, CoordError, OutcomeUnknown, QuotaExceeded
 from coord.machine import commands, replies, sessions
@@ -124,19 +125,20 @@ class OwnSession:
         elif status == replies.QUOTA:
             self._ask_again_at = context.now + min(self._options.keepalive, _RETRY_SECONDS)
             if not self.is_open:  # a client may learn that a later attempt succeeded before it gets this reply
-                self._refused(reply[2])
+                self._refused(reply)
         elif status in (replies.SESSION_ENDED, replies.SESSION_ID_IN_USE):
             if status == replies.SESSION_ENDED:
                 # A snapshot skipped the entries that opened and ended the session, and maybe commands sent in it.
                 self.lose_sent()
             self.renew(sessions.ENDED)
 
-    def _refused(self, limit: int) -> None:
+    def _refused(self, reply: replies.Reply) -> None:
         name, first = shown(self._context.identity.name), self.refusal is None
-        self.refusal = QuotaExceeded(
-            f"{name!r} cannot open a session, which it needs for writes and locks. The group has reached "
-            f"max_sessions={limit}. Stop other clients or raise the limit; this process retries automatically."
+        why = ttl_refusal(reply) or (
+            f"The group has reached max_sessions={reply[2]}. Stop other clients or raise the limit; this process "
+            "retries automatically."
         )
+        self.refusal = QuotaExceeded(f"{name!r} cannot open a session, which it needs for writes and locks. {why}")
         if first:
             _log.warning("%s", self.refusal)
 

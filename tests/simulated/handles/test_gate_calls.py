@@ -1,0 +1,113 @@
+"""Locks, elections, jobs and schedules while the gate of a new or recovered group is closed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+import coord
+from coord.api.caller import caller_of
+from coord.machine import commands
+from coord.machine.cluster_clock import NANOSECONDS
+from coord.raft.batch import encode_entry
+from coord.system import logs
+from coord.testing import Group
+
+WAIT = 60
+NOTICE = r"grants no locks for about \d+ s more"
+
+
+def propose(group: Group, command: bytes) -> None:
+    loop = caller_of(group.leader()).running_loop()
+    loop.call(lambda: loop.engine.core.propose(loop.engine.now, [encode_entry(command)]), 60)
+    group.run(1)
+
+
+@pytest.fixture
+def group() -> Iterator[Group]:
+    with Group(virtual=True, seed=3) as group:
+        group.run(5)
+        yield group
+
+
+@pytest.fixture
+def node(group: Group) -> coord.Node:
+    """A follower of a group whose gate has just closed."""
+    propose(group, commands.close_gate(commands.EPOCH_MAX, WAIT * NANOSECONDS, 0, True))
+    return group.followers()[0]
+
+
+def test_a_lock_says_why_it_waits(group, node, caplog):
+    start = group.now
+    node.config["key"] = 1
+    assert node.lock("a").acquire(blocking=False) is None
+    assert "grants no locks yet" in node.lock("a").describe().why
+    with pytest.raises(coord.LockTimeout, match=NOTICE), node.lock("a", timeout=1):
+        pass
+    with pytest.raises(coord.LockTimeout, match=f"was not called.*{NOTICE}"):
+        node.locked("a", on_busy="raise")(lambda: None)()
+    with node.lock("a"):
+        assert WAIT - 2 < group.now - start < WAIT + 1
+        with pytest.raises(coord.LockTimeout, match="says who has it"), node.lock("a", timeout=1):
+            pass
+    logs.flush(60)
+    assert caplog.text.count("cannot be granted yet") == 1
+
+
+def test_an_election_says_why_it_waits(node):
+    election = node.election("boss")
+    with pytest.raises(coord.LockTimeout, match=NOTICE), election.lead(timeout=1):
+        pass
+    with election.lead(timeout=WAIT) as leadership:
+        assert leadership.held()
+
+
+@pytest.mark.parametrize("options", [{}, {"on_busy": "wait", "timeout": 1}])
+def test_a_job_is_not_reported_as_busy(group, node, options):
+    job = node.once("report", key="monday", **options)(lambda: "result")
+    with pytest.raises(coord.Unavailable, match=f"Job 'report' was not started.*{NOTICE}"):
+        job()
+    group.run(WAIT)
+    assert job() == "result"
+
+
+def test_a_schedule_logs_the_wait_and_runs_after_it(group, node, caplog):
+    runs, start = [], group.now
+    node.schedule("sweep", 20)(lambda: runs.append(group.now))
+    group.wait_until(lambda: runs, 2 * WAIT)
+    assert WAIT - 2 < runs[0] - start < WAIT + 3
+    logs.flush(60)
+    assert any("Schedules cannot run now" in line and "grants no locks" in line for line in caplog.messages)
+
+
+def test_changes_of_leader_do_not_shorten_the_wait(group, node):
+    start = group.now
+    for _ in range(3):
+        group.run(10)
+        group.kill(leader := group.leader().name)
+        group.leader()
+        group.restart(leader)
+    with group.leader().lock("a"):
+        assert WAIT - 2 < group.now - start < WAIT + 15
+
+
+def test_a_long_ttl_is_refused_and_the_hold_stays(group):
+    propose(group, commands.limit_ttl(10 * NANOSECONDS))
+    node, refusal = group.followers()[0], "ttl is longer than the members' session_ttl of 10 s.*Use ttl=10 or less"
+    with pytest.raises(coord.QuotaExceeded, match=refusal):
+        node.lock("a", ttl=11).acquire()
+    with pytest.raises(coord.LockTimeout, match=refusal), node.election("boss", ttl=11).lead(timeout=1):
+        pass
+    with node.lock("a", ttl=10) as hold:
+        with pytest.raises(coord.QuotaExceeded, match=refusal):
+            hold.renew(11)
+        assert 0 < hold.remaining() < 10
+
+
+def test_a_leader_without_voters_removes_the_limit(group):
+    propose(group, commands.limit_ttl(10 * NANOSECONDS))
+    group.kill(group.leader())
+    group.run(10)
+    with group.leader().lock("a", ttl=60) as hold:
+        assert hold.held()

@@ -49,6 +49,7 @@ from coord.wire.peer_messages import (
     KeepaliveResponse,
     Leave,
     PaxosMessages,
+    RecoveryMessage,
     SeedMessage,
 )
 from coord.wire.ways import beginning_of
@@ -176,7 +177,7 @@ class Inbox:
             replica.membership_requests.answer(sender, message)
         elif isinstance(message, ChangeResponse):
             replica.membership_requests.on_response(message)
-        elif isinstance(message, Leave):
+        elif isinstance(message, Leave | RecoveryMessage):
             if replica.elastic is not None:
                 replica.elastic.step(sender, message)
         elif isinstance(message, PaxosMessages):

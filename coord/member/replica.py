@@ -174,7 +174,7 @@ class Replica(Turn):
         seeking = ElasticSeeking if seeds is not None and seeds.voters else Seeking
         self.seeking, self.absence = seeking(self, group, addresses.get(identity.name, ""), seeds), Absence(self)
         self.refusals, self.leaders, self.peer_news = Refusals(self, group), LeaderHistory(self), PeerNews(self)
-        self.elastic = Elastic(self, self.seeds) if self.seeds.voters else None
+        self.elastic = Elastic(self, group, addresses.get(identity.name, ""), self.seeds) if self.seeds.voters else None
         self.outbox = Outbox(lambda: rng.getrandbits(64), 4 * options.heartbeat, options.max_batch_bytes)
         self._outbox_term = 0
         self._housekeeping_due = now
@@ -549,6 +549,8 @@ class Replica(Turn):
     def connect(self) -> None:
         self.inbox.forget_headers()
         addresses = self.peers() | self.seeking.dialled
+        if self.elastic is not None:
+            addresses |= self.elastic.recovery.dialled
         self.peer_news.set_peers(addresses)
         self._set_peers(addresses)
 

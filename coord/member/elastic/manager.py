@@ -7,6 +7,7 @@ from typing import Protocol
 
 from coord.errors import CoordError
 from coord.member.elastic.departures import Departures
+from coord.member.elastic.recovery import Recovery, Survivor
 from coord.member.elastic.role_driver import RoleDriver
 from coord.member.elastic.roles import VOTER_SILENCE, Leaving
 from coord.member.elastic.spares import Spares
@@ -17,13 +18,13 @@ from coord.member.seeking import Seeking
 from coord.member.status import ReplicaStatus
 from coord.raft.membership import Membership
 from coord.wire.frame import Identity
-from coord.wire.peer_messages import Leave
+from coord.wire.peer_messages import Leave, RecoveryMessage
 
 #: Seconds that a clean stop may take by default.
 LEAVE_SECONDS = 20.0
 
 
-class Owner(Joinable, Protocol):
+class Owner(Joinable, Survivor, Protocol):
     """The part of a `Replica` that its elastic parts use."""
 
     failure: CoordError | None
@@ -37,12 +38,13 @@ class Owner(Joinable, Protocol):
 class Elastic:
     """Manages one member's role in an elastic group. On the loop's thread."""
 
-    def __init__(self, replica: Owner, seeds: Seeds) -> None:
+    def __init__(self, replica: Owner, group: str, address: str, seeds: Seeds) -> None:
         self._replica, self._seeds = replica, seeds
         self.voters = seeds.voters
         self.waiting = Spares(replica, seeds)
         self._departures = Departures(replica)
         self._driver = RoleDriver(replica, seeds, self._departures)
+        self.recovery = Recovery(replica, group, address, seeds)
         #: When the leader next runs the policy. At rest it does so with a heartbeat, and needs no timer of its own.
         self._policy_at = -math.inf
         #: While leaving: since when a majority of the voters is known to be gone.
@@ -53,12 +55,15 @@ class Elastic:
     def deadline(self) -> float:
         """Return when `when_due` has something to do, apart from the work that follows the leader's heartbeats."""
         is_prompted = self._policy_at == -math.inf and self._replica.core.leading is not None
-        return min(self._replica.now if is_prompted else math.inf, self._departures.deadline())
+        return min(
+            self._replica.now if is_prompted else math.inf, self._departures.deadline(), self.recovery.deadline()
+        )
 
     def when_due(self) -> None:
         """Run the timers."""
         replica = self._replica
         self._departures.when_due()
+        self.recovery.when_due()
         if self._departures.own:
             has_majority = replica.status.may_decide()
             self._majority_gone_at = math.inf if has_majority else min(replica.now, self._majority_gone_at)
@@ -66,9 +71,11 @@ class Elastic:
             self._policy_at = replica.now + replica.options.heartbeat / 2
             self._driver.run(bool(self.spares()))
 
-    def step(self, sender: Identity, message: Leave) -> None:
+    def step(self, sender: Identity, message: Leave | RecoveryMessage) -> None:
         """Handle a message that only elastic groups use."""
-        if self._departures.on_leave(sender, message):
+        if not isinstance(message, Leave):
+            self.recovery.step(sender, message)
+        elif self._departures.on_leave(sender, message):
             self._policy_at = -math.inf
 
     def on_membership(self, index: int, membership: Membership, committed: bool) -> None:
@@ -134,7 +141,7 @@ class Elastic:
         replica = self._replica
         if self._departures.own:
             return "it is leaving the group"
-        if reason := replica.seeking.why():
+        if reason := self.recovery.why() or replica.seeking.why():
             return reason
         if not replica.core.belonged:
             return "it is waiting to be admitted to the group"

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from coord.api.caller import Caller
 from coord.errors import CoordError, Unavailable
-from coord.member.replica import member_of
+from coord.member.replica import Replica, member_of
 from coord.member.report import report_of
 from coord.raft.roles import LEADER
 
@@ -112,14 +112,7 @@ class Health(ABC):
 
 class MemberHealth(Health):
     def _why_not_ready(self, loop: Loop) -> str:
-        replica = member_of(loop)
-        if not replica.status.quorum_ok():
-            if replica.core.role == LEADER:
-                return "there is no quorum"
-            refusal = replica.refusals.reason or next(iter(replica.refusals.elsewhere.values()), "")
-            return f"it knows no leader; {refusal}" if refusal else "it knows no leader"
-        age = replica.status.age(loop.clock())
-        return "" if age <= _OLD_SECONDS else f"its state is {age:.0f} s old" if age < float("inf") else "it catches up"
+        return why_not_ready(member_of(loop))
 
     def _why_not_leader(self, loop: Loop) -> str:
         replica = member_of(loop)
@@ -135,26 +128,58 @@ class MemberHealth(Health):
 class ClientHealth(Health):
     """The health of a client. It leads if the member that its host's processes share does: see `coord.open`."""
 
-    def __init__(self, caller: Caller, group: str, view: Callable[[], RemoteView], member: str) -> None:
-        """view: returns the client's view, once it runs. member: the member that this process may run; "": none."""
+    def __init__(self, caller: Caller, group: str, view: Callable[[], RemoteView], member: Callable[[], str]) -> None:
+        """view: returns the client's view, once it runs. member: returns the name of its host's member, or ""."""
         super().__init__(caller, group)
         self._view, self._member = view, member
 
     def _why_not_ready(self, loop: Loop) -> str:
         connection = self._view().remote.connection
+        if reason := connection.selector.why_not_ready():
+            return reason
         if connection.selector.home is None:
             return connection.selector.report() or "it is attached to no member"
         return "" if connection.leader else f"{connection.home_name} knows no leader"
 
     def _why_not_leader(self, loop: Loop) -> str:
         leader = self._view().remote.connection.leader
-        if leader and leader == self._member:
+        if leader and leader == self._member():
             return ""
         return f"{leader} leads" if leader else "it knows no leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
         report: dict[str, Any] = json.loads(self._view().ask("report", timeout=_PATIENCE).value)
         return report
+
+
+class ElasticHostHealth(ClientHealth):
+    """The health of a worker in an elastic group. It is ready only if its host's member is, or the host is a spare."""
+
+    def ready(self) -> str:
+        try:
+            self._started()
+            view = self._view()
+            if view.local_member() == self._member() and (reason := view.ask("readiness", timeout=_PATIENCE).value):
+                return str(reason)
+        except CoordError as error:
+            return str(error)
+        return super().ready()
+
+
+def why_not_ready(replica: Replica) -> str:
+    """Return why a member is not ready, or "". A spare is ready, because its workers use the members."""
+    if replica.elastic is not None:
+        if replica.seeking.spare:
+            return ""
+        if reason := replica.elastic.why():
+            return reason
+    if not replica.status.quorum_ok():
+        if replica.core.role == LEADER:
+            return "there is no quorum"
+        refusal = replica.refusals.reason or next(iter(replica.refusals.elsewhere.values()), "")
+        return f"it knows no leader; {refusal}" if refusal else "it knows no leader"
+    age = replica.status.age(replica.now)
+    return "" if age <= _OLD_SECONDS else f"its state is {age:.0f} s old" if age < float("inf") else "it catches up"
 
 
 def _nothing() -> None:

@@ -112,9 +112,11 @@ class Coordinator:
             raise
         return self
 
-    async def stop(self, timeout: float = 5.0) -> None:
+    async def stop(self, timeout: float | None = None) -> None:
         """Resign from elections, end the session and close all connections. Completes even if the task is cancelled."""
         started = clock()
+        if timeout is None:
+            timeout = coordinators.backend_of(self.sync).stop_seconds
         try:
             await self._bridge.end_work(on_behalf_of_task(self.sync.stop), timeout)
             await wait_for_recovery(self.transactions, timeout - (clock() - started))

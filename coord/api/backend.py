@@ -7,9 +7,17 @@ from typing import Protocol
 from coord.api.status import Status
 from coord.health import Health
 
+#: The default timeout of `stop`, in seconds, unless the member has to leave an elastic group.
+STOP_SECONDS = 5.0
+
 
 class Backend(Protocol):
     """Gives a coordinator's `Caller` a running loop and a view. Each method implements the public one of its name."""
+
+    @property
+    def stop_seconds(self) -> float:
+        """The default timeout of `stop`."""
+        ...
 
     @property
     def home(self) -> str | None: ...

@@ -100,14 +100,18 @@ class Coordinator:
         backend_of(self).start(_bounded(timeout))
         return self
 
-    def stop(self, timeout: float = 5.0) -> None:
+    def stop(self, timeout: float | None = None) -> None:
         """Resign from elections, end the session and close all connections. A member that runs in this process hands
         over its leadership and stops; with `coord.open`, another process of the host takes the member over.
 
         Idempotent. Returns within about `timeout` seconds. Waiting calls raise an error, and later calls raise
         `ClosedError`. Locks that are still held are released, so first stop the work that they protect.
+
+        With `voters=`, the last process of a host also makes the member leave the group. The default timeout is 20 s
+        then, and otherwise 5 s.
         """
-        backend_of(self).stop(_bounded(timeout))
+        backend = backend_of(self)
+        backend.stop(backend.stop_seconds if timeout is None else _bounded(timeout))
 
     def __enter__(self: CoordinatorT) -> CoordinatorT:
         if self._caller.loop is None or self._caller.starter is not None:

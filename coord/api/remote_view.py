@@ -234,6 +234,10 @@ class RemoteView:
         if from_revision is not None:
             watch.begin_at(from_revision)
             place = (from_revision - 1, "", False)
+        if self.remote.connection.selector.awaits_group:
+            # Applications open watches at startup, which must not fail while the group forms. All keys are new then.
+            self._loop.post(partial(self._subscribe, watch, place, True, None))
+            return
         self._loop.post(partial(self._subscribe, watch, place, initial, begun))
         if not waiter.wait(self._caller.default_timeout):
             raise self._caller.no_answer(True, None)

@@ -80,9 +80,17 @@ class Caches:
         self._remote, self._has_begun = remote, True
         remote.replied, remote.connection.confirmed = self._replied, self._confirmed
         # The new holder of a lock must see what the last holder wrote.
-        remote.granted = self.doubt
+        remote.granted, remote.group_changed = self.doubt, self._forget_revisions
         for cache in self._caches:
             cache.subscription = remote.subscriptions.watch(cache.prefix, BEGINNING, cache.mirror)
+
+    def _forget_revisions(self) -> None:
+        """Drop the revisions and ages of a group that this client has left."""
+        self._floor.reset()
+        self._answered_at.reset()
+        self._dated_to = 0
+        for cache in self._caches:
+            cache.age = Age()
 
     def copy_of(self, text: str, revision: int) -> Mirror | None:
         """Return a copy that has all keys that start with `text`, if it may be read and includes `revision`. After

@@ -32,6 +32,7 @@ from coord.wire.client_messages import (
     Ask,
     Busy,
     Bye,
+    Declined,
     Hello,
     Renew,
     Renewed,
@@ -39,7 +40,7 @@ from coord.wire.client_messages import (
     Welcome,
     group_hash,
 )
-from coord.wire.frame import BadFrame, Identity, version_of
+from coord.wire.frame import BadFrame, Identity, read_header, version_of
 from coord.wire.version import OLDEST
 
 _log = Log("coord.net")
@@ -71,6 +72,10 @@ class Owner(Protocol):
 
     def on_disconnected(self) -> None:
         """Stop using the member that this client was connected to."""
+        ...
+
+    def on_group_changed(self, index: int) -> None:
+        """Drop all state of the previous group. The member that this client attaches to next has applied `index`."""
         ...
 
     def may_move(self, index: int) -> bool:
@@ -235,10 +240,14 @@ class HomeConnection:
         try:
             sender, message = decode_from_home(frame, self.identity)
         except BadFrame as error:
-            self._on_bad_frame(address, error)
+            if error.reason != "cluster" or not self._change_group(address, frame):
+                self._on_bad_frame(address, error)
             return None
         if type(message) is Welcome:
             self._on_welcome(address, sender, message)
+        elif type(message) is Declined:
+            if address != selector.home and message.group_hash == self._group_hash:
+                selector.declined(address, message, self._owner.now)
         elif address != selector.home:
             # With the reason HELLO, it answers a message from before it knew this client, whose Hello is in flight.
             if type(message) is Busy and message.reason != HELLO:
@@ -253,6 +262,31 @@ class HomeConnection:
         else:
             return message
         return None
+
+    def _change_group(self, address: str, frame: bytes) -> bool:
+        """Attach to the sender of a frame from another group, if the frame is a Welcome and the selector follows that
+        group. Return whether this client has changed its group."""
+        selector, unbound = self.selector, self.identity._replace(fingerprint=0, group_number=0)
+        number = read_header(frame, unbound.speaks).sender.group_number
+        if address == selector.home or not number or not selector.may_change_group(address, number):
+            return False
+        try:
+            sender, message = decode_from_home(frame, unbound)
+        except BadFrame:
+            return False
+        if type(message) is not Welcome or (message.group_hash, message.state) != (self._group_hash, ATTACHED):
+            return False
+        _log.warning(
+            "%s: the group was recovered or created again, and %r is a member of the new one. This process has lost "
+            "its session and locks, and continues in the new group. Config keys may be older or missing.",
+            *(self.identity.name, sender.name),
+        )
+        if selector.home is not None:
+            self._lose_home("its group was replaced")
+        self._fresh_at, self._pinged_revision = float("-inf"), 0
+        self._owner.on_group_changed(message.index)
+        self._on_welcome(address, sender, message)
+        return True
 
     def _on_bad_frame(self, address: str, error: BadFrame) -> None:
         if error.reason == "cluster" and address == self.selector.home and not self.identity.group_number:
@@ -309,6 +343,9 @@ class HomeConnection:
         """Record the group's leader and members."""
         self.leader, self.members = leader, members
         self.selector.learn(members, leader)
+        # The members of an elastic group have new addresses after each roll-out.
+        self.strangers.intersection_update(self.selector.addresses())
+        self.denied.intersection_update(self.selector.addresses())
 
     def renew(self, session: int, number: int) -> None:
         """Send a renewal of the session."""

@@ -22,7 +22,7 @@ from coord.engine.reads import Read
 from coord.engine.session import OwnSession
 from coord.engine.turn import LATE_HEARTBEATS, Turn
 from coord.errors import CoordError, OutcomeUnknown
-from coord.machine import commands, replies
+from coord.machine import commands, replies, sessions
 from coord.machine.lock_table import LockEvent
 from coord.options import Options
 from coord.remote.connection import HomeConnection
@@ -103,6 +103,8 @@ class Remote(Turn):
         self.replied: Callable[[Proposal, replies.Reply], None] | None = None
         #: Called when the home says that this client holds a lock, before the caller is told.
         self.granted: Callable[[], None] | None = None
+        #: Called when this client leaves its group for a recovered or new one.
+        self.group_changed: Callable[[], None] | None = None
         #: Writes that callers have sent as side calls, and when.
         self.side_writes: dict[Proposal, float] = {}
         #: Why the home last refused something, and until when it is sent no commands.
@@ -334,6 +336,19 @@ class Remote(Turn):
         self._hold_until = 0.0
         self.queries.home_lost()
         self.subscriptions.home_lost()
+
+    def on_group_changed(self, index: int) -> None:
+        # A recovered group continues above all revisions of the old one. A new group starts from 0.
+        goes_back = index < self.seen.value
+        self.seen.reset()
+        self.seen.raise_to(index)
+        self.queries.forget_indexes()
+        self.subscriptions.start_over(goes_back)
+        if self.group_changed is not None:
+            self.group_changed()
+        self.own.lose_sent()
+        self.machine, self._events, self._parked = SessionState(), [], {}
+        self.own.renew(sessions.ENDED)
 
     def _attach(self) -> None:
         """Ask how the session stands, and what was answered in it."""

@@ -22,6 +22,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
 from coord.member.seeds import Answer
+from coord.wire.client_messages import Declined
 
 #: Seconds after which the next address is dialled too, and how long each may take to answer with Welcome.
 STAGGER, PATIENCE = 0.15, 1.5
@@ -43,6 +44,8 @@ class MemberSelector:
 
     #: How long it waits before it tries to go back: see BACK_MIN, BACK_MAX.
     back = BACK_MIN, BACK_MAX
+    #: This is a worker of an elastic group's host, and has never been attached: the group may not exist yet.
+    awaits_group = False
 
     def __init__(
         self,
@@ -66,6 +69,8 @@ class MemberSelector:
         #: Addresses of the members, by name, as the group last told them, and who leads.
         self._members: dict[str, str] = {}
         self._leader = ""
+        #: Addresses of members, from the last host that declined this client.
+        self._referred: tuple[str, ...] = ()
         #: The address of the present home, or None.
         self.home: str | None = None
         #: There is a home, but it is of little use: it is kept until another one is found.
@@ -91,7 +96,7 @@ class MemberSelector:
 
     def addresses(self) -> list[str]:
         """All known addresses, those given at the start first."""
-        return list(dict.fromkeys((*self._given, *self._members.values(), *self._listed)))
+        return list(dict.fromkeys((*self._given, *self._members.values(), *self._referred, *self._listed)))
 
     def look(self, now: float) -> bool:
         """Move on to further addresses if it is time. True: `dialled` has other addresses than after the last call."""
@@ -140,6 +145,25 @@ class MemberSelector:
         elif not self.dialled:
             self.round_failed = self.home is None
             self._wait(now)
+
+    def declined(self, address: str, message: Declined, now: float) -> None:
+        """The host at `address` serves no clients. If a search is running, the members that it names are tried next."""
+        if address in self.dialled and message.addresses:
+            new = [other for other in message.addresses if other not in self.addresses()]
+            self._referred = tuple(message.addresses)
+            if self._round is not None and (self.home is None or self.restless):
+                self._rng.shuffle(new)
+                self._round.extendleft(new)
+        self.failed(address, message.reason, now)
+
+    def may_change_group(self, address: str, number: int) -> bool:
+        """Return whether the client may leave its group for the group `number` of the same name, whose member is at
+        `address`. A DNS name stands for the group that it lists, once no member of the previous one answers."""
+        return address in self._listed and self.home is None and self.round_failed
+
+    def why_not_ready(self) -> str:
+        """Return a reason why this process is not ready even if it is attached to a member, or ""."""
+        return ""
 
     def _wait(self, now: float) -> None:
         """Wait before the next round: longer each time, and not in step with others."""
@@ -220,7 +244,7 @@ class MemberSelector:
         leader = self._members.get(self._leader) if self._prefer_leader else None
 
         # An address that only DNS lists may be a spare, which serves no clients.
-        known = {*self._given, *self._members.values()}
+        known = {*self._given, *self._members.values(), *self._referred}
 
         def rank(address: str) -> tuple[bool, ...]:
             remote = not address.startswith("ipc:")

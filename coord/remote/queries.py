@@ -141,6 +141,11 @@ class Queries:
             else:
                 self._waiting.appendleft(question)
 
+    def forget_indexes(self) -> None:
+        """Stop waiting for log indexes of a group that this client has left. Call it after `home_lost`."""
+        for question in self._waiting:
+            question.min_index = 0
+
     def expire(self, now: float) -> None:
         """Forget what nobody waits for any more. Once in a while."""
         self._waiting = deque(each for each in self._waiting if not each.abandoned and now < each.expires_at)

@@ -18,7 +18,7 @@ from typing import Any, Protocol
 from coord.engine.prefixes import PrefixIndex
 from coord.engine.view import Sighting, sighting_of
 from coord.engine.watches import DELETE, PUT, Watch
-from coord.errors import Compacted, CoordError, QueueFull
+from coord.errors import Compacted, CoordError, IdentityError, QueueFull
 from coord.machine.config_store import ConfigStore
 from coord.machine.records import Change, Record, Row
 from coord.security.permissions import not_allowed
@@ -92,6 +92,12 @@ class Subscription:
     def continue_from(self, previous: Subscription) -> None:
         """Take over what `previous` knows. That subscription has begun, and has ended at this one's place."""
         self.ready, self.known, self._found = True, previous.known, previous._found
+
+    def start_over(self) -> None:
+        """Ask for all keys again, and report each as changed: revisions of two groups cannot be compared."""
+        self.place, self._found = BEGINNING, {}
+        if self.known is not None:
+            self.known = dict.fromkeys(self.known, -1)
 
     def take(self, message: Changes) -> bool:
         """Take a message from the home. False: the subscription is over."""
@@ -264,7 +270,7 @@ class Mirror:
                 writes.append((key, before, after))  # type: ignore[arg-type]
             revision = max(revision, change.revision)
         if writes:
-            self.copy.commit(revision, writes, self.copy.sizes_after(writes)[0])
+            self.copy.commit(min(revision, told), writes, self.copy.sizes_after(writes)[0])
         self._renew(told)
         self.told = told
         self._changed()
@@ -358,6 +364,19 @@ class Subscriptions:
             self.ask_again(stream)
         for observed in self._observed.values():
             self.ask_again(observed)
+
+    def start_over(self, goes_back: bool) -> None:
+        """Continue in another group, after `home_lost`. goes_back: its revisions are below those seen so far, which
+        ends the application's watches."""
+        for stream in list(self._streams.values()):
+            if isinstance(stream.sink, Mirror):
+                stream.sink.told = -1
+            elif goes_back and stream.ready:
+                self._remove(stream.number)
+                stream.sink.end(IdentityError("The group was created again, with new revisions. Open a new watch."))
+            stream.start_over()
+        for observed in self._observed.values():
+            observed.index = 0
 
     def to_send(self, now: float) -> None:
         """Tell the home of the subscriptions that it does not know, or has not answered."""

@@ -10,6 +10,7 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal
 
+from coord.api.backend import STOP_SECONDS
 from coord.api.caller import caller_of
 from coord.api.coordinator import Coordinator
 from coord.api.lifecycle import Lifecycle
@@ -48,6 +49,7 @@ GIVE_UP_SECONDS = 5.0
 class ClientBackend:
     """Implements `coord.api.backend.Backend`."""
 
+    stop_seconds = STOP_SECONDS
     #: The address that this client dials without a key, if any: the socket of a member on its own host.
     _unlocked = ""
     #: Name of the member that the processes of this host share, if they do: see `coord.open`.
@@ -197,7 +199,7 @@ class ClientBackend:
         return view
 
     def health(self) -> Health:
-        return ClientHealth(self._caller, self._caller.group, lambda: self._view, self._member_name)
+        return ClientHealth(self._caller, self._caller.group, lambda: self._view, lambda: self._member_name)
 
     def _make_loop(self) -> Loop:
         # The loop drives a client's `Remote` as it drives a member's `Replica`.

@@ -25,6 +25,7 @@ from coord.member.worker_versions import WorkerVersions
 from coord.metrics.register import expose, has_application_metrics, load
 from coord.metrics.shared import Publisher, SharedSource
 from coord.remote.member_selector import REST_MAX, REST_MIN, MemberSelector
+from coord.runtime import elastic_member
 from coord.runtime.helper import Helper
 from coord.runtime.member import MemberBackend
 from coord.runtime.member_config import ALONE, MemberConfig
@@ -98,11 +99,22 @@ class HostMember(MemberBackend):
         # The counters continue when the member moves to another process, and a move is not an election.
         replica.counters.first_leader_counts = False
         lowest = features["seeds"] if self._seeds else OLDEST
+        if self.config.voters:
+            elastic_member.serve_host(replica, loop, directory, self.group)
+            if not directory.group_number:
+                lowest = features["elastic groups"]
         versions = WorkerVersions(replica, directory.path, loop.transport.is_worker, lowest)
         versions.update()  # before the first loop iteration, which may raise the cluster protocol version
         loop.chores.append(versions.update)
         replica.inbox.overhearers.append(versions.overhear)
         return replica
+
+    def _leave(self, loop: Loop, timeout: float) -> None:
+        if self.config.voters:
+            assert self._data_dir is not None
+            elastic_member.leave_if_unused(loop, self._data_dir, timeout)
+        else:
+            super()._leave(loop, timeout)
 
     def prepare(self) -> bool:
         """Import what is still missing for `start`, which another thread may call at any time from now on. Return
@@ -159,6 +171,9 @@ class Host:
 
     Invariants: a member runs here only while `member` is set or about to be set; after `stop`, no member is started.
     """
+
+    #: Whether a new member may replace the one in the directory while this process runs.
+    _disposable = False
 
     def __init__(
         self,
@@ -231,6 +246,14 @@ class Host:
         """The member, if a thread of this process runs it or starts it; it may serve others before it is ready."""
         member = self.member or self._candidate
         return member if isinstance(member, HostMember) and member.begun else None
+
+    @property
+    def expects_member(self) -> bool:
+        """Whether some process of this host will soon run the member, as far as this process knows."""
+        return self.problem is None
+
+    def begin_stop(self) -> None:
+        """Note that this process is about to stop its client, and to call `stop` after that."""
 
     def hand_over(self, timeout: float) -> None:
         """If the member runs here and leads, hand its leadership over to another member of the group."""
@@ -309,7 +332,11 @@ class Host:
             with self._changing:
                 self.member = None
             self._tell_if_lost()
-            self._failed(error, "ended")
+            self._ended(error)
+
+    def _ended(self, error: CoordError) -> None:
+        """Handle a member that has ended by itself."""
+        self._failed(error, "ended")
 
     def _move(self, member: HostMember, apart: Callable[[], Helper]) -> None:
         """Move the member to a helper process, unless the application could notice. For attached processes this is a
@@ -412,7 +439,7 @@ class Host:
 
     def _tell_if_lost(self) -> bool:
         """Whether the directory is certainly not the one any more that this process began with."""
-        lost = self._incarnation != 0 and is_another(self._path, self._incarnation)
+        lost = self._incarnation != 0 and is_another(self._path, None if self._disposable else self._incarnation)
         if lost:
             self._lost(directory_lost(self._path))
         return lost
@@ -481,7 +508,7 @@ class HostSelector(MemberSelector):
 
     def failed(self, address: str, why: str, now: float) -> None:
         super().failed(address, why, now)
-        if self._host.problem is None:
+        if self._host.expects_member:
             self.round_failed = False  # a process of this host will soon run the member
 
     def report(self) -> str:

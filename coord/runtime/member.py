@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any
 
 import coord.peer_list as peer_list
+from coord.api.backend import STOP_SECONDS
 from coord.api.caller import caller_of
 from coord.api.coordinator import Coordinator, backend_of
 from coord.api.healthcheck import watch_health
@@ -31,33 +32,38 @@ from coord.member.replica import Replica, member_of
 from coord.metrics.local import LocalSource
 from coord.metrics.register import expose, load, parse_site
 from coord.options import check_member
+from coord.runtime.discovery import locate
 from coord.runtime.member_config import (
     ALONE,
     MemberConfig,
     check_expect,
     check_exposure,
+    check_member_keys,
     check_members,
-    check_seeds,
+    check_seeding,
     sort_peers,
     warn_of_even,
     warn_of_place,
 )
 from coord.runtime.metric_readers import MemberReader
-from coord.security.keys import check_keys
 from coord.storage.base import Storage
 from coord.storage.directory import DataDirectory, boot_id, directory_lost, open_directory
 from coord.storage.disk import DiskStorage
 from coord.storage.files import OsFiles
 from coord.storage.lives import LifeLock, begin_member
+from coord.storage.retirement import PREVIOUS, set_aside_if_retired
 from coord.storage.volatile import VolatileStorage
 from coord.system import forgotten, forks, shutdown
 from coord.system.clock import clock
+from coord.system.logs import Log
 from coord.system.paths import expand_path
 from coord.system.processes import Deaths
 from coord.transports.address import Address
 from coord.transports.base import Transport
 from coord.transports.zeromq import ZeroMQTransport
 from coord.wire.frame import Identity, fingerprint, sender_name
+
+_log = Log("coord.host")
 
 #: The part of its remaining time in which `stop` tries to give up the vote.
 _LEAVING = 0.6
@@ -66,6 +72,7 @@ _LEAVING = 0.6
 class MemberBackend:
     """Implements `coord.api.backend.Backend`. Subclasses replace the transport, the data directory or the loop."""
 
+    stop_seconds = STOP_SECONDS
     _control: Control
 
     def __init__(
@@ -80,16 +87,10 @@ class MemberBackend:
         peers = peer_list.read(config.peers) if isinstance(config.peers, str) else config.peers
         self._unresolved, named = sort_peers(peers)
         self._check = partial(check_members, config.name, config.bind, config.advertise, self.group)
-        self._addresses, self._keys = self._check(named), check_keys(config.keys, self.name)
-        self._exposed = check_exposure(config.bind, config.insecure or config.keys is not None) and config.keys is None
-        self._expect, self._seeds = config.expect, None
-        if config.seeds is None:
-            check_expect(config.expect, None if self._unresolved else len(self._addresses))
-        elif config.peers or config.name is None or config.bind is None:
-            raise ConfigurationError("seeds: expected name and bind with them, and no peers")
-        else:
-            self._expect = None
-            self._seeds = check_seeds(config.seeds, self._addresses[config.name], config.expect, config.join)
+        self._addresses, self._seeds = self._check(named), check_seeding(config)
+        self._keys, self._exposed = check_member_keys(config), _is_exposed(config)
+        self._expect = config.expect if self._seeds is None else None
+        check_expect(self._expect, None if self._unresolved else len(self._addresses))
         self._control_address: Address | None = None
         self._unexpose: Callable[[], None] | None = None
         self._release_storage: Callable[[], None] | None = None
@@ -105,6 +106,7 @@ class MemberBackend:
         self._caller.pid = os.getpid()
         if self._unresolved is not None:
             self._addresses = self._check(peer_list.resolve(self._unresolved, timeout))
+        self._locate(timeout)
         if self.config.bind is not None:
             dialled = self._addresses[self.name] if self.config.advertise is None else self.config.bind
             warn_of_place(self.name, self.config.bind, dialled, self.options.max_clients, insecure=self._exposed)
@@ -167,8 +169,7 @@ class MemberBackend:
         # So do programs of `coord lock run`. The wait for them leaves time to hand leadership over.
         left = deadline - min(1.0, timeout / 5) - loop.clock()
         stopped = self._control.gave_back(left) and stopped
-        if self.config.leave_on_stop:
-            _give_up_vote(loop, (deadline - loop.clock()) * _LEAVING)
+        self._leave(loop, deadline - loop.clock())
         loop.stop(max(0.0, deadline - loop.clock()), end_session=stopped)
         if stopped and self._life is not None:
             self._life.release()
@@ -177,6 +178,11 @@ class MemberBackend:
         forks.forget(self)
         shutdown.forget(self)
         forgotten.let_go(self, self._place())
+
+    def _leave(self, loop: Loop, timeout: float) -> None:
+        """Change the membership as the settings require before a stop, for which `timeout` seconds are left."""
+        if self.config.leave_on_stop:
+            _give_up_vote(loop, timeout * _LEAVING)
 
     def health(self) -> Health:
         return MemberHealth(self._caller, self.group)
@@ -235,6 +241,14 @@ class MemberBackend:
 
     # -- starting
 
+    def _locate(self, timeout: float) -> None:
+        """With DNS seeds, determine this member's addresses and give the seeds their resolver."""
+        config, resolver = locate(self.config, timeout)
+        if self._seeds is not None and resolver is not None:
+            self.config, self._seeds = config, self._seeds._replace(dns=resolver)
+            self._addresses = check_members(config.name, config.bind, config.advertise, self.group, None)
+            self._exposed = _is_exposed(config)
+
     def _open_directory(self) -> DataDirectory | None:
         if self._data_dir is None:
             return None
@@ -245,11 +259,22 @@ class MemberBackend:
             open_directory, self._data_dir, group=self.group, name=self.name, fingerprint=self._fingerprint, mint=_mint
         )
         try:
-            return lock()
+            directory = lock()
         except IdentityError as error:
             if not isinstance(error.__cause__, BlockingIOError) or not forgotten.make_room(self._place()):
                 raise
-            return lock()
+            directory = lock()
+        try:
+            if self.config.voters and set_aside_if_retired(directory, self._fingerprint, _mint):
+                _log.warning(
+                    "%s: this member was removed from its group, and joins again as a new member. Its previous data is "
+                    "in %s/%s*.",
+                    *(self.name, directory.path, PREVIOUS),
+                )
+        except BaseException:
+            directory.close()
+            raise
+        return directory
 
     @property
     def _fingerprint(self) -> int:
@@ -379,6 +404,11 @@ def take_commands_at(node: Coordinator, address: Address) -> None:
 
 #: Data directories of nodes that were stopped in this process while a leader's work still ran.
 _left_at_work: set[str] = set()
+
+
+def _is_exposed(config: MemberConfig) -> bool:
+    """Return whether other machines can connect without a key. Raises ConfigurationError unless that is allowed."""
+    return check_exposure(config.bind, config.insecure or config.keys is not None) and config.keys is None
 
 
 def _status_of(find: Callable[[], MemberBackend | None], loop: Loop) -> Status:

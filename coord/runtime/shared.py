@@ -13,17 +13,21 @@ from coord.api.healthcheck import watch_health
 from coord.api.status import Status
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError
+from coord.health import ElasticHostHealth, Health
 from coord.metrics.register import expose
 from coord.metrics.shared import Publisher, SharedSource
 from coord.options import for_member
 from coord.raft.membership import NAME_BYTES_MAX
 from coord.remote.engine import Remote
 from coord.runtime.client import GIVE_UP_SECONDS, ClientBackend
+from coord.runtime.discovery import with_name
+from coord.runtime.elastic_host import ElasticHost, ElasticSelector
 from coord.runtime.helper import Helper
 from coord.runtime.host import Host, HostMember, HostSelector, attach_address
 from coord.runtime.member_config import MemberConfig
 from coord.runtime.metric_readers import WorkerReader
 from coord.storage.lives import LifeLock
+from coord.system import shutdown
 from coord.system.clock import clock
 from coord.system.green_threads import instead_of_threads
 from coord.system.logs import Log
@@ -35,6 +39,8 @@ _log = Log("coord.host")
 
 #: The parts of its `timeout` within which `stop` has to hand leadership over, and to end the session.
 _HANDED_OVER, _ENDED = 0.3, 0.8
+#: In an elastic group, half of that timeout is reserved for leaving the group, up to this many seconds.
+_LEAVE_RESERVE = 10.0
 
 
 class SharedBackend(ClientBackend):
@@ -53,7 +59,7 @@ class SharedBackend(ClientBackend):
         process: str | None = None,
     ) -> None:
         """The arguments are those of `coord.open`."""
-        name, data_dir = config.name, config.data_dir
+        data_dir = config.data_dir
         if mode not in ("auto", "thread", "process"):
             raise ConfigurationError(f'mode={mode!r}: expected "auto", "thread" or "process"')
         path = os.fspath(data_dir) if isinstance(data_dir, str | os.PathLike) else None
@@ -64,22 +70,16 @@ class SharedBackend(ClientBackend):
         # Other processes may have another working directory.
         self._data_dir = os.path.realpath(expand_path(path))
         self._attach = attach_address(self._data_dir)
-        self.config = member = replace(config, data_dir=self._data_dir, options=for_member(config.options))
-        made = self._wanted = HostMember(self._attach, member)
-
-        def make_apart() -> Helper:
-            return Helper(made.name, self._attach, member)
-
-        def make_member() -> HostMember | Helper:
-            return make_apart() if mode == "process" or instead_of_threads() else HostMember(self._attach, member)
-
-        self._make_member, self._make_apart = make_member, make_apart if mode == "auto" else None
-        own = _client_name(name) if process is None else process
+        self._mode = mode
+        self._configure(replace(config, data_dir=self._data_dir, options=for_member(config.options)))
+        own = _client_name(config.name) if process is None else process
         super().__init__(coordinator, (self._attach,), name=own, cache=cache, keys=config.keys)
         self._unlocked = self._attach
-        self._member_name = made.name
         #: What the names of forked children begin with; None: their default name.
-        self._stem = process or (made.name if name is not None else None)
+        self._stem = process or config.name
+        self._has_name_of_member = False
+        if config.voters:
+            self._host_class, self.stop_seconds = ElasticHost, shutdown.LEAVE_SECONDS
         self._host: Host | None = None
         #: Tells the host's member when this process is over, whatever became of its number.
         self._life: LifeLock | None = None
@@ -88,14 +88,32 @@ class SharedBackend(ClientBackend):
         if healthcheck is not None:
             self._caller.at_each_start(lambda loop: watch_health(coordinator.session, loop, healthcheck))
 
+    def _configure(self, config: MemberConfig) -> None:
+        """Check the member's settings, and use them from now on."""
+        attach, mode = self._attach, self._mode
+        made = self._wanted = HostMember(attach, config)
+        self.config, self._member_name = config, made.name
+
+        def make_apart() -> Helper:
+            return Helper(made.name, attach, config)
+
+        def make_member() -> HostMember | Helper:
+            return make_apart() if mode == "process" or instead_of_threads() else HostMember(attach, config)
+
+        self._make_member, self._make_apart = make_member, make_apart if mode == "auto" else None
+
     def take_name_of_member(self) -> None:
         """Give the client the member's name; for a process that has its data directory to itself."""
+        self._has_name_of_member = True
         room = NAME_BYTES_MAX - len(owner_of("", self._instance))
         self._caller.rename(self._member_name, owner_of(self._member_name[:room], self._instance))
 
     def status(self) -> Status:
         self._caller.running_loop().check()
         assert self._host is not None, "it was started"
+        selector = self._view.remote.connection.selector
+        if isinstance(selector, ElasticSelector) and selector.refusal is not None and selector.home is not None:
+            return super().status()  # this host has no member yet, or is a spare
         member = self._host.running
         if member is not None:
             try:
@@ -107,10 +125,19 @@ class SharedBackend(ClientBackend):
         status = super().status()
         return replace(status, role=apart.status().role) if isinstance(apart, Helper) else status
 
+    def health(self) -> Health:
+        if not self.config.voters:
+            return super().health()
+        return ElasticHostHealth(self._caller, self._caller.group, lambda: self._view, lambda: self._member_name)
+
     # -- its beginning and its end
 
     def begin_run(self, timeout: float) -> None:
         deadline = clock() + timeout
+        if (named := with_name(self.config)) is not self.config:
+            self._configure(named)
+            if self._has_name_of_member:
+                self.take_name_of_member()
         self._has_metrics = self._wanted.prepare()
         places = self._data_dir, self._attach
         self._host = self._host_class(self._make_member, *places, self._wanted, self._lost, self._make_apart)
@@ -122,6 +149,17 @@ class SharedBackend(ClientBackend):
             self.end_run(GIVE_UP_SECONDS)
             raise
 
+    def _await_home(self, loop: Loop, deadline: float) -> bool:
+        connection = self._view.remote.connection
+        selector = connection.selector
+        if not isinstance(selector, ElasticSelector):
+            return super()._await_home(loop, deadline)
+        shutdown.mind(self, leaves=True)
+        # The group may form only after other hosts have started, so an answer from this host's process is enough.
+        if super()._await_home(loop, min(deadline, loop.clock() + self._caller.options.election_timeout[1])):
+            return True
+        return bool(loop.when(lambda: connection.address or selector.refusal, deadline))
+
     def end_run(self, timeout: float) -> None:
         host = self._host
         if host is None:
@@ -129,8 +167,11 @@ class SharedBackend(ClientBackend):
             return
         deadline = clock() + timeout
         try:
-            host.hand_over(timeout * _HANDED_OVER)
-            super().end_run(max(0.0, deadline - (1 - _ENDED) * timeout - clock()))
+            host.begin_stop()
+            reserve = min(timeout / 2, _LEAVE_RESERVE) if self.config.voters else (1 - _ENDED) * timeout
+            if not self.config.voters:  # an elastic member chooses its successor when it leaves
+                host.hand_over(timeout * _HANDED_OVER)
+            super().end_run(max(0.0, deadline - reserve - clock()))
         finally:
             host.stop(max(0.0, deadline - clock()))
             if self._life is not None and self._work_over:
@@ -166,7 +207,8 @@ class SharedBackend(ClientBackend):
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
         assert self._host is not None, "it was started"
         remote = super()._build(loop, rng)
-        remote.connection.selector = HostSelector(self._attach, rng, self._host)
+        selector = ElasticSelector if self.config.voters else HostSelector
+        remote.connection.selector = selector(self._attach, rng, self._host)
         return remote
 
 

@@ -104,13 +104,13 @@ def _read_1(row: list[Any]) -> StoredIdentity:
 _READERS: dict[int, Callable[[list[Any]], StoredIdentity]] = {FORMAT_VERSION: _read_1}
 
 
-def is_another(directory: str, incarnation: int) -> bool:
-    """Whether the data directory of that member is certainly not there any more."""
+def is_another(directory: str, incarnation: int | None) -> bool:
+    """Whether the data directory of that member is certainly not there any more. None stands for any member."""
     try:
         found = read_identity(OsFiles(), directory)
     except (OSError, ValueError, IdentityError):
         return False
-    return found is None or found.incarnation != incarnation
+    return found is None or incarnation not in (None, found.incarnation)
 
 
 def belongs_to(directory: str, incarnation: int) -> bool:
@@ -148,6 +148,10 @@ class DataDirectory:
 
     def set_has_log(self) -> None:
         self._rewrite(replace(self.identity, has_log=True))
+
+    def reformat(self, incarnation: int, fingerprint: int) -> None:
+        """Give the directory, which must hold no data, to a new member of the same name. May raise OSError."""
+        self._rewrite(StoredIdentity(self.identity.group, self.identity.name, incarnation, fingerprint))
 
     def note_boot(self, boot: bytes) -> bool:
         """Note that the directory is used in the machine's boot `boot` (see `boot_id`); tell whether its last use was

@@ -21,6 +21,8 @@ from coord.system.forks import Living
 
 #: Seconds by which it delays the end of the process at most, for all objects together.
 _SECONDS = 2.0
+#: The same if a member has to leave an elastic group first.
+LEAVE_SECONDS = 20.0
 
 
 class Stops(Protocol):
@@ -28,23 +30,30 @@ class Stops(Protocol):
 
 
 _started: Living[Stops] = Living()
+#: The objects that get `LEAVE_SECONDS`.
+_leaving: Living[Stops] = Living()
 #: The process that registered it: a forked child inherits the registration, and must not stop its parent's objects.
 _pid = 0
 
 
-def mind(one: Stops) -> None:
-    """Have `one` stopped at the end. The hook is set by the first call: importing changes nothing."""
+def mind(one: Stops, *, leaves: bool = False) -> None:
+    """Have `one` stopped at the end. The hook is set by the first call: importing changes nothing.
+
+    leaves: it may have to leave an elastic group, and gets more time."""
     global _pid
     if _pid != os.getpid():
         if not _pid:
             atexit.register(_stop_all)
         _pid = os.getpid()
         _started.clear()
-    _started.add(one)
+        _leaving.clear()
+    forget(one)
+    (_leaving if leaves else _started).add(one)
 
 
 def forget(one: Stops) -> None:
     _started.discard(one)
+    _leaving.discard(one)
 
 
 def exit_on_sigterm(wanted: bool) -> None:
@@ -75,6 +84,7 @@ def _exit(number: int, frame: object) -> None:
 def _stop_all() -> None:
     if _pid != os.getpid():
         return
-    deadline = clock() + _SECONDS
-    for one in _started.all():
-        one.stop(max(0.0, deadline - clock()))
+    began = clock()
+    for objects, seconds in ((_started, _SECONDS), (_leaving, LEAVE_SECONDS)):
+        for one in objects.all():
+            one.stop(max(0.0, began + seconds - clock()))

@@ -210,6 +210,10 @@ class Highest:
             heapq.heappush(self._negated, -number)
             del self._negated[1:]
 
+    def reset(self) -> None:
+        """Forget all numbers."""
+        self._negated = [0]
+
 
 def start_thread(thread: threading.Thread, deadline: float) -> None:
     """Start it. If the system has no thread to give, wait until it has; Unavailable at `deadline`, by `clock`."""

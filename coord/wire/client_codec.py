@@ -40,7 +40,9 @@ from coord.wire.client_messages import (
     OPEN,
     OVER,
     PATIENCE_MAX,
+    REASON_BYTES_MAX,
     REASONS,
+    REFERRALS_MAX,
     ROWS_MAX,
     SIDE_ENTRY_BYTES_MAX,
     STATUSES,
@@ -57,6 +59,7 @@ from coord.wire.client_messages import (
     Bye,
     Changes,
     ClientMessage,
+    Declined,
     Hello,
     Leader,
     LockNews,
@@ -321,6 +324,11 @@ _FROM_HOME: dict[int, _Kind] = {
         _kind(74, Busy, _one_of(FRAME, SUBMIT, ASK, WATCH), _unsigned, _one_of(*REASONS)),
         _kind(75, RenewedWithAge, _session, _count, _flag, _count, _count, _count),
         _kind(76, Outcomes, _session, _count, _count, _locks, _replies, _unsigned, _count),
+        _kind(
+            77,
+            Declined,
+            *(_unsigned, _text(REASON_BYTES_MAX, 0), _flag, _unsigned, _list(_text(ADDRESS_BYTES_MAX), REFERRALS_MAX)),
+        ),
     )
 }
 _KIND_OF: dict[type[Any], _Kind] = {
@@ -331,6 +339,7 @@ SUBMIT_KIND = _KIND_OF[Submit].number
 SIDE_SUBMIT_KIND = _KIND_OF[SideSubmit].number
 _LONG_ASK_KIND = _KIND_OF[LongAsk].number
 HELLO_KIND = _KIND_OF[Hello].number
+_DECLINED_KIND = _KIND_OF[Declined].number
 #: Messages whose last field is a long list of plain values.
 _LONG = (_KIND_OF[Submit].number, _KIND_OF[Attach].number)
 
@@ -415,7 +424,7 @@ def _check_header(header: Header, receiver: Identity, from_home: bool) -> _Kind:
         raise BadFrame("kind", f"no message {number} goes this way")
     if not is_sender(sender.name) or sender.incarnation == ANY:
         raise BadFrame("sender", f"{sender.name!r}, incarnation {sender.incarnation}")
-    introduces = number == HELLO_KIND and not sender.fingerprint
+    introduces = (number == HELLO_KIND and not sender.fingerprint) or number == _DECLINED_KIND
     if not introduces and receiver.fingerprint and not same_cluster(sender, receiver):
         raise BadFrame("cluster", f"({sender}) does not belong to the group of ({receiver})")
     if recipient not in ("", receiver.name) or recipient_incarnation not in (ANY, receiver.incarnation):

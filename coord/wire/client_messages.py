@@ -46,6 +46,8 @@ ROWS_MAX = WINDOW
 PAGE_BYTES = 128 << 10
 #: The longest entry of a SideSubmit.
 SIDE_ENTRY_BYTES_MAX = 16 << 10
+#: The longest `Declined.reason`, and the most `Declined.addresses`.
+REASON_BYTES_MAX, REFERRALS_MAX = 4096, 32
 #: The most watches and observations of one client.
 WATCHES_MAX = 1024
 #: The longest `Ask.patience`, milliseconds.
@@ -199,6 +201,7 @@ class Ask:
       incarnation), as this member sees them.
     - "history" (): rows of (how long ago or -1, term, leader, reason): see `coord.LeaderChange`; oldest first.
     - "report" (): all that a status page shows, as JSON: see `coord.member.report`.
+    - "readiness" (): why the member of a `coord.open` host is not ready, or "".
     - "confirm" (): None. With `linearizable`, `Answer.index` includes everything that was committed when it was asked.
     - "transfer" (to): None, once leadership is handed to `to` ("": the best follower). NOT_LEADER, or REFUSED.
     - "change" (kind, name, address, flags): None, once the membership has changed so. REFUSED, or UNSUPPORTED.
@@ -294,6 +297,21 @@ class Welcome:
     settings: dict[str, int]
     #: The index this member has applied.
     index: int
+
+
+@dataclass(slots=True)
+class Declined:
+    """The answer to Hello from a host of an elastic group that has no data to serve: a spare, or a host that is still
+    joining. Its header may be of no group. Since version 3."""
+
+    group_hash: int
+    #: What the host waits for, for people.
+    reason: str
+    #: The group has no room for this host, whose workers stay clients of the members.
+    spare: bool
+    #: The group that the host has found, or 0; and addresses of its members.
+    group_number: int
+    addresses: list[str]
 
 
 @dataclass(slots=True)
@@ -482,6 +500,7 @@ FromClient = (
 )
 FromHome = (
     Welcome
+    | Declined
     | Leader
     | Taken
     | Replies

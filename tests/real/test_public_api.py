@@ -79,10 +79,10 @@ def test_the_config_map_is_a_mutable_mapping() -> None:
         (coord.Transaction.commit, "(self)"),
         (coord.Watch.close, "(self)"),
         (coord.Node.start, "(self, timeout=30.0)"),
-        (coord.Node.stop, "(self, timeout=5.0)"),
+        (coord.Node.stop, "(self, timeout=None)"),
         (coord.Node.status, "(self)"),
         (coord.Client.start, "(self, timeout=30.0)"),
-        (coord.Client.stop, "(self, timeout=5.0)"),
+        (coord.Client.stop, "(self, timeout=None)"),
         (coord.Client.status, "(self)"),
         (
             coord.connect,

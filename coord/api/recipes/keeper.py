@@ -55,6 +55,8 @@ class Keeper:
         self._busy = self._resting = False
         #: The revision of its own newest change, which its copy must include before it plans another.
         self._must_see = 0
+        #: The group that `_must_see` and `_written` refer to. A host of an elastic group may move to another one.
+        self._cluster_id = ""
         #: The revisions at which its last commands took effect.
         self._written: deque[int] = deque(maxlen=16)
         #: Nothing is wanted, so it need not follow the keys. Other threads may read it while they hold the condition.
@@ -96,6 +98,9 @@ class Keeper:
         replica, following = loop.engine, self._following
         if self._busy or self._resting or replica.failure is not None or replica.own.leaving:
             return
+        if self._cluster_id != replica.identity.cluster_id:
+            self._cluster_id, self._must_see = replica.identity.cluster_id, 0
+            self._written.clear()
         if following is None or following.store is None or not following.includes(self._must_see):
             return
         if not self._condition.acquire(timeout=BRIEFLY):

@@ -23,6 +23,10 @@ class ClientService(Protocol):
         """Clients by their attached session."""
         ...
 
+    def readiness(self) -> str:
+        """Return why the member is not ready, or ""."""
+        ...
+
     def send(self, client: Client, message: ClientMessage) -> bool: ...
 
     def refuse(self, client: Client, what: str, number: int, reason: str) -> None:

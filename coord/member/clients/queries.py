@@ -360,6 +360,9 @@ class QueryService:
     def _report(self, pending: _Pending) -> Reply:
         return OK, json.dumps(report_of(self._replica))
 
+    def _readiness(self, pending: _Pending) -> Reply:
+        return OK, self._serving.readiness()
+
     def _history(self, pending: _Pending) -> Reply:
         return OK, tuple(
             (-1 if ago is None else int(ago * NANOSECONDS), *rest) for ago, *rest in self._replica.leaders.ago()
@@ -422,6 +425,7 @@ _ANSWERS: dict[str, Callable[..., Reply | None]] = {
     "members": QueryService._members,
     "history": QueryService._history,
     "report": QueryService._report,
+    "readiness": QueryService._readiness,
     "confirm": QueryService._confirm,
     "transfer": QueryService._transfer,
     "change": QueryService._change,

@@ -54,6 +54,7 @@ from coord.wire.client_messages import (
     Busy,
     Bye,
     ClientMessage,
+    Declined,
     FromClient,
     Hello,
     Leader,
@@ -71,6 +72,7 @@ from coord.wire.client_messages import (
 )
 from coord.wire.frame import BadFrame, Identity, group_hash
 from coord.wire.peer_messages import AnyMessage, KeepaliveResponses, Keepalives, MemberAlive
+from coord.wire.version import features
 
 _log = Log("coord.net")
 
@@ -100,6 +102,9 @@ class Service:
         #: Set likewise: the public key of a connection that has just sent a frame; a client's rights by key and name.
         self.key_of: Callable[[bytes], bytes | None] = lambda route: b""
         self.rights_of: Callable[[bytes, str], Rights | None] = lambda key, name: None
+        #: Set likewise: the answer to Hello while this member takes no clients; and why it is not ready, or "".
+        self.declined: Callable[[], Declined | None] = lambda: None
+        self.readiness: Callable[[], str] = str
         self.clients: dict[bytes, Client] = {}
         #: Clients by their attached session. The replies to a session's commands go to `Client.outcomes`.
         self.sessions: dict[int, Client] = {}
@@ -195,6 +200,9 @@ class Service:
         state = ATTACHED
         if message.group_hash != self._group_hash:
             state = OTHER_GROUP
+        elif known is None and (declined := self.declined()) is not None:
+            self._decline(Client(route, sender, self._replica.now), declined)
+            return
         elif known is None:
             # A known client on a new connection: it has left the old one.
             same = [c for c in self.clients.values() if (c.name, c.incarnation) == (sender.name, sender.incarnation)]
@@ -213,6 +221,14 @@ class Service:
         if state == ATTACHED:
             self.clients[route] = client
         self.send(client, welcome(self._replica, self._group_hash, state))
+
+    def _decline(self, client: Client, message: Declined) -> None:
+        identity, version = self._replica.identity, features["elastic groups"]
+        if min(client.version, identity.speaks) < version:
+            self.send(client, welcome(self._replica, self._group_hash, FULL))  # which makes it try another member
+        else:
+            frame = encode(identity, client.name, message, recipient_incarnation=client.incarnation, version=version)
+            self.reply(client.route, frame)
 
     def _stranger(self, route: bytes, sender: Identity) -> None:
         """The sender said no Hello on this connection, or was forgotten: ask it for one."""

@@ -24,6 +24,7 @@ from coord.wire.client_messages import (
     Busy,
     Bye,
     Changes,
+    Declined,
     FromClient,
     FromHome,
     Hello,
@@ -92,4 +93,5 @@ FROM_HOME: dict[str, FromHome] = {
     "busy": Busy(SUBMIT, 0xABCD << 48, BYTES),
     "renewed with age": RenewedWithAge(SESSION, 77, True, 123_000, 93, 2_000_000),
     "outcomes": Outcomes(SESSION, 93, 92, [(7, HELD, 99, 0, False)], [(7, (replies.GRANTED, 99, 0))], 0xABCD << 48, 9),
+    "declined": Declined(0xFEED << 48, "it is a spare", True, 0xBEEF << 48, ["tcp://10.0.0.1:7400"]),
 }

@@ -97,7 +97,7 @@ def test_frames_of_clients(version: int, rewrite: bool) -> None:
     if version < 2:
         del said["long ask"], said["renewed with age"], said["side submit"], said["side ask"]
     if version < 3:
-        del said["outcomes"]
+        del said["outcomes"], said["declined"]
     now = "".join(f"{name}: {frame.hex()}\n" for name, (frame, _) in said.items())
     read = {name: bytes.fromhex(frame) for name, frame in lines(agrees(f"client_v{version}.txt", now, rewrite)).items()}
     for name in FROM_CLIENT.keys() & said.keys():

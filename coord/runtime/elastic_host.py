@@ -1,0 +1,144 @@
+"""A host of an elastic group (`voters=`), as each of its processes sees it.
+
+The host always runs a member process, but that may have no place in the group: it is joining, or is a spare. It then
+declines the host's workers and refers them to the members. When the last process of the host stops, the member leaves.
+"""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+from contextlib import suppress
+
+from coord.errors import CoordError, Unavailable
+from coord.runtime import presence
+from coord.runtime.helper import Helper
+from coord.runtime.host import Host, HostSelector
+from coord.storage.directory import is_locked
+from coord.storage.files import OsFiles
+from coord.storage.seen_group import forget_seen_group, has_seen_group
+from coord.system.clock import clock
+from coord.system.threads import is_awaited
+from coord.wire.client_messages import Declined
+
+#: Seconds for which the member's process waits for the other processes to begin stopping. A server signals its workers
+#: at about the same time, and this spares the member a restart in each of them.
+_LINGER_SECONDS = 1.0
+
+
+class ElasticHost(Host):
+    """Also restarts a removed member as a new one, and makes sure that the last process has the member leave."""
+
+    _disposable = True
+    _presence: presence.Presence | None = None
+    #: `begin_stop` was called; `stop` was called.
+    _stopping = _client_stopped = False
+
+    def start(self, timeout: float) -> None:
+        deadline = clock() + timeout
+        self._forget_group_if_first()
+        super().start(timeout)
+        self._presence = presence.Presence(self._path, deadline - clock())
+
+    def _forget_group_if_first(self) -> None:
+        """Let a host that has been restarted as a whole take part in a bootstrap again."""
+        files, path = OsFiles(), self._path
+        with suppress(OSError):  # the host then keeps waiting for the group, which is safe
+            if has_seen_group(files, path) and not is_locked(path) and not presence.is_in_use(path):
+                forget_seen_group(files, path)
+
+    def begin_stop(self) -> None:
+        self._stopping = True
+        if self._presence is not None:
+            self._presence.release()
+
+    def stop(self, timeout: float) -> None:
+        deadline = clock() + timeout
+        self._client_stopped = True
+        try:
+            if self._presence is not None and not self._leaving.is_set() and not is_awaited():
+                self.attached(False)  # from now on the thread takes the member over if its process ends
+                self._await_departure(deadline, clock() + min(_LINGER_SECONDS, timeout / 10))
+        finally:
+            super().stop(max(0.0, deadline - clock()))
+
+    def _await_departure(self, deadline: float, linger_until: float) -> None:
+        """Wait until the member runs here, has left, or is the responsibility of a process that keeps running."""
+        while clock() < deadline:
+            in_use = presence.is_in_use(self._path)
+            if self.member is not None:
+                if not in_use or clock() >= linger_until:
+                    return
+            elif in_use or self.problem is not None or presence.has_left(self._path):
+                return
+            time.sleep(presence.POLL_SECONDS)
+
+    @property
+    def expects_member(self) -> bool:
+        # Also called on the client's thread, but it reads the disk only while this process stops.
+        return super().expects_member and not self._is_finished()
+
+    def _is_finished(self) -> bool:
+        """Return whether this process is stopping and has no reason left to start the member."""
+        if self._client_stopped:
+            return presence.has_left(self._path)
+        return self._stopping and not presence.has_member(self._path)
+
+    def _attempt(self, timeout: float, made: Helper | None = None) -> bool:
+        if self._stopping:
+            # The lock first: a member that leaves updates the directory before it releases the lock.
+            if is_locked(self._path) or self._is_finished():
+                return False
+            _require_threads()
+        return super()._attempt(timeout, made)
+
+    def _ended(self, error: CoordError) -> None:
+        # A removal is no failure, so the member starts again immediately.
+        if not presence.was_removed(self._path):
+            super()._ended(error)
+
+
+class ElasticSelector(HostSelector):
+    """Also follows the referrals of the host's member process, and the group that it belongs to or has found."""
+
+    def __init__(self, attach: str, rng: random.Random, host: Host) -> None:
+        super().__init__(attach, rng, host)
+        self.awaits_group = True
+        #: The last answer of the host's member process, unless it has accepted this client since.
+        self.refusal: Declined | None = None
+
+    def declined(self, address: str, message: Declined, now: float) -> None:
+        if address == self._own:
+            self.refusal = message
+        super().declined(address, message, now)
+
+    def failed(self, address: str, why: str, now: float) -> None:
+        super().failed(address, why, now)
+        if address == self._own:
+            # While the member process declines, it is alive, so this process need not poll its lock.
+            self._host.attached(self.refusal is not None and why == self.refusal.reason)
+
+    def found(self, address: str, now: float) -> list[str]:
+        self.awaits_group = False
+        if address == self._own:
+            self.refusal = None
+        return super().found(address, now)
+
+    def may_change_group(self, address: str, number: int) -> bool:
+        return address == self._own or (self.refusal is not None and self.refusal.group_number == number)
+
+    def why_not_ready(self) -> str:
+        # A roll-out must wait for a joining member, even if its workers can already use the other members.
+        return self.refusal.reason if self.refusal is not None and not self.refusal.spare else ""
+
+
+def _require_threads() -> None:
+    """Raise Unavailable if no thread can be started, as in the exit handlers of Python 3.12."""
+    try:
+        threading.Thread(name="coord-probe", daemon=True).start()
+    except RuntimeError as error:
+        raise Unavailable(
+            f"Cannot start the member so that it can leave its group: {error}. The group replaces it once it is "
+            "silent. Call stop() before the interpreter exits."
+        ) from error

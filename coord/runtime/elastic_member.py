@@ -1,0 +1,84 @@
+"""Connects the member of an elastic group to its host: which clients it accepts, its removal, and its departure."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from functools import partial
+
+from coord.engine.loop import Loop
+from coord.errors import CoordError
+from coord.health import why_not_ready
+from coord.member.replica import Replica, member_of
+from coord.runtime import presence
+from coord.storage.directory import DataDirectory
+from coord.storage.retirement import retire
+from coord.storage.seen_group import record_seen_group
+from coord.system.logs import Log
+from coord.wire.client_codec import ADDRESS_BYTES_MAX
+from coord.wire.client_messages import REASON_BYTES_MAX, REFERRALS_MAX, Declined
+from coord.wire.frame import group_hash
+
+_log = Log("coord.host")
+
+#: Seconds of a stop's timeout that are kept for closing the member after it has tried to leave.
+_CLOSE_SECONDS = 1.0
+
+
+def serve_host(replica: Replica, loop: Loop, directory: DataDirectory, group: str) -> None:
+    """Set up a member that has just been built."""
+    replica.service.declined = partial(_declined, replica, group_hash(group))
+    replica.service.readiness = partial(why_not_ready, replica)
+    loop.at_end.append(partial(_retire_if_removed, replica, directory, os.getpid()))
+    presence.record_left(directory.path, False)
+
+
+def leave_if_unused(loop: Loop, directory: str, timeout: float) -> None:
+    """Leave the group unless a process of this host keeps running, and will take the member over. Blocks for less than
+    `timeout` seconds."""
+    if timeout <= 0 or not loop.running or presence.is_in_use(directory):
+        return
+    seconds = timeout - min(_CLOSE_SECONDS, timeout / 5)
+    deadline, replica = loop.clock() + seconds, member_of(loop)
+    elastic = replica.elastic
+    assert elastic is not None
+    with suppress(CoordError):  # a member ends when it learns of its removal
+        loop.call(partial(elastic.leave, seconds), seconds)
+        loop.when(lambda: elastic.has_left or None, deadline)
+        core = replica.core
+        if loop.call(lambda: core.belonged and not core.removed and len(core.membership.members) > 1, 0.0):
+            _log.warning(
+                "%s: could not leave its group, and stops as a member. If a majority is still running, it replaces "
+                "this member.",
+                loop.name,
+            )
+    presence.record_left(directory, True)
+
+
+def _declined(replica: Replica, hashed_group: int) -> Declined | None:
+    """Return the answer to a client's Hello if this process has none of the group's data."""
+    if replica.identity.group_number and not replica.freshness.is_blank:
+        return None
+    seeking = replica.seeking
+    reason = "it is a spare" if seeking.spare else why_not_ready(replica) or "it catches up"
+    known = (*replica.peers().values(), *seeking.member_addresses())
+    addresses = [address for address in dict.fromkeys(known) if 0 < len(address.encode()) <= ADDRESS_BYTES_MAX]
+    return Declined(
+        hashed_group,
+        reason.encode(errors="replace")[:REASON_BYTES_MAX].decode(errors="ignore"),
+        seeking.spare,
+        replica.identity.group_number or seeking.heard_group,
+        addresses[:REFERRALS_MAX],
+    )
+
+
+def _retire_if_removed(replica: Replica, directory: DataDirectory, pid: int) -> None:
+    """Called when the member ends, while it still has the lock; and in a forked child, which must not write."""
+    if os.getpid() != pid or not replica.core.removed or directory.lost():
+        return
+    try:
+        record_seen_group(directory.files, directory.path)
+        retire(directory)
+    except OSError as error:
+        # The next start learns of the removal again.
+        _log.warning("%s: cannot record its removal in %s: %s", replica.identity.name, directory.path, error)

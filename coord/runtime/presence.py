@@ -1,0 +1,121 @@
+"""Tracks whether any process still uses a data directory, so that only the last one makes its member leave the group.
+
+Each process holds a shared lock on one file until it begins to stop, and checks for other holders only after that. So
+if several processes stop together, at least one finds none. The kernel releases the lock of a process that is killed.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from coord.errors import ConfigurationError, IdentityError, Unavailable
+from coord.storage.directory import read_identity
+from coord.storage.files import OsFiles
+from coord.storage.retirement import is_retired
+from coord.system.clock import clock
+from coord.system.descriptors import Descriptors
+from coord.system.ownership import keep_owner
+
+#: The lock file. It is not empty if the member has finished leaving since its last start.
+_FILE = "workers"
+#: Seconds between two attempts to take a lock.
+POLL_SECONDS = 0.02
+
+
+class Presence:
+    """Marks this process as a user of the data directory until `release`. A forked child does not inherit the mark."""
+
+    def __init__(self, directory: str, timeout: float) -> None:
+        """Raises ConfigurationError if the file cannot be locked, and Unavailable after `timeout` seconds."""
+        self._files, self._descriptor = Descriptors(), -1
+        deadline = clock() + timeout
+        try:
+            self._descriptor = _open(self._files, directory)
+            while not _try_lock(self._descriptor, fcntl.LOCK_SH):
+                if clock() >= deadline:
+                    self.release()
+                    raise Unavailable(f"A paused process has locked {directory}/{_FILE}. Resume it or end it.")
+                time.sleep(POLL_SECONDS)
+        except OSError as error:
+            self.release()
+            raise ConfigurationError(
+                f"Cannot lock {directory}/{_FILE}: {error}. Check the permissions and free space of data_dir."
+            ) from error
+
+    def release(self) -> None:
+        """Remove the mark. Idempotent."""
+        descriptor, self._descriptor = self._descriptor, -1
+        with suppress(OSError):
+            self._files.close(descriptor)
+
+
+def is_in_use(directory: str) -> bool:
+    """Return whether a process has a `Presence`, or is making this same check and will find none. If that cannot be
+    determined, return True: a member that stops without leaving is replaced like one that was killed."""
+    try:
+        with _opened(directory) as descriptor:
+            return not _try_lock(descriptor, fcntl.LOCK_EX)
+    except OSError:
+        return True
+
+
+def record_left(directory: str, left: bool) -> None:
+    """Record whether the member has finished leaving. Only the process that runs the member calls this."""
+    # After a failure, another process repeats the attempt to leave, or the group replaces the member.
+    with suppress(OSError), _opened(directory) as descriptor:
+        os.ftruncate(descriptor, int(left))
+
+
+def has_left(directory: str) -> bool:
+    """Return whether the member has finished leaving, or has no group to leave."""
+    with suppress(OSError):
+        if os.path.getsize(f"{directory}/{_FILE}"):
+            return True
+    return not has_member(directory)
+
+
+def has_member(directory: str) -> bool:
+    """Return whether the directory belongs to a member of a group, as far as the directory shows."""
+    try:
+        identity = read_identity(OsFiles(), directory)
+    except (OSError, ValueError, IdentityError):
+        return False  # no member could start from it
+    return identity is not None and bool(identity.group_number) and not was_removed(directory)
+
+
+def was_removed(directory: str) -> bool:
+    """Return whether the member was removed from its group, and no new member has been started since."""
+    try:
+        identity = read_identity(OsFiles(), directory)
+        return identity is not None and is_retired(OsFiles(), directory, identity)
+    except (OSError, ValueError, IdentityError):
+        return False
+
+
+@contextmanager
+def _opened(directory: str) -> Iterator[int]:
+    files = Descriptors()
+    descriptor = _open(files, directory)
+    try:
+        yield descriptor
+    finally:
+        files.close(descriptor)
+
+
+def _open(files: Descriptors, directory: str) -> int:
+    path = f"{directory}/{_FILE}"
+    descriptor = files.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)
+    keep_owner(path, descriptor)
+    return descriptor
+
+
+def _try_lock(descriptor: int, mode: int) -> bool:
+    try:
+        fcntl.flock(descriptor, mode | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True

@@ -1,0 +1,92 @@
+"""A client that follows its DNS name, or its host, into a recovered or new group keeps nothing of the old group."""
+
+from __future__ import annotations
+
+import queue
+import shutil
+import socket
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import coord
+from coord.cli.main import main
+from ports import free_port
+
+OPTIONS = coord.Options(default_timeout=60.0, session_ttl=300.0, wal_segment_bytes=64 << 10)
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
+@pytest.fixture
+def port(monkeypatch: pytest.MonkeyPatch) -> int:
+    real = socket.getaddrinfo
+
+    def resolve(host: str, *rest: Any, **more: Any) -> Any:
+        return real("127.0.0.1" if host == "orders.test" else host, *rest, **more)
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    return free_port()
+
+
+@pytest.fixture
+def client(port: int) -> Iterator[coord.Client]:
+    made = coord.Client(f"dns+tcp://orders.test:{port}", options=OPTIONS, cache=[""], registry=None)
+    yield made
+    made.stop(0)
+
+
+def member(port: int, directory: Path) -> coord.Node:
+    return coord.Node("a", bind=f"tcp://127.0.0.1:{port}", data_dir=directory, options=OPTIONS, registry=None)
+
+
+def test_a_recovered_group_ends_holds_and_rolls_copies_back(client: coord.Client, port: int, tmp_path: Path) -> None:
+    with member(port, tmp_path / "a") as node:
+        node.config["kept"] = "old"
+    shutil.copytree(tmp_path / "a", tmp_path / "survivor")
+    assert main(["recover", "--force-new-cluster", "--yes-i-know", "coord", "-d", str(tmp_path / "survivor")]) == 0
+    seen: dict[str, object] = {}
+    with member(port, tmp_path / "a"):
+        client.start(60)
+        client.config["kept"], client.config["lost"] = "new", 1
+        client.config.watch(initial=True, callback=lambda event: seen.update({event.key: event.value}))
+        wait_until(lambda: seen == {"kept": "new", "lost": 1})
+        hold = client.lock("l").acquire()
+        token = hold.token
+    with member(port, tmp_path / "survivor"):
+        wait_until(lambda: seen == {"kept": "old", "lost": None})
+        assert not hold.held()
+        assert dict(client.config.items()) == {"kept": "old"}
+        with client.lock("l") as again:
+            assert again.token > token
+
+
+def test_a_new_group_ends_watches_and_restores_memberships(client: coord.Client, port: int, tmp_path: Path) -> None:
+    ends: queue.SimpleQueue[object] = queue.SimpleQueue()
+    with member(port, tmp_path / "old"):
+        client.start(60)
+        for number in range(50):
+            client.config["key"] = number
+        client.config.watch(callback=lambda event: None, on_end=ends.put)
+        party = client.party("workers", "here")
+        party.join()
+        election = client.election("e")
+        election.volunteer()
+        wait_until(election.leader)
+        assert client.config["key"] == 49
+    with member(port, tmp_path / "new") as node:
+        assert isinstance(ends.get(timeout=60), coord.IdentityError)
+        assert client.config.get("key") is None
+        node.config["key"] = "new"
+        wait_until(lambda: client.config.get("key") == "new")
+        wait_until(lambda: list(node.party("workers").members().values()) == ["here"])
+        wait_until(node.election("e").leader)
+        client.stop()

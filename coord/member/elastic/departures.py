@@ -26,7 +26,7 @@ class Departures:
     def __init__(self, replica: MemberContext) -> None:
         self._replica = replica
         #: When this member's own departure started, and when it times out.
-        self._started_at = self.ends_at = math.inf
+        self.started_at = self.ends_at = math.inf
         self._announce_at = math.inf
         #: By name: the incarnation and stage in the latest announcement, and when it arrived.
         self._announced: dict[str, tuple[int, Leaving, float]] = {}
@@ -36,9 +36,9 @@ class Departures:
     @property
     def own(self) -> Leaving:
         """The stage of this member's own departure."""
-        if self._started_at == math.inf:
+        if self.started_at == math.inf:
             return Leaving.NO
-        waited, timeout = self._replica.now - self._started_at, self.ends_at - self._started_at
+        waited, timeout = self._replica.now - self.started_at, self.ends_at - self.started_at
         if waited >= _FINAL_AFTER * timeout:
             return Leaving.FINAL
         return Leaving.URGENT if waited >= _URGENT_AFTER * timeout else Leaving.PATIENT
@@ -51,9 +51,9 @@ class Departures:
 
     def start(self, timeout: float) -> None:
         """Start this member's departure, which may take `timeout` seconds. Later calls have no effect."""
-        if self._started_at == math.inf:
+        if self.started_at == math.inf:
             now = self._replica.now
-            self._started_at, self.ends_at, self._announce_at = now, now + timeout, now
+            self.started_at, self.ends_at, self._announce_at = now, now + timeout, now
             self.when_due()
 
     def deadline(self) -> float:

@@ -125,11 +125,19 @@ class Elastic:
         return is_alone and not self._expects_successor()
 
     def _expects_successor(self) -> bool:
-        """Return whether another host may still join. A new leader knows of spares only from the seeds."""
-        core, seeds = self._replica.core, self._seeds
-        listed = seeds.dns(True).addresses if seeds.dns is not None else seeds.addresses
-        unknown = {*listed} - self._departures.addresses.keys() - {core.membership.members[core.name].address}
-        return bool(self.spares() or unknown) and self._departures.own < Leaving.FINAL
+        """Return whether another host may still join this lone, leaving leader. Otherwise the group ends with it."""
+        replica, seeds, departures = self._replica, self._seeds, self._departures
+        core, listed = replica.core, seeds.addresses
+        if departures.own == Leaving.FINAL:
+            return False
+        if seeds.dns is not None:
+            listed, error, resolved_at = seeds.dns(True)
+            if error or resolved_at < departures.started_at:
+                return True  # an older answer may omit a host that has just started
+        if departures.addresses and replica.now < core.led_since + replica.options.election_timeout[1]:
+            return True  # the spares have yet to find this leader
+        unknown = {*listed} - departures.addresses.keys() - {core.membership.members[core.name].address}
+        return bool(unknown or self.spares())
 
     @property
     def caught_up(self) -> bool:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from coord.engine.lock_requests import HELD, Request
 from coord.raft.batch import MEMBERSHIP, Batch
-from coord.raft.membership import Membership, read_membership
+from coord.raft.membership import Membership, ghost_name, read_membership
 from coord.testing.process import Process, Watcher
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ class Checkers(Watcher):
         before, group.voters = group.voters, frozenset(membership.voters)
         for name in group.voters - before:
             # The last voter accepts any successor before it stops.
-            listed = world.zone.ever_listed(membership.members[name].address)
+            listed = world.zone.ever_listed(membership.members[ghost_name(name)].address)
             self.require(listed or before & world.left_cleanly, f"unlisted voter: {name}")
         dropped = sorted(before - group.voters)
         group.successors += (len(group.voters - before) if before else 0) - len(dropped)

@@ -109,15 +109,15 @@ class ElasticSelector(HostSelector):
         self.refusal: Declined | None = None
 
     def declined(self, address: str, message: Declined, now: float) -> None:
+        super().declined(address, message, now)
         if address == self._own:
             self.refusal = message
-        super().declined(address, message, now)
+            self._host.attached(True)  # the member process is alive, so this process need not poll its lock
 
     def failed(self, address: str, why: str, now: float) -> None:
         super().failed(address, why, now)
         if address == self._own:
-            # While the member process declines, it is alive, so this process need not poll its lock.
-            self._host.attached(self.refusal is not None and why == self.refusal.reason)
+            self._host.attached(False)
 
     def found(self, address: str, now: float) -> list[str]:
         self.awaits_group = False

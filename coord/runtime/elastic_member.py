@@ -33,9 +33,9 @@ def serve_host(replica: Replica, loop: Loop, directory: DataDirectory, group: st
     presence.record_left(directory.path, False)
 
 
-def leave_if_unused(loop: Loop, directory: str, timeout: float) -> None:
+def leave_if_unused(loop: Loop, directory: str, timeout: float, end_session: bool) -> None:
     """Leave the group unless a process of this host keeps running, and will take the member over. Blocks for less than
-    `timeout` seconds."""
+    `timeout` seconds. end_session: also close the member's own session, which a removed member could not do."""
     if timeout <= 0 or not loop.running or presence.is_in_use(directory):
         return
     seconds = timeout - min(_CLOSE_SECONDS, timeout / 5)
@@ -43,6 +43,8 @@ def leave_if_unused(loop: Loop, directory: str, timeout: float) -> None:
     elastic = replica.elastic
     assert elastic is not None
     with suppress(CoordError):  # a member ends when it learns of its removal
+        if end_session:
+            loop.call(replica.close_session, seconds)
         loop.call(partial(elastic.leave, seconds), seconds)
         loop.when(lambda: elastic.has_left or None, deadline)
         core = replica.core

@@ -109,12 +109,12 @@ class HostMember(MemberBackend):
         replica.inbox.overhearers.append(versions.overhear)
         return replica
 
-    def _leave(self, loop: Loop, timeout: float) -> None:
+    def _leave(self, loop: Loop, timeout: float, end_session: bool) -> None:
         if self.config.voters:
             assert self._data_dir is not None
-            elastic_member.leave_if_unused(loop, self._data_dir, timeout)
+            elastic_member.leave_if_unused(loop, self._data_dir, timeout, end_session)
         else:
-            super()._leave(loop, timeout)
+            super()._leave(loop, timeout, end_session)
 
     def prepare(self) -> bool:
         """Import what is still missing for `start`, which another thread may call at any time from now on. Return

@@ -169,7 +169,7 @@ class MemberBackend:
         # So do programs of `coord lock run`. The wait for them leaves time to hand leadership over.
         left = deadline - min(1.0, timeout / 5) - loop.clock()
         stopped = self._control.gave_back(left) and stopped
-        self._leave(loop, deadline - loop.clock())
+        self._leave(loop, deadline - loop.clock(), stopped)
         loop.stop(max(0.0, deadline - loop.clock()), end_session=stopped)
         if stopped and self._life is not None:
             self._life.release()
@@ -179,7 +179,7 @@ class MemberBackend:
         shutdown.forget(self)
         forgotten.let_go(self, self._place())
 
-    def _leave(self, loop: Loop, timeout: float) -> None:
+    def _leave(self, loop: Loop, timeout: float, end_session: bool) -> None:
         """Change the membership as the settings require before a stop, for which `timeout` seconds are left."""
         if self.config.leave_on_stop:
             _give_up_vote(loop, timeout * _LEAVING)

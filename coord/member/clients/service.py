@@ -164,6 +164,8 @@ class Service:
         except BadFrame as error:
             # No fault of a client that was welcomed before this member was taken into a group: it says Hello again.
             is_early = client is not None and client.welcomed_as != replica.identity.fingerprint
+            # A client also says Bye to the hosts that it was dialling, which may be in no group.
+            is_early = is_early or self.declined() is not None
             if not (is_early and error.reason == "cluster") and replica.counters.dropped(error.reason):
                 _log.warning("%s: dropped a client's frame: %s (first of its kind)", replica.identity.name, error)
             self._admission.was_bad(replica.now, route)

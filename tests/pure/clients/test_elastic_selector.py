@@ -68,7 +68,8 @@ def test_the_lock_is_polled_only_once_the_member_process_is_gone(selector: Elast
     assert not host.polls_lock
     selector.failed(OTHER, "nobody listens there", 1.0)
     assert not host.polls_lock
-    selector.failed(HERE, "nobody listens there", 2.0)
+    for step in range(10, 100):  # the next attempts get no answer at all
+        selector.look(step / 10)
     assert host.polls_lock
 
 

@@ -1,0 +1,221 @@
+"""The life of a host in an elastic group. Handles of this process stand for the processes of each host."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import coord
+from coord.runtime import elastic_host, presence
+from coord.runtime.host import attach_address
+from coord.storage.directory import read_identity
+from coord.storage.files import OsFiles
+from coord.storage.retirement import PREVIOUS
+from coord.storage.seen_group import has_seen_group
+from elastic.fleet import python_environment
+
+OPTIONS = coord.Options(
+    heartbeat=0.05,
+    election_timeout=(0.5, 1.0),
+    disk_stall_timeout=0.5,
+    session_ttl=120.0,
+    default_timeout=60.0,
+    wal_segment_bytes=64 << 10,
+)
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 90
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+
+
+class Hosts:
+    """Host "a" is the only seed, unless a host is given others."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.handles: list[coord.Coordinator] = []
+
+    def arguments(self, name: str, seeds: str = "a") -> dict[str, Any]:
+        return {
+            "bind": f"ipc://{self.directory}/{name}.sock",
+            "data_dir": str(self.directory / name),
+            "seeds": [f"ipc://{self.directory}/{seed}.sock" for seed in seeds],
+            "voters": 3,
+            "registry": None,
+        }
+
+    def open(self, name: str, seeds: str = "a", **more: Any) -> coord.Client:
+        settings = {**self.arguments(name, seeds), "options": OPTIONS, "mode": "thread", "timeout": 60, **more}
+        self.handles.append(handle := coord.open(name, **settings))
+        return handle
+
+    def ready(self, *names: str, **more: Any) -> list[coord.Client]:
+        handles = [self.open(name, **more) for name in names]
+        wait_until(lambda: not any(handle.health().ready() for handle in handles))
+        return handles
+
+    def with_locks(self) -> coord.Client:
+        """Start host "a" from a group that existed before `voters=`, which grants locks without the initial wait."""
+        with coord.open("a", **{**self.arguments("a"), "voters": None}, options=OPTIONS, timeout=60) as plain:
+            plain.lock("first").acquire(timeout=60).release()
+        return self.ready("a")[0]
+
+    def incarnation(self, name: str) -> int:
+        return read_identity(OsFiles(), str(self.directory / name)).incarnation
+
+
+@pytest.fixture
+def hosts() -> Iterator[Hosts]:
+    with tempfile.TemporaryDirectory(prefix="coord") as path:
+        made = Hosts(Path(path))
+        yield made
+        for handle in made.handles:
+            handle.stop(0)
+
+
+def members(handle: coord.Coordinator) -> dict[str, bool]:
+    return {member.name: member.voter for member in handle.cluster.members()}
+
+
+def wait_voters(handle: coord.Coordinator, names: str) -> None:
+    wait_until(lambda: members(handle) == dict.fromkeys(names, True))
+
+
+def test_open_returns_before_the_group_exists_and_reports_why(hosts: Hosts) -> None:
+    first, second = hosts.open("a", "ab"), hosts.open("a", "ab")
+    events: list[str] = []
+    second.config.watch(callback=lambda event: events.append(event.key))
+    for worker in (first, second):
+        wait_until(lambda worker=worker: "b.sock" in worker.health().ready())
+        assert worker.health().alive() == ""
+    with pytest.raises(coord.Unavailable, match=r"b\.sock"):
+        second.config.get("key", timeout=0.1)
+    hosts.open("b", "ab").config["key"] = 1
+    wait_until(lambda: events == ["key"] and not first.health().ready() and not second.health().ready())
+
+
+def test_a_spare_works_as_a_client_and_joins_when_there_is_room(hosts: Hosts) -> None:
+    a = hosts.with_locks()
+    last = hosts.ready(*"bcdefg")[-1]
+    runner, spare = hosts.ready("s", "s")
+    assert "s" not in members(a)
+    assert {spare.home, runner.home} <= set("abcdefg")
+    assert runner.status().role == "client"
+    hold = spare.lock("l").acquire(timeout=60)
+    with coord.connect(hosts.arguments("s")["bind"], options=OPTIONS, registry=None, timeout=60) as outsider:
+        assert outsider.home in set("abcdefg")
+    runner.stop()
+    assert has_seen_group(OsFiles(), str(hosts.directory / "s"))
+    last.stop()
+    wait_until(lambda: spare.home == "s" and not spare.health().ready())
+    assert members(a).keys() == set("abcdefs")
+    assert hold.held()
+
+
+@pytest.mark.parametrize("mode", ["thread", "process"])
+def test_a_removed_member_joins_again_and_its_workers_keep_their_locks(hosts: Hosts, mode: str) -> None:
+    a = hosts.with_locks()
+    hosts.ready("b")
+    workers = hosts.ready("c", "c", mode=mode)
+    holds = [worker.lock(f"l{number}").acquire(timeout=60) for number, worker in enumerate(workers)]
+    wait_voters(a, "abc")
+    before = hosts.incarnation("c")
+    a.cluster.remove("c")
+    wait_until(lambda: hosts.incarnation("c") != before)
+    wait_voters(a, "abc")
+    wait_until(lambda: all(worker.home == "c" and not worker.health().ready() for worker in workers))
+    assert all(hold.held() for hold in holds)
+    assert [len(a.lock(f"l{number}").describe().holders) for number in range(2)] == [1, 1]
+    assert list((hosts.directory / "c").glob(f"{PREVIOUS}{before:016x}-wal-*"))
+    assert has_seen_group(OsFiles(), str(hosts.directory / "c"))
+
+
+def test_only_the_last_process_leaves(hosts: Hosts) -> None:
+    a, _ = hosts.ready("a", "b")
+    runner, other = hosts.ready("c", "c")
+    wait_voters(a, "abc")
+    before = hosts.incarnation("c")
+    runner.stop()
+    wait_until(lambda: other.home == "c" and not other.health().ready())
+    assert (hosts.incarnation("c"), members(other)["c"]) == (before, True)
+    other.stop(60)
+    wait_voters(a, "ab")
+    assert presence.was_removed(str(hosts.directory / "c"))
+    other.start(60)
+    wait_voters(a, "abc")
+
+
+def test_processes_that_stop_together_leave_once(hosts: Hosts) -> None:
+    a, _ = hosts.ready("a", "b")
+    workers = hosts.ready(*"cccc")
+    wait_voters(a, "abc")
+    before = hosts.incarnation("c")
+    threads = [threading.Thread(target=worker.stop, args=(60,)) for worker in workers]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert presence.was_removed(str(hosts.directory / "c"))
+    assert hosts.incarnation("c") == before
+    wait_voters(a, "ab")
+
+
+def test_the_last_process_starts_the_member_in_order_to_leave(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+    a, _ = hosts.ready("a", "b")
+    runner, last = hosts.ready("c", "c")
+    wait_voters(a, "abc")
+    attempt = elastic_host.ElasticHost._attempt
+
+    def only_while_stopping(host: elastic_host.ElasticHost, *arguments: Any) -> bool:
+        return host._client_stopped and attempt(host, *arguments)
+
+    monkeypatch.setattr(elastic_host.ElasticHost, "_attempt", only_while_stopping)
+    runner.stop()
+    assert presence.has_member(str(hosts.directory / "c"))
+    last.stop(60)
+    assert presence.was_removed(str(hosts.directory / "c"))
+    wait_voters(a, "ab")
+
+
+def test_a_node_follows_a_group_whose_other_members_are_all_replaced(hosts: Hosts) -> None:
+    (a,) = hosts.ready("a")
+    hosts.handles.append(node := coord.Node("n", **hosts.arguments("n"), options=OPTIONS))
+    node.start(60).config["key"] = 1
+    hosts.ready("b", "c", seeds="n", join=True)
+    a.stop(60)
+    wait_voters(node, "nbc")
+    node.cluster.remove("n")  # its only seed is gone too, so it relies on the addresses that it has learned
+    assert node.config.get("key", linearizable=True) == 1
+
+
+SCRIPT = """
+import sys, coord, coord.system.shutdown
+coord.system.shutdown._SECONDS = 0.0
+coord.system.shutdown.LEAVE_SECONDS = 60.0
+here = coord.open("c", **{arguments!r}, options=coord.{options!r}, mode="thread", stop_on_sigterm=True, timeout=60)
+sys.stdin.read()
+"""
+
+
+def test_sigterm_leaves_the_group_at_interpreter_exit(hosts: Hosts) -> None:
+    a, _ = hosts.ready("a", "b")
+    program = SCRIPT.format(arguments=hosts.arguments("c"), options=OPTIONS)
+    environment = python_environment(hosts.directory)
+    with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, env=environment) as process:
+        wait_voters(a, "abc")
+        with coord.connect(attach_address(str(hosts.directory / "c")), registry=None, timeout=60):
+            wait_until(lambda: presence.is_in_use(str(hosts.directory / "c")))
+        process.terminate()
+        assert process.wait(90) == 143
+    wait_voters(a, "ab")

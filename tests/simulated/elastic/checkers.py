@@ -127,6 +127,9 @@ class Checkers(Watcher):
     # The lock.
 
     def started(self, process: Process) -> None:
+        # This also resets the disk's record of what is durable. A recovery replaces the log, so that must differ.
+        difference = process.disk.compare(process.storage.recovered)
+        self.require(not difference or process.replica.machine.locks.gate.recoveries, f"damaged log: {difference}")
         # The workers of a restarted container are dead, and the new member ends their sessions early.
         if not self._world.pods[process.name].rejoining:
             self._holds = {holder: hold for holder, hold in self._holds.items() if holder.name != process.name}

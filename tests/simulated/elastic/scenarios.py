@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from itertools import pairwise
 
+from coord.options import Options
 from coord.testing.chance import stream
 from coord.testing.hardware import Hardware
 from coord.testing.network import Conditions
@@ -28,8 +29,13 @@ class Run:
     full: bool = False
     trace: Callable[[str], None] | None = None
 
+    @property
+    def options(self) -> Options:
+        """The short form has a lower maximum election timeout, with which the timeouts of elastic groups scale."""
+        return OPTIONS if self.full else replace(OPTIONS, election_timeout=(1.5, 2.0))
+
     def world(self, **arguments: object) -> World:
-        world = World(self.seed, trace=self.trace, **arguments)
+        world = World(self.seed, trace=self.trace, **{"options": self.options, **arguments})
         world.reuse_addresses = world.rng.random() < 0.5
         return world
 
@@ -37,9 +43,18 @@ class Run:
         return full if self.full else short
 
 
+def _form(world: World) -> None:
+    """Form a group of three pods."""
+    world.deploy(3)
+    world.wait_until_settled()
+
+
 def _serve(world: World, replicas: int) -> None:
-    """Deploy `replicas` pods, and start the workload once they have formed a group."""
-    world.deploy(replicas)
+    """Form a group of `replicas` pods that grants locks, and start the workload."""
+    _form(world)
+    world.workload.acquire(world.leader().process)
+    world.wait_for_grant()
+    world.deploy(replicas - 3)
     world.wait_until_settled()
     world.workload.start()
 
@@ -57,7 +72,7 @@ def rollouts(run: Run) -> Results:
     world = run.world()
     rng, longest_stop = world.rng, 0.0
     _serve(world, 3)
-    for _ in range(run.size(2, 40)):
+    for _ in range(run.size(1, 40)):
         old, surge = world.running(), rng.choice((1, 1, 2, 3))
         rng.shuffle(old)
         while old:
@@ -99,7 +114,7 @@ def voters_stop(run: Run) -> Results:
     """Send SIGTERM to all three voters of six members together."""
     world = run.world()
     _serve(world, 6)
-    world.run(world.rng.uniform(0, 8))
+    world.run(world.rng.uniform(0, 1))
     voters, spread = world.voter_pods(), world.rng.choice((0.0, 0.005, 0.2))
     for pod in voters:
         world.timeline.after(world.rng.uniform(0, spread), world.terminate, pod)
@@ -115,7 +130,7 @@ def kills(run: Run) -> Results:
     world = run.world(notice=stream(run.seed, "notice").choice((0.0, 1.0)))
     rng, longest = world.rng, 0.0
     _serve(world, 5)
-    for _ in range(run.size(2, 30)):
+    for _ in range(run.size(1, 30)):
         world.run(rng.uniform(0, 1))
         killed_at, victim = world.now, rng.choice(world.voter_pods())
         world.kill_pod(victim, unlisted_after=rng.choice((0.0, 5.0, 30.0)))
@@ -179,8 +194,7 @@ def _show_majorities(world: World, pods: list[Pod], seconds: float) -> None:
 def partitioned(run: Run) -> Results:
     """Partition all members from three new pods while DNS lists them all. The new pods must not bootstrap."""
     world = run.world()
-    _serve(world, 3)
-    world.workload.interval = 10.0
+    _form(world)
     old, new = world.running(), [world.create_pod() for _ in range(3)]
     world.partition(old, new)
     for pod in new:
@@ -214,11 +228,11 @@ def _reunite(world: World) -> Results:
 
 
 def brief_omission(run: Run) -> Results:
-    """DNS omits the partitioned members for under 5 s, and then lists them or fails. Nothing may bootstrap."""
+    """DNS omits the partitioned members briefly, and then lists them or fails. Nothing may bootstrap."""
     world = run.world()
-    _serve(world, 3)
+    _form(world)
     new = _start_hidden(world, 3)
-    world.run(world.rng.uniform(1, 4))
+    world.run(world.rng.uniform(0.4, 1.1) * run.options.election_timeout[1])
     if world.rng.random() < 0.5:
         world.zone.error = "Temporary failure in name resolution"
     for pod in new:
@@ -230,7 +244,7 @@ def brief_omission(run: Run) -> Results:
 def too_few(run: Run) -> Results:
     """DNS omits the partitioned members. The new pods are fewer than `expect`, or have `join=True`."""
     world = run.world()
-    _serve(world, 3)
+    _form(world)
     if world.rng.random() < 0.5:
         _start_hidden(world, world.rng.choice((1, 2)))
     else:
@@ -242,7 +256,8 @@ def too_few(run: Run) -> Results:
 def stranded_spares(run: Run) -> Results:
     """DNS omits the partitioned members. Spares have seen the group, so they must not bootstrap another."""
     world = run.world()
-    world.deploy(7)
+    _form(world)
+    world.deploy(4)
     world.wait_until_settled()
     spares = world.deploy(3)
     world.wait_for(lambda: all(pod.replica.seeking.spare for pod in spares), "three spares")
@@ -269,14 +284,14 @@ def one_shared_address(run: Run) -> Results:
             pod.resolver.visible = {each.address for each in (shared, *side)}
     shared.resolver.visible = rng.choice((None, sides[0][0].resolver.visible))
     if rng.random() < 0.5:
-        world.timeline.after(rng.uniform(5, 9), world.restart, shared, rng.uniform(0, 1))
+        world.timeline.after(rng.uniform(3, 8), world.restart, shared, rng.uniform(0, 1))
     world.run(run.size(20, 120))
     return _reunite(world)
 
 
 def recreate(run: Run) -> Results:
     """Kill all pods right after a grant and start new ones, whose clocks differ by up to 10 s."""
-    world = run.world(options=replace(OPTIONS, session_ttl=stream(run.seed, "ttl").choice((10.0, 10.0, 60.0))))
+    world = run.world(options=replace(run.options, session_ttl=stream(run.seed, "ttl").choice((10.0, 10.0, 60.0))))
     rng, longest = world.rng, 0.0
     world.wall_start += rng.uniform(0, 60)
     world.workload.start()
@@ -316,6 +331,7 @@ def chaos(run: Run) -> Results:
     loss = rng.choice((0.0, 0.02, 0.1))
     world = run.world(
         voters=rng.choice((3, 3, 5)),
+        options=replace(run.options, snapshot_entries=rng.choice((20, 10_000))),
         conditions=Conditions(jitter=0.02, loss=loss, duplicate=loss, late=loss / 4, hold=rng.random() < 0.5),
         hardware=Hardware(sync_time=rng.choice((0.0, 0.01)), snapshot_time=0.05, segment_bytes=1 << 16),
         notice=rng.choice((0.0, 1.0)),

@@ -22,7 +22,7 @@ _CONTENDERS = 2
 class Workload:
     """Uses random ready pods, about once per `interval` seconds."""
 
-    def __init__(self, world: World, interval: float = 1.0) -> None:
+    def __init__(self, world: World, interval: float = 0.5) -> None:
         self._world, self._rng = world, stream(world.seed, "workload")
         self.interval = interval
         #: The probability that a holder releases the lock in one step.

@@ -1,7 +1,7 @@
 """Pods that run real `Replica`s of an elastic group in virtual time.
 
 A pod has one address, one clock, one resolver and one disposable disk. `World` also plays the part of the host process:
-it runs the leave protocol at a clean stop, and gives a removed member an empty disk and a new name.
+it runs the leave protocol at a clean stop, and gives a removed member an empty disk.
 
     world = World(seed)
     pods = world.deploy(3)
@@ -24,6 +24,7 @@ from coord.errors import ClosedError, Unavailable
 from coord.member.replica import Replica
 from coord.member.seeds import Seeds
 from coord.options import Options
+from coord.storage.directory import open_directory
 from coord.storage.seen_group import forget_seen_group, record_seen_group
 from coord.testing.chance import stream
 from coord.testing.disk import DATA, SimDisk
@@ -31,6 +32,7 @@ from coord.testing.hardware import Hardware, Start
 from coord.testing.network import Conditions, between
 from coord.testing.process import Process
 from coord.testing.simulation import Simulation
+from coord.wire.frame import fingerprint
 from elastic.checkers import LEARNERS, Checkers
 from elastic.dns import Resolver, Zone
 from elastic.workload import Workload
@@ -52,7 +54,7 @@ class Stuck(AssertionError):
 
 @dataclass(eq=False, repr=False)
 class Pod:
-    """One host. `name` is its place in the simulation; its member's name has a suffix."""
+    """One host. `name` is its place in the simulation; its member's name has a random prefix."""
 
     world: World
     name: str
@@ -113,7 +115,7 @@ class World(Simulation):
             (),
             {},
             conditions=conditions or Conditions(delay=0.001, jitter=0.002),
-            hardware=hardware or Hardware(segment_bytes=1 << 16),
+            hardware=hardware or Hardware(turn_delay=0.004, segment_bytes=1 << 16),
             notice=notice,
             watcher=self.checkers,
             trace=None,
@@ -126,8 +128,8 @@ class World(Simulation):
         self.workload = Workload(self)
         #: Every pod that was ever created, by name.
         self.pods: dict[str, Pod] = {}
-        #: The Unix time at virtual time 0. By default a minute ends 12 s later, which keeps the lock gate short.
-        self.wall_start = _WALL_START - 12.0
+        #: The Unix time at virtual time 0. By default a minute ends 7 s later, which keeps the lock gate short.
+        self.wall_start = _WALL_START - 7.0
         #: Whether a new pod gets the lowest free address, instead of one that was never used.
         self.reuse_addresses = False
         #: The names of members that began a clean stop.
@@ -150,8 +152,10 @@ class World(Simulation):
         resolver = Resolver(self.zone, self.timeline, partial(self.local_time, name))
         pod = Pod(self, name, address, resolver, self.seeds._replace(**{"dns": resolver, **seeds}), skew)
         self.pods[name] = self._pod_at[address] = pod
-        self.add_place(name, name, self.pod_options, Start({}), self.rng.uniform(0.995, 1.005))
-        self._name_member(pod)
+        # The random prefix makes the order of names independent of the order of starts.
+        member = f"{self.rng.getrandbits(12):03x}-{name}"
+        start = Start({member: address}, seeds=pod.seeds)
+        self.add_place(name, member, self.pod_options, start, self.rng.uniform(0.995, 1.005))
         if listed_after < math.inf:
             self.timeline.after(listed_after, self._list, pod)
         return pod
@@ -190,6 +194,8 @@ class World(Simulation):
 
     def restart(self, pod: Pod, after: float = 1.0) -> None:
         """Kill the pod's container, and start it again on the same disk."""
+        if pod.process is None:
+            return
         self.kill(pod.name)
         pod.rejoining = False
         forget_seen_group(self.disks[pod.name], DATA)
@@ -318,16 +324,12 @@ class World(Simulation):
 
     # The host's part.
 
-    def _name_member(self, pod: Pod) -> None:
-        # The random prefix makes the order of names independent of the order of starts.
-        member = self.members[pod.name] = f"{self.rng.getrandbits(12):03x}-{pod.name}"
-        self.starts[pod.name] = Start({member: pod.address}, seeds=pod.seeds)
-
     def _rejoin(self, pod: Pod) -> None:
-        pod.rejoining, self.disks[pod.name] = True, SimDisk()
-        self.disks[pod.name].make_directory(DATA)
-        record_seen_group(self.disks[pod.name], DATA)
-        self._name_member(pod)
+        disk = self.disks[pod.name] = SimDisk()
+        mint, known = partial(self.rng.randrange, 1, 1 << 64), fingerprint(self.group, [])
+        open_directory(DATA, group=self.group, name=pod.member, fingerprint=known, mint=mint, files=disk).close()
+        record_seen_group(disk, DATA)
+        pod.rejoining = True
         self.start_pod(pod)
 
     def _continue_stop(self, process: Process, deadline: float) -> None:

@@ -8,15 +8,17 @@ from __future__ import annotations
 import random
 import shutil
 import tempfile
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
+from coord.api.caller import caller_of
 from coord.api.coordinator import set_backend
 from coord.client import Client
 from coord.control.client import ControlClient
 from coord.control.listener import Listener, address_in
 from coord.control.server import ControlServer
 from coord.engine.loop import Loop
-from coord.errors import ConfigurationError
+from coord.errors import ConfigurationError, CoordError
+from coord.options import Options
 from coord.remote.engine import Remote
 from coord.runtime.client import ClientBackend
 from coord.security.keys import Keys
@@ -24,6 +26,8 @@ from coord.system.texts import split_list
 
 #: Seconds to find a member; and to answer what is still under way when the command ends.
 _START_SECONDS, _END_SECONDS = 10.0, 1.0
+#: Seconds to wait for the group to accept or refuse the session.
+_SESSION_SECONDS = 2.0
 
 
 class _UnwatchedBackend(ClientBackend):
@@ -42,9 +46,27 @@ def attach(endpoints: str, *, group: str | None, key: str | None, allowed: str |
         raise ConfigurationError("--key is missing. A client with a list of allowed keys needs its own key.")
     keys = None if key is None else Keys.load(key, allowed)
     addresses = split_list(endpoints)
-    client = Client(addresses, group=group or "coord", keys=keys)
-    set_backend(client, _UnwatchedBackend(client, addresses, name=None, keys=keys))
-    return Attached(client, _START_SECONDS)
+
+    def start(options: Options) -> tuple[Attached, Client]:
+        client = Client(addresses, group=group or "coord", keys=keys, options=options)
+        set_backend(client, _UnwatchedBackend(client, addresses, name=None, keys=keys))
+        return Attached(client, _START_SECONDS), client
+
+    attached, client = start(Options())
+    if ttl_max := _ttl_max(client):
+        attached.close()
+        attached, _ = start(Options(session_ttl=ttl_max))
+    return attached
+
+
+def _ttl_max(client: Client) -> float:
+    """Return the members' `session_ttl` if an elastic group refuses the client's longer one; otherwise 0."""
+    caller = caller_of(client)
+    loop = caller.running_loop()
+    if loop.engine.own.refusal is None:
+        with suppress(CoordError):  # the command reports it, if it matters
+            caller.await_session(loop.clock() + _SESSION_SECONDS)
+    return loop.engine.own.ttl_max
 
 
 class Attached(ControlClient):

@@ -38,6 +38,7 @@ _UNAVAILABLE = "max by (group) (coord_raft_has_leader or coord_up == 0) == 0"
 _STARVED = f"{_p99('coord_loop_lag_seconds')} > 0.25 * {per_node('coord_raft_election_timeout_seconds')}"
 #: Members with a full disk, labelled as peers of their leader. CoordDiskFull explains why they do not respond.
 _FULL_PEERS = 'label_replace(coord_wal_no_room == 1, "peer", "$1", "node", "(.*)")'
+_SPARES = 'coord_raft_role{role="spare"} == 1'
 _SNAPSHOT_ENTRIES = per_node("coord_raft_snapshot_threshold_entries")
 
 #: last_over_time keeps the alert pending while a process that the job has crashed cannot be scraped.
@@ -148,7 +149,8 @@ ALERTS = (
         "CoordMemberNoLeader",
         WARNING,
         "2m",
-        f"{per_node('coord_raft_has_leader')} == 0 and on (group) coord_raft_has_leader == 1",
+        f"{per_node('coord_raft_has_leader')} == 0 and on (group) coord_raft_has_leader == 1 "
+        f"unless on (group, node) {_SPARES}",
         f"{_MEMBER} has no Raft leader, although other members have one.",
         "Check its log for rejected connections, and check that the other members can reach it.",
     ),
@@ -175,6 +177,31 @@ ALERTS = (
         "max by (group) (coord_raft_failure_tolerance) < 1 and on (group) max by (group) (coord_raft_quorum_size) > 1",
         f"{_GROUP} will lose its quorum if one more member fails.",
         "Start the members that are down, or replace them with `coord member replace`.",
+    ),
+    Alert(
+        "CoordVotersMissing",
+        WARNING,
+        "10m",
+        "max by (group) (coord_elastic_voters_wanted - coord_raft_voters > 0 and coord_raft_learners > 0 "
+        "and coord_raft_is_leader == 1)",
+        f"{_GROUP} has too few voters, and does not promote its learners.",
+        "Check that DNS lists the learners, and that they have caught up with the Raft leader.",
+    ),
+    Alert(
+        "CoordGroupStartedEmpty",
+        WARNING,
+        "0m",
+        "time() - max by (group) (coord_elastic_started_empty_timestamp_seconds > 0) < seconds(30m)",
+        f"{_GROUP} has started empty. If it ran before, its config and job records are lost.",
+        "This is expected at the first deployment. Otherwise write the config again, and check for repeated jobs.",
+    ),
+    Alert(
+        "CoordGroupRecovered",
+        CRITICAL,
+        "0m",
+        "time() - max by (group) (coord_elastic_recovered_timestamp_seconds > 0) < seconds(30m)",
+        f"{_GROUP} lost its majority and was recovered automatically. Acknowledged writes may be lost.",
+        "Check the most recent config changes and job runs. See docs/recovery.md.",
     ),
     Alert(
         "CoordLeaderFlapping",

@@ -196,7 +196,13 @@ _LOCKS_LOST = increase(f'coord_lock_losses_total{{{_NODE},reason!~"closed|stoppe
 _HOOK_ERRORS = increase(f"coord_hook_errors_total{{{_NODE}}}", _RANGE)
 _WRITES = increase(f"coord_raft_proposals_total{{{_NODE}}}", _RANGE, "result")
 _WRITES_GIVEN_UP = increase(f'coord_raft_proposals_total{{{_NODE},result="given_up"}}', _RANGE)
-_MEMBER_ROLES = per_node(f'coord_raft_role{{{_GROUP},role!="client"}}')
+_MEMBER_ROLES = per_node(f'coord_raft_role{{{_GROUP},role!~"client|spare"}}')
+_HOSTS = tuple(
+    Query(f"{_BY_GROUP} {metric.rpartition('_')[2]}", f"max by (group) ({metric}{{{_GROUP}}})")
+    for metric in ("coord_raft_voters", "coord_raft_learners", "coord_elastic_spares")
+)
+_ROLE_CHANGES = increase(f"coord_elastic_role_changes_total{{{_GROUP}}}", _INTERVAL, "role")
+_STARTED_EMPTY = f"coord_elastic_started_empty_timestamp_seconds{{{_GROUP}}}"
 
 ROWS: dict[str, tuple[Panel, ...]] = {
     "Jobs, elections and locks": (
@@ -267,6 +273,13 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         Panel("Sessions", _group_gauge("coord_sessions")),
         Panel("Clients", _gauge("coord_clients")),
         Panel("Config keys", _group_gauge("coord_config_keys")),
+    ),
+    "Elastic groups": (
+        Panel("Voters, learners and spares", _HOSTS),
+        _bars("Role changes", f"{_BY_GROUP} to {{{{role}}}}", f"sum by (group, role) ({_ROLE_CHANGES})"),
+        Panel("Time until locks are granted", _group_gauge("coord_elastic_lock_wait_seconds"), "s"),
+        _stat("Started empty", _BY_GROUP, f"1000 * max by (group) ({_STARTED_EMPTY} > 0)", "dateTimeFromNow"),
+        _stat("Automatic recoveries", _BY_GROUP, f"max by (group) (coord_elastic_recoveries{{{_GROUP}}})", limit=1),
     ),
     "Disk": (
         Panel("Fsync latency", _quantiles("coord_wal_fsync_seconds"), "s", width=6),

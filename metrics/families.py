@@ -15,7 +15,7 @@ from coord.engine.counters import Counters, Durations
 #: bucket (not cumulative) or "sum" follows; for a summary, "count" or "sum".
 Key = tuple[Any, ...]
 
-ROLES = ("leader", "follower", "candidate", "learner", "client")
+ROLES = ("leader", "follower", "candidate", "learner", "spare", "client")
 #: The kinds of things that have metrics by name.
 LOCK, JOB, ELECTION = "lock", "job", "election"
 
@@ -101,6 +101,8 @@ _GAUGES: tuple[tuple[str, str, Callable[[StatusView], float]], ...] = (
 #: Name, help, name in `coord.member.figures`. A figure that a node does not know is not shown.
 _FIGURES: tuple[tuple[str, str, str], ...] = (
     ("coord_raft_voter", "1 if this member votes.", "voter"),
+    ("coord_raft_voters", "Voters of the group.", "voters"),
+    ("coord_raft_learners", "Members of the group that do not vote.", "learners"),
     ("coord_raft_quorum_size", "Voters that must agree.", "quorum"),
     (
         "coord_raft_failure_tolerance",
@@ -129,6 +131,12 @@ _FIGURES: tuple[tuple[str, str, str], ...] = (
     ("coord_register_epoch", "Version of the registers' set of acceptors and proposers.", "roster_epoch"),
     ("coord_register_changing", "1 while registers are copied to other acceptors.", "roster_joint"),
     ("coord_clients", "Clients attached to this member.", "clients"),
+    ("coord_elastic_voters_wanted", "The setting voters.", "voters_wanted"),
+    ("coord_elastic_spares", "Leader: hosts that wait for room in the group.", "spares"),
+    ("coord_elastic_lock_wait_seconds", "Time until a new or recovered group grants locks.", "gate_seconds"),
+    ("coord_elastic_started_empty_timestamp_seconds", "When the group started empty; 0 if unknown.", "started_empty"),
+    ("coord_elastic_recovered_timestamp_seconds", "Time of the last automatic recovery; 0 if none.", "recovered"),
+    ("coord_elastic_recoveries", "Automatic recoveries of the group from a lost majority.", "recoveries"),
 )
 
 
@@ -172,6 +180,10 @@ _MEMBER_COUNTERS: _Counted = {
     "coord_snapshots": (
         _counter("Snapshots, by result.", "result"),
         lambda c: {"taken": c.snapshots_taken, "installed": c.snapshots_installed, "failed": c.snapshots_failed},
+    ),
+    "coord_elastic_role_changes": (
+        _counter("Automatic changes that this member started as the leader, by new role.", "role"),
+        lambda c: {"voter": c.promotions, "learner": c.demotions, "removed": c.removals},
     ),
     "coord_loop_lag_seconds": (_histogram("How late the member's loop ran its timers."), lambda c: c.loop_lag),
     "coord_wal_fsync_seconds": (_histogram("Time from a write to the log until it is on disk."), lambda c: c.fsync),
@@ -253,7 +265,7 @@ def member_sample(name: str, status: StatusView, counters: Counters) -> Sample:
     sample = activity_sample(counters)
     sample.counters.update(_counted(_MEMBER_COUNTERS, counters))
     gauges = sample.gauges
-    gauges.update(_up_as(status.role))
+    gauges.update(_up_as("spare" if counters.figures.get("spare") else status.role))
     gauges.update({(family,): read(status) for family, _, read in _GAUGES})
     gauges.update({(family,): counters.figures[one] for family, _, one in _FIGURES if one in counters.figures})
     gauges["coord_insecure",] = counters.insecure

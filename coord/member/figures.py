@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from coord.member.replica import member_of
+from coord.member.replica import Replica, member_of
 from coord.raft.quorum import majority
 from coord.raft.roles import LEADER
 
@@ -28,6 +28,8 @@ def figures_of(loop: Loop) -> dict[str, float]:
         in_doubt += [now - record.since for record in paxos.sites.unfinished()]
     found = {
         "voter": core.name in voters,
+        "voters": len(voters),
+        "learners": sum(not record.voter for record in core.membership.members.values()),
         "quorum": majority(len(voters)),
         "pending": replica.unanswered,
         "last_turn": time.time() - (now - replica.now),
@@ -56,7 +58,25 @@ def figures_of(loop: Loop) -> dict[str, float]:
     if core.role == LEADER:
         able = sum(_can_acknowledge(core, name, options.election_timeout[1]) for name in voters)
         found["failure_tolerance"] = able - majority(len(voters))
-    return {name: float(value) for name, value in found.items()}
+    return {name: float(value) for name, value in (found | _elastic_figures(replica)).items()}
+
+
+def _elastic_figures(replica: Replica) -> dict[str, float]:
+    """Return the metrics that only elastic groups have."""
+    if (elastic := replica.elastic) is None:
+        return {}
+    gate = replica.machine.locks.gate
+    found = {
+        "spare": replica.seeking.spare,
+        "voters_wanted": elastic.voters,
+        "gate_seconds": gate.remaining(replica.group_time()) / 1e9,
+        "started_empty": gate.started_at,
+        "recovered": gate.recovered_at,
+        "recoveries": gate.recoveries,
+    }
+    if replica.core.role == LEADER:
+        found["spares"] = len(elastic.spares())
+    return found
 
 
 def _can_acknowledge(core: Core, name: str, patience: float) -> bool:

@@ -14,6 +14,7 @@ from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.lock_table import LockRecord
 from coord.machine.transaction_table import INTENT, Decision
 from coord.member import queries
+from coord.member.elastic.manager import Elastic
 from coord.member.jobs import JobMember, job_summaries
 from coord.member.leader_history import LeaderHistory
 from coord.member.peer_news import PeerNews
@@ -23,6 +24,7 @@ from coord.options import FRAME_MARGIN_BYTES
 from coord.paxos.engine import Paxos
 from coord.paxos.operations import DECISION
 from coord.raft.quorum import majority
+from coord.raft.roles import LEADER
 from coord.security.permissions import ELECTION
 from coord.wire.owner_names import shown
 
@@ -35,6 +37,9 @@ _LISTS = ("history", "jobs", "schedules", "elections", "locks", "sessions", "tra
 
 
 class Reported(queries.QueriedMember, JobMember, Protocol):
+    @property
+    def elastic(self) -> Elastic | None: ...
+
     @property
     def peer_news(self) -> PeerNews: ...
 
@@ -96,6 +101,8 @@ def report_of(replica: Reported) -> dict[str, Any]:
         "key_count": len(machine.store),
         "revision": machine.store.revision,
     }
+    if replica.elastic is not None:
+        report["elastic"] = _elastic(replica.elastic, replica)
     _shorten(report, replica.options.max_frame_bytes - FRAME_MARGIN_BYTES // 2)
     return report
 
@@ -105,6 +112,22 @@ def _shorten(report: dict[str, Any], bytes_max: int) -> None:
     while len(json.dumps(report)) > bytes_max and any(report[name] for name in _LISTS):
         rows = max((report[name] for name in _LISTS), key=lambda rows: len(json.dumps(rows)))
         del rows[len(rows) // 2 :]
+
+
+def _elastic(elastic: Elastic, replica: Reported) -> dict[str, Any]:
+    """Only the leader knows the spares. Times of events are Unix times, and 0 if there was none."""
+    gate = replica.machine.locks.gate
+    spares = sorted(elastic.spares()) if replica.core.role == LEADER else None
+    return {
+        "voters": elastic.voters,
+        "spares": None if spares is None else spares[:_REQUESTS_MAX],
+        "spare_count": None if spares is None else len(spares),
+        "waiting_for": elastic.why(),
+        "lock_wait": gate.remaining(replica.group_time()) / NANOSECONDS,
+        "started_empty": gate.started_at,
+        "recovered": gate.recovered_at,
+        "recoveries": gate.recoveries,
+    }
 
 
 def _member(member: queries.MemberRow, replica: Reported) -> dict[str, Any]:

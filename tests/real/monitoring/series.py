@@ -65,7 +65,7 @@ def _application(node):
         of("coord_named_lock_hold_seconds_count", node, name="stock"): steady(0),
     }
     own_role = {"a": "leader", "client": "client"}.get(node, "follower")
-    for role in ("leader", "follower", "client"):
+    for role in ("leader", "follower", "spare", "client"):
         found[of("coord_raft_role", node, role=role)] = steady(role == own_role)
     return found
 
@@ -78,6 +78,11 @@ def _member(name: str) -> dict[str, str]:
         f"coord_raft_has_leader{{{own}}}": steady(1),
         f"coord_raft_is_leader{{{own}}}": steady(leads),
         f"coord_raft_voter{{{own}}}": steady(1),
+        f"coord_raft_voters{{{own}}}": steady(3),
+        f"coord_raft_learners{{{own}}}": steady(0),
+        f"coord_elastic_voters_wanted{{{own}}}": steady(3),
+        f"coord_elastic_started_empty_timestamp_seconds{{{own}}}": steady(1),
+        f"coord_elastic_recovered_timestamp_seconds{{{own}}}": steady(0),
         f"coord_raft_quorum_size{{{own}}}": steady(2),
         f"coord_raft_election_timeout_seconds{{{own}}}": steady(1.5),
         f"coord_raft_snapshot_threshold_entries{{{own}}}": steady(10_000),

@@ -72,6 +72,8 @@ def test_panels_by_node_have_data_in_a_real_group(tmp_path: Path) -> None:
 
         until(busy, "each was scraped some times")
         by_node = {key: expression for key, expression in QUERIES.items() if "${name" not in expression}
+        # `elastic/test_monitoring.py` checks that elastic groups have these.
+        by_node = {key: expression for key, expression in by_node.items() if "coord_elastic_" not in expression}
         assert [
             key for key, expression in by_node.items() if not prometheus.query(interpolate(expression, "10s"))
         ] == []
@@ -110,6 +112,15 @@ def test_no_query_depends_on_the_number_of_targets(tmp_path):
         checks.append(returns(f"(sum({once}) > 0) / sum({twice})", {"{}": 1}))
         checks.append(returns(f"count({interpolate(expression)}) / count({once})", {"{}": 2}))
     promtool(tmp_path, [(scraped(series, 1) | scraped(other_group, 2), {"promql_expr_test": checks})])
+
+
+@needs_promtool
+def test_spares_are_not_counted_as_members(tmp_path):
+    spare = {
+        of("coord_raft_role", "c", role="follower"): steady(0),
+        of("coord_raft_role", "c", role="spare"): steady(1),
+    }
+    check(tmp_path, HEALTHY | spare, {("Members running", "{{group}}"): {'{group="g"}': 2}})
 
 
 @needs_promtool

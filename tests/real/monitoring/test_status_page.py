@@ -285,6 +285,7 @@ def test_a_follower_shows_jobs_and_a_dead_member(site, monkeypatch):
     ]
     # These share the site, because starting it takes most of the time.
     check_long_and_hostile_names(page, second)
+    check_the_report_of_an_elastic_group(page)
     check_the_report_of_an_older_member(page, monkeypatch)
     assert not page.driver.get_log("browser")
 
@@ -303,6 +304,30 @@ def check_long_and_hostile_names(page, worker):
         assert page.overflow() == 0
         assert min(page.box(f"#{table} td")["width"] for table in ("jobs", "schedules", "locks")) >= least
     assert not page.driver.find_elements(By.TAG_NAME, "img")
+
+
+def check_the_report_of_an_elastic_group(page):
+    now = time.time()
+    elastic = {"voters": 3, "spares": [HOSTILE], "spare_count": 12, "waiting_for": HOSTILE, "lock_wait": 41.5}
+    elastic |= {"started_empty": now - 86400, "recovered": now - 300, "recoveries": 1}
+
+    def elastic_report(replica, report_of=health.report_of):
+        report = report_of(replica)
+        report["members"][2]["voter"] = False
+        return report | {"elastic": dict(elastic)}
+
+    assert page.text("#voters") == page.text("#notice") == ""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(health, "report_of", elastic_report)
+        until(lambda: page.text("#voters") == "2 of 3", "it shows the voters")
+        assert (page.text("#learners"), page.text("#spares")) == ("1", "12")
+        assert re.sub(r"\d+ min", "N min", page.text("#notice")) == (
+            "The group was recovered from a lost majority N min ago. Acknowledged writes may be lost. "
+            f"It grants no locks for 42 s more. This host: {HOSTILE}."
+        )
+        elastic.update(spares=None, spare_count=None, started_empty=now)
+        until(lambda: page.text("#spares") == "see leader", "a follower does not guess")
+        assert page.text("#notice").startswith("The group started empty")
 
 
 def check_the_report_of_an_older_member(page, monkeypatch):

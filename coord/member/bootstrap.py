@@ -107,6 +107,11 @@ class Bootstrap:
         self._note_pledge(sender, pledge)
         self.advance()
 
+    def on_member(self, sender: Identity) -> None:
+        """Handle a message from a member of a group. If this process accepted that group's membership, it is final."""
+        if not self._replica.identity.group_number:
+            self._check_chosen(sender, self.pledge)
+
     def advance(self) -> None:
         """Take the next step of the agreement, if enough seeds have no data."""
         replica = self._replica
@@ -143,9 +148,12 @@ class Bootstrap:
     def _objection(self, address: str) -> str:
         return self._objections.get(address) or self._replica.refusals.denied.get(NAMELESS + address, "no answer")
 
-    def _note_pledge(self, sender: Identity, pledge: Pledge) -> None:
+    def _check_chosen(self, sender: Identity, pledge: Pledge) -> None:
         if pledge.founders is not None and pledge.founders.group_number == sender.group_number:
             self._chosen(pledge)
+
+    def _note_pledge(self, sender: Identity, pledge: Pledge) -> None:
+        self._check_chosen(sender, pledge)
         for seed in self._empty.values():
             if seed.who == sender:
                 seed.pledge = pledge

@@ -221,7 +221,8 @@ class Seeking:
         else:
             standing, text = self._without_group()
         self._reply(sender, SeekResponse(0, seek.seed, standing, text))
-        if standing != Standing.APART and not seek.belonged and self._bootstrap.pledge.promised != NO_BALLOT:
+        may_be_founder = standing not in (Standing.APART, Standing.SPARE) and not seek.belonged
+        if may_be_founder and self._bootstrap.pledge.promised != NO_BALLOT:
             self._reply(sender, Founding(0, self._bootstrap.pledge))
 
     def _without_group(self) -> tuple[Standing, str]:

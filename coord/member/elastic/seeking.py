@@ -17,7 +17,6 @@ from coord.member.seeds import Seeds
 from coord.member.seeking import Seeking
 from coord.system.logs import Log
 from coord.wire.frame import Identity, group_hash, same_cluster
-from coord.wire.peer_codec import TEXT_BYTES_MAX
 from coord.wire.peer_messages import Seek, SeekResponse, Standing
 
 _log = Log("coord.raft")
@@ -26,6 +25,8 @@ _log = Log("coord.raft")
 _WINDOW = 16
 #: Requests per heartbeat, on average. A round with more addresses takes longer.
 _REQUESTS = 8
+#: Longest election timeouts without a leader or a new DNS answer, after which rounds become less frequent.
+_SLOW_AFTER = 5
 #: How often a spare asks the leader within the longest election timeout.
 _POLLS = 3
 #: Longest election timeouts for which a former member is still dialed, so that it can learn of its removal.
@@ -43,7 +44,8 @@ class ElasticSeeking(Seeking):
         self._leader, self._members, self._refused_at = "", list[str](), -math.inf
         #: Until when only that leader is asked.
         self._resting_until = -math.inf
-        self._contact_at = replica.now
+        #: When a member last responded, and when the listed addresses last changed.
+        self._contact_at, self._changed_at = -math.inf, replica.now
 
     def deadline(self) -> float:
         return min(super().deadline(), self.listing.deadline(), self._forget_at())
@@ -54,6 +56,7 @@ class ElasticSeeking(Seeking):
             self.spare, self._members = False, []
         self.listing.refresh(replica.now, urgent=self._is_lost() and not self._is_waiting_for_room())
         if self.listing.addresses is not listed:
+            self._changed_at = replica.now
             self._bootstrap.forget_unlisted()
         if replica.now >= self._forget_at():
             replica.joining.forget_oldest_former()
@@ -68,12 +71,13 @@ class ElasticSeeking(Seeking):
             return super().why()
         if self.spare and is_fresh(replica, self._refused_at):
             return "it is a spare, because its group has all the members that it admits"
-        if is_fresh(replica, self._contact_at):
+        if is_fresh(replica, max(self._contact_at, self._started_at)):
             return "its group exists, and no leader has admitted it yet"
         problem = self.listing.problem(replica.now)
         return (
             f"it has seen its group, but no member answers now{f', and {problem}' if problem else ''}. It does not "
-            "bootstrap a second group. If all members are gone, restart all hosts together to start an empty group"
+            "bootstrap a second group. If all members are gone, stop all hosts and start new ones, which bootstrap "
+            "an empty group"
         )
 
     def _make_bootstrap(self) -> Bootstrap:
@@ -118,11 +122,14 @@ class ElasticSeeking(Seeking):
         return self._window
 
     def _interval(self) -> float:
-        options = self._replica.options
+        replica = self._replica
+        heartbeat, (shortest, longest) = replica.options.heartbeat, replica.options.election_timeout
         if self._is_resting():
-            return options.election_timeout[1] / _POLLS
-        interval = min(options.heartbeat * max(1.0, len(self._targets) / _REQUESTS), options.election_timeout[0])
-        self._bootstrap.slowdown = interval / options.heartbeat
+            return longest / _POLLS
+        since = max(replica.core.leader_contact, self._refused_at, self._changed_at)
+        least = shortest / 2 if self._targets and replica.now > since + _SLOW_AFTER * longest else 0.0
+        interval = min(max(heartbeat, heartbeat * len(self._targets) / _REQUESTS, least), shortest)
+        self._bootstrap.slowdown = interval / heartbeat
         return interval
 
     def _answer(self, sender: Identity, seek: Seek) -> None:
@@ -152,9 +159,7 @@ class ElasticSeeking(Seeking):
         if not self.spare:
             _log.info("%s: the group has no room for another member, so this host is a spare", replica.core.name)
         self._heard_of_group(leader, address)
-        # The last address may have been cut off with the text.
-        addresses = members.split()[: -1 if len(members.encode()) >= TEXT_BYTES_MAX else None]
-        self._leader, self._members = address, [address, *filter(admission.is_address, addresses)]
+        self._leader, self._members = address, [address, *filter(admission.is_address, members.split())]
         self.spare, self._refused_at = True, replica.now
         # One response may be lost or late.
         self._resting_until = replica.now + 2 * replica.options.election_timeout[1] / _POLLS
@@ -166,6 +171,7 @@ class ElasticSeeking(Seeking):
 
     def _heard_of_group(self, sender: Identity, leader: str) -> None:
         replica = self._replica
+        self._bootstrap.on_member(sender)
         if not self._bootstrap.group_exists and not replica.identity.group_number:
             try:
                 self._seeds.record_seen_group()

@@ -7,9 +7,14 @@ from flask import Flask, request
 
 import coord
 
-logging.basicConfig(level=logging.INFO, format="%(asctime)s %(process)d %(levelname)s %(name)s %(message)s")
 log = logging.getLogger("orders")
 app = Flask(__name__)
+
+
+@app.get("/readyz")
+def readyz():
+    problem = here.health().ready()
+    return (problem, 503) if problem else "ready"
 
 
 @app.put("/settings/<name>")

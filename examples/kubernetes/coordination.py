@@ -1,8 +1,12 @@
 """The coordinator. The call is the same in every pod."""
 
+import logging
 import os
 
 import coord
+
+# Configure logging first, so that the log shows what a new pod waits for.
+logging.basicConfig(level=logging.INFO, format="%(asctime)s %(process)d %(levelname)s %(name)s %(message)s")
 
 here = coord.open(
     data_dir=os.environ["STATE_DIRECTORY"],

@@ -45,7 +45,7 @@ spec:
             - {name: COORD_SECRET, valueFrom: {secretKeyRef: {name: orders, key: coord}}}
           ports: [{containerPort: 8000}, {containerPort: 7400}, {containerPort: 9464}]
           livenessProbe: {httpGet: {path: /livez, port: 9464}, periodSeconds: 10, failureThreshold: 6}
-          readinessProbe: {httpGet: {path: /readyz, port: 9464}, periodSeconds: 2, timeoutSeconds: 3}
+          readinessProbe: {httpGet: {path: /readyz, port: 8000}, periodSeconds: 2, timeoutSeconds: 3}
           volumeMounts: [{name: state, mountPath: /state}]
       volumes:
         - {name: state, emptyDir: {}}  # survives a restart of the container

@@ -42,7 +42,8 @@ def test_a_second_group_and_an_eighth_member_are_found() -> None:
 
 def test_repeated_and_missed_due_times_are_found() -> None:
     assert pod_history.check_no_repeated_run([10, 5, 25]) == 3
-    assert pod_history.missed_due_times([10, 5, 25], 5) == [15, 20]
+    assert pod_history.missed_due_times([10, 5, 25], 5, since=4.5) == [15, 20]
+    assert pod_history.missed_due_times([25], 5, since=15.5) == [20]
     with pytest.raises(AssertionError, match=r"more than once: \[5\]"):
         pod_history.check_no_repeated_run([5, 10, 5])
 

@@ -1,6 +1,6 @@
 """The acceptance scenarios of elastic groups, on real processes. Each fails at a violation and returns measurements.
 
-Times are measured and never asserted. Scenarios that take a fleet expect a serving group of three, and leave one.
+Times are measured and never asserted. Unless a scenario needs an empty fleet, it continues with the running group.
 """
 
 from __future__ import annotations
@@ -80,9 +80,7 @@ def kill_voters(fleet: LoopbackFleet, times: int, period: float, rng: random.Ran
         repairs.append(clock() - killed)
         fleet.wait_ready(fleet.running)
         fleet.run_for(killed + period - clock())
-    results = {**_finish(fleet, started), "slowest repair (s)": round(max(repairs), 2)}
-    fleet.scale(3)
-    return results
+    return {**_finish(fleet, started), "slowest repair (s)": round(max(repairs), 2)}
 
 
 def start_with_stale_dns(fleet: LoopbackFleet, pods: int, stale: float, rng: random.Random) -> Results:
@@ -119,7 +117,6 @@ def start_beside_unreachable_group(fleet: LoopbackFleet, seconds: float) -> Resu
     fleet.wait_writes(fleet.running)
     joined = clock()
     fleet.wait_members(voters=3, members=6)
-    fleet.scale(3)
     return {**fleet.check(), "waited (s)": seconds, "all serve after healing (s)": round(joined - resumed, 2)}
 
 

@@ -52,6 +52,8 @@ class Fleet(ABC):
     def __init__(self, directory: Path, port: int, probe_port: int) -> None:
         self.directory = directory
         self.port, self.probe_port = port, probe_port
+        #: The port of `/readyz`. The other pages are always on coord's own port.
+        self.readiness_port = probe_port
         self.secret = secrets.token_hex(32)
         #: Every pod that was ever started, oldest first.
         self.pods: list[Pod] = []
@@ -133,7 +135,7 @@ class Fleet(ABC):
 
     def why_not_ready(self, pod: Pod) -> str:
         """Return "" if `/readyz` succeeds, and otherwise the reason."""
-        status, text = request(pod.ip, self.probe_port, "/readyz")
+        status, text = request(pod.ip, self.readiness_port, "/readyz")
         return "" if status == 200 else text.strip() or f"status {status}"
 
     def members(self) -> list[dict[str, Any]]:

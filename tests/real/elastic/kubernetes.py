@@ -20,6 +20,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 import traceback
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -70,8 +71,7 @@ def run_isolated(directory: Path, roll_outs: int) -> dict[str, object]:
         "holds": pod_history.check_holds([Hold(*row) for row in record["holds"]]),
         "scheduled runs": pod_history.check_no_repeated_run(record["reports"]),
     }
-    expected = [due for due in record["reports"] if due >= record["first due"]]
-    missed = pod_history.missed_due_times(expected, REPORT_SECONDS)
+    missed = pod_history.missed_due_times(record["reports"], REPORT_SECONDS, since=record["first due"])
     assert not missed, f"these due times did not run: {missed}"
     tracebacks = [path.name for path in directory.glob("*.log") if "Traceback" in path.read_text()]
     assert not tracebacks, f"these logs contain a traceback: {tracebacks}"
@@ -83,9 +83,8 @@ class Cluster(Fleet):
 
     def __init__(self, directory: Path) -> None:
         assert os.getpid() == 1, "a Cluster needs namespaces of its own: use run_isolated"
-        super().__init__(
-            directory, HEADLESS["spec"]["ports"][0]["port"], CONTAINER["readinessProbe"]["httpGet"]["port"]
-        )
+        super().__init__(directory, HEADLESS["spec"]["ports"][0]["port"], CONTAINER["livenessProbe"]["httpGet"]["port"])
+        self.readiness_port = CONTAINER["readinessProbe"]["httpGet"]["port"]
         self._ready: set[Pod] = set()
         _ip("link set lo up", "link add pods type bridge", f"addr add {_NAME_SERVER}/16 dev pods", "link set pods up")
         search = f"{_DOMAIN} svc.cluster.local cluster.local"
@@ -139,10 +138,11 @@ class Cluster(Fleet):
     def call(self, method: str, path: str) -> bool:
         """Send a request to a ready pod, as the web Service does. Returns whether it succeeded."""
         pod = random.choice([pod for pod in self.running if pod in self._ready])
-        return request(pod.ip, WEB["spec"]["ports"][0]["targetPort"], path, method, "on", timeout=15)[0] == 200
-
-    def dns_queries(self) -> int:
-        return self._dns_log().count(" query[")
+        status, text = request(pod.ip, WEB["spec"]["ports"][0]["targetPort"], path, method, "on", timeout=15)
+        if status != 200:
+            with open(self.directory / "failed-requests.log", "a") as log:
+                print(datetime.now(), pod.name, method, path, status, text.strip(), file=log)
+        return status == 200
 
     def holds(self) -> list[Hold]:
         """Return the holds of the export lock, from the application's logs."""
@@ -151,9 +151,9 @@ class Cluster(Fleet):
             for at, pid, token in re.findall(
                 r"^(\S+ \S+) (\d+) INFO orders export (\d+) ", self.log(pod), re.MULTILINE
             ):
-                time, holder = datetime.strptime(f"{at}Z", "%Y-%m-%d %H:%M:%S,%f%z").timestamp(), f"{pod.name}.{pid}"
-                holds[holder, token] = holds.get((holder, token), Hold(int(token), holder, time, time))._replace(
-                    last=time
+                logged, holder = datetime.strptime(f"{at}Z", "%Y-%m-%d %H:%M:%S,%f%z").timestamp(), f"{pod.name}.{pid}"
+                holds[holder, token] = holds.get((holder, token), Hold(int(token), holder, logged, logged))._replace(
+                    last=logged
                 )
         return list(holds.values())
 
@@ -219,12 +219,10 @@ def run(directory: Path, roll_outs: int) -> None:
         deployed = clock()
         cluster.scale(DEPLOYMENT["spec"]["replicas"])
         ready = clock()
-        # A new group waits before its first lock, and the schedule skips the due times of that wait.
+        # The schedule skips the due times that pass before a new group grants its first lock.
         cluster.wait(lambda: cluster.call("POST", "/export"), "the first lock")
         locked = clock()
-        cluster.wait_report()
-        cluster.wait_report()
-        first_due, load, started = max(cluster.reports()), Load(cluster), clock()
+        first_due, load, started = time.time(), Load(cluster), clock()
         with load.running():
             for _ in range(roll_outs):
                 cluster.roll_out()
@@ -233,15 +231,12 @@ def run(directory: Path, roll_outs: int) -> None:
             cluster.wait_members(voters=3, members=3)
             holds = len(cluster.holds())
             cluster.wait(lambda: len(cluster.holds()) > holds, "a lock after the roll-outs")
-        queries, resting = cluster.dns_queries(), clock()
-        cluster.wait_report()
         cluster.wait_report()
         measured = {
             "all ready (s)": round(ready - deployed, 2),
             "first lock (s)": round(locked - deployed, 2),
             "mean roll-out (s)": round((rolled_out - started) / roll_outs, 2),
             "slowest exit (s)": slowest_exit,
-            "DNS queries at rest": f"{cluster.dns_queries() - queries} in {clock() - resting:.0f} s",
             "retried writes": len(load.failed_writes),
             "longest write gap (s)": pod_history.longest_gap(load.writes, started),
             "slowest write (s)": pod_history.slowest_write(load.writes, started),

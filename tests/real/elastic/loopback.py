@@ -29,6 +29,7 @@ from ports import free_port
 MODES = {"preload": {"on_fork": "attach"}, "thread": {"mode": "thread"}, "process": {"mode": "process"}}
 #: Options that halve the waits that depend on the election timeout.
 FAST = {"heartbeat": 0.1, "election_timeout": (0.75, 1.5), "disk_stall_timeout": 0.75, "session_ttl": 6.0}
+_PROGRAM = "import elastic.pod_system as s; s.install(); import elastic.pod_main as m; raise SystemExit(m.main())"
 
 
 class LoopbackFleet(Fleet):
@@ -49,7 +50,7 @@ class LoopbackFleet(Fleet):
         self._modes = modes
         self._arguments = {"voters": 3, "seeds": f"dns+tcp://{pod_system.SERVICE}:{self.port}", **arguments}
         #: Changes apply to pods that start later.
-        self.settings = {"workers": workers, "pace": pace, "hold_seconds": hold_seconds, "clock_offset": 0.0}
+        self.settings = {"workers": workers, "pace": pace, "hold_seconds": hold_seconds, "wall_time": 0.0}
         self._options = dict(options or {})
         self._records: dict[str, tuple[float, float]] = {}
         self._history = History()
@@ -79,7 +80,7 @@ class LoopbackFleet(Fleet):
         self._records[ip] = clock() + listed_after, math.inf
         self._publish()
         variables = {"COORD_SECRET": self.secret, pod_system.SETTINGS: json.dumps(settings)}
-        command = [sys.executable, "-m", pod_main.__name__]
+        command = [sys.executable, "-c", _PROGRAM]
         process = self.spawn(name, command, variables, cwd=self.directory, stdin=subprocess.DEVNULL)
         self.pods.append(Pod(name, ip, process, process.pid))
         return self.pods[-1]
@@ -94,12 +95,12 @@ class LoopbackFleet(Fleet):
         draft.write_text(json.dumps(self._records))
         draft.replace(self.directory / pod_system.RECORDS)
 
-    def end_minute_in(self, seconds: float) -> None:
-        """Advance the wall clock of pods that start later, so that its minute ends in `seconds`.
+    def freeze_wall_clock(self) -> None:
+        """Stop the wall clock of pods that start later in the last second of a minute: a later minute at each call.
 
-        This shortens a new group's wait for its first lock, if the group has a leader by then.
+        A new group then waits 11 s for its first lock, instead of up to 70 s.
         """
-        self.settings["clock_offset"] += -(time.time() + self.settings["clock_offset"] + seconds) % 60
+        self.settings["wall_time"] = (self.settings["wall_time"] or time.time()) // 60 * 60 + 119
 
     # -- Results
 

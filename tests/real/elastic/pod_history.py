@@ -5,6 +5,7 @@ All pods run on one machine, so their times are comparable.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
@@ -72,9 +73,9 @@ def check_no_repeated_run(due_times: Collection[int]) -> int:
     return len(due_times)
 
 
-def missed_due_times(due_times: Collection[int], period: int) -> list[int]:
-    """Return the due times between the first run and the last that did not run. A slow machine can cause these."""
-    return sorted(set(range(min(due_times), max(due_times), period)) - set(due_times))
+def missed_due_times(due_times: Collection[int], period: int, since: float) -> list[int]:
+    """Return the due times between `since` and the last run that did not run. A slow machine can cause these."""
+    return sorted(set(range(math.ceil(since / period) * period, max(due_times), period)) - set(due_times))
 
 
 def longest_gap(writes: Iterable[Write], since: float) -> float:

@@ -13,7 +13,6 @@ import json
 import logging
 import os
 import signal
-import sys
 import threading
 from pathlib import Path
 from typing import Any
@@ -116,6 +115,12 @@ def _crash(failure: threading.ExceptHookArgs) -> None:
     os._exit(1)
 
 
+def _add_clock(record: logging.LogRecord) -> bool:
+    """Give a log record the time of the histories, because the wall clock may be frozen."""
+    record.clock = clock()
+    return True
+
+
 def _supervise(workers: list[int]) -> int:
     """Pass SIGTERM on to the workers. Returns the exit code: 1 as soon as a worker fails."""
     while workers:
@@ -136,10 +141,10 @@ def main() -> int:
     settings = json.loads(os.environ[pod_system.SETTINGS])
     _die_with(settings["parent"])
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM, signal.SIGCHLD])
-    pod_system.install()
     # The helper process ignores PYTHONPATH and sitecustomize.
     spawn._PROGRAM = f"import runpy; runpy.run_path({pod_system.__file__!r})['install']()\n{spawn._PROGRAM}"
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(process)d %(levelname)s %(name)s %(message)s")
+    logging.basicConfig(level=logging.INFO, format="%(clock).3f %(process)d %(levelname)s %(name)s %(message)s")
+    logging.root.handlers[0].addFilter(_add_clock)
     threading.excepthook = _crash
     preloaded = _open(settings) if settings["open"].get("on_fork") == "attach" else None
     master, workers = os.getpid(), []
@@ -150,7 +155,3 @@ def main() -> int:
             return 0
         workers.append(pid)
     return _supervise(workers)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -22,9 +22,10 @@ DNS_DOWN = "dns.down"
 
 
 def install() -> None:
+    """Call this before importing coord, which keeps references to `time.time`."""
     settings = json.loads(os.environ[SETTINGS])
     directory = Path(settings["directory"])
-    real_getaddrinfo, real_time = socket.getaddrinfo, time.time
+    real_getaddrinfo = socket.getaddrinfo
 
     def getaddrinfo(host: Any, port: Any, family: int = 0, type: int = 0, proto: int = 0, flags: int = 0) -> list[Any]:
         # No lookup reaches a real name server.
@@ -46,4 +47,5 @@ def install() -> None:
 
     socket.getaddrinfo = getaddrinfo
     socket.gethostname = lambda: settings["name"]
-    time.time = lambda: real_time() + settings["clock_offset"]
+    if settings["wall_time"]:
+        time.time = lambda: settings["wall_time"]

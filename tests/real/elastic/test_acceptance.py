@@ -21,7 +21,7 @@ def fleet() -> Iterator[LoopbackFleet]:
     # A short path, for Unix sockets.
     with (
         tempfile.TemporaryDirectory(prefix="coord") as directory,
-        LoopbackFleet(Path(directory), options=FAST, pace=0.2) as fleet,
+        LoopbackFleet(Path(directory), options=FAST, workers=1, pace=0.2) as fleet,
     ):
         yield fleet
 
@@ -29,12 +29,12 @@ def fleet() -> Iterator[LoopbackFleet]:
 def test_one_group_survives_every_scenario(fleet: LoopbackFleet) -> None:
     """The scenarios share a group, because each new group waits at least 10 s before its first lock."""
     rng = random.Random(1)
-    fleet.end_minute_in(12)
+    fleet.freeze_wall_clock()
     print(acceptance.start_with_stale_dns(fleet, 3, 2.0, rng))
     print(acceptance.roll_out(fleet, 1))
-    print(acceptance.start_beside_unreachable_group(fleet, 6.0))
+    print(acceptance.start_beside_unreachable_group(fleet, 4.0))
     print(acceptance.terminate_all_voters(fleet, 1))
     print(acceptance.kill_voters(fleet, 1, 0.0, rng))
     print(acceptance.scale(fleet, [8, 1, 3]))
-    fleet.end_minute_in(12)
+    fleet.freeze_wall_clock()
     print(acceptance.recreate(fleet, 1))

@@ -9,8 +9,8 @@ import random
 from collections.abc import Sequence
 
 from coord.system.clock import clock
-from elastic import pod_history
-from elastic.fleet import DEADLINE
+from elastic import pod_history, pod_main
+from elastic.fleet import DEADLINE, Pod
 from elastic.loopback import LoopbackFleet
 from safety import never
 
@@ -166,6 +166,57 @@ def rest(fleet: LoopbackFleet, seconds: float) -> Results:
     assert entries == 0, f"the log grew by {entries} entries at rest"
     assert lookups <= seconds / 5 + 1, f"a pod resolved the name {lookups} times in {seconds:g} s"
     return {"log entries": entries, "most lookups by one pod": lookups}
+
+
+def wait_without_majority(fleet: LoopbackFleet, seconds: float) -> Results:
+    """Kill two of three pods with `on_majority_lost="wait"`, and start new ones. No pod may serve."""
+    fleet.kill(*fleet.running[1:])
+    killed = clock()
+    for _ in range(2):
+        fleet.start()
+    fleet.run_for(seconds)
+    history = fleet.history()
+    never([write for write in history.writes if write.started > killed], "a write without a majority")
+    pod_history.check_one_group(history.groups)
+    assert all(map(fleet.why_not_ready, fleet.running)), "a pod is ready without a majority"
+    return {"holds": pod_history.check_holds(history.holds), "waited (s)": seconds}
+
+
+def recover_majority(fleet: LoopbackFleet, replicas: int, wait_for_lock: bool = True) -> Results:
+    """Kill two of three voters with `on_majority_lost="recover"`, and start pods until there are three again."""
+    fleet.scale(replicas)
+    fleet.wait_members(voters=3, members=replicas)
+    fleet.wait_writes(fleet.running)
+    victims = fleet.wait(fleet.voters, "the voters")[:2]
+    survivors = [pod for pod in fleet.running if pod not in victims]
+    # A member has applied the writes that were acknowledged to its own workers.
+    names = {pod.name for pod in survivors}
+    had = [write for write in fleet.history().writes if write.writer.partition(".")[0] in names]
+
+    def recoveries() -> int:
+        return sum("ERROR" in line and "recovered group" in line for pod in survivors for line in lines(pod))
+
+    def lines(pod: Pod) -> list[str]:
+        return fleet.log(pod).splitlines()
+
+    before = recoveries()
+    fleet.kill(*victims)
+    killed = clock()
+    while len(fleet.running) < 3:
+        fleet.start()
+    fleet.wait_writes(survivors)
+    results = {"first write (s)": round(clock() - killed, 2)}
+    if wait_for_lock:
+        fleet.wait_grant()
+        results["first lock (s)"] = round(clock() - killed, 2)
+    fleet.wait_members(voters=3, members=len(fleet.running))
+    fleet.wait_writes(fleet.running)
+    assert recoveries() == before + 1, "exactly one survivor must log the recovery"
+    return {
+        **results,
+        "kept writes": pod_history.check_writes(had, fleet.stored_keys(pod_main.PREFIX)),
+        "holds": pod_history.check_holds(fleet.history().holds),
+    }
 
 
 def _finish(fleet: LoopbackFleet, started: float) -> Results:

@@ -24,6 +24,8 @@ SCENARIOS = {
     "stale-dns": (10, "starts of 3 to 12 pods, with DNS answers up to 30 s stale"),
     "partition": (300, "seconds that three new pods must wait for a paused group"),
     "recreate": (20, "times all pods killed right after a grant"),
+    "no-majority": (150, 'seconds that the last of three pods must wait, with "wait"'),
+    "majority": (3, 'times two of three pods killed, with "recover"'),
     "rest": (60, "seconds of nine idle pods"),
 }
 
@@ -39,6 +41,12 @@ def run(name: str, size: int, directory: Path, modes: list[str], rng: random.Ran
         with LoopbackFleet(directory, modes=modes, pace=0) as fleet:
             yield acceptance.rest(fleet, size)
         return
+    if name == "majority":
+        with LoopbackFleet(directory, modes=modes, on_majority_lost="recover") as fleet:
+            yield acceptance.bootstrap(fleet)
+            for _ in range(size):
+                yield acceptance.recover_majority(fleet, 3)
+        return
     # Thirty pods at the usual pace would need more than two cores.
     with LoopbackFleet(directory, modes=modes, pace=0.5 if name == "scale" else 0.1) as fleet:
         yield acceptance.bootstrap(fleet)
@@ -48,6 +56,7 @@ def run(name: str, size: int, directory: Path, modes: list[str], rng: random.Ran
             "sigterm": lambda: acceptance.terminate_all_voters(fleet, size),
             "kill": lambda: acceptance.kill_voters(fleet, size, 20.0, rng),
             "partition": lambda: acceptance.start_beside_unreachable_group(fleet, size),
+            "no-majority": lambda: acceptance.wait_without_majority(fleet, size),
             "recreate": lambda: acceptance.recreate(fleet, size),
         }[name]()
 

@@ -1,0 +1,85 @@
+"""The wait before an elastic group's first grant, and what the group reports about itself."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from coord.machine.cluster_clock import NANOSECONDS
+from coord.machine.lock_table import EPOCH_SHIFT
+from coord.member.figures import figures_of
+from coord.member.report import report_of
+from coord.system import logs
+from elastic.world import Pod, World
+
+#: The start of epoch 1,000,000 as Unix time.
+MINUTE = 1_735_689_600 + 60 * 1_000_000
+
+
+def figures(pod: Pod) -> dict[str, float]:
+    return figures_of(SimpleNamespace(engine=pod.replica, clock=pod.process.local))
+
+
+@pytest.mark.parametrize("leaders_killed", [0, 2])
+def test_the_epoch_is_that_of_the_first_leader_and_its_minute_ends_before_a_grant(leaders_killed, caplog):
+    world = World(1)
+    world.wall_start = MINUTE - 100
+    world.deploy(2)
+    world.run(100)  # these two processes started in an earlier minute
+    world.deploy(3)
+    world.wait_until_settled()
+    assert world.now < 120
+    for _ in range(leaders_killed):
+        world.kill_pod(world.leader())
+        world.wait_until_settled()
+    leader = world.leader()
+    assert figures(leader)["gate_seconds"] == pytest.approx(170 - world.now, abs=1 + 4 * leaders_killed)
+    request = world.workload.acquire(leader.process)
+    world.wait_for_grant()
+    assert 169.5 < world.now < 171 + 4 * leaders_killed
+    assert request.token >> EPOCH_SHIFT == 1_000_000
+    assert figures(leader)["gate_seconds"] == 0
+    logs.flush(60)
+    assert [record.levelname for record in caplog.records if "started empty" in record.getMessage()] == ["WARNING"]
+
+
+def test_members_and_spares_report_their_roles():
+    world = World(2)
+    world.deploy(3)
+    world.wait_until_settled()
+    started_by = world.wall_start + world.now
+    world.deploy(6)
+    world.wait_until_settled()
+    world.run(5)
+    leader, spares = world.leader(), [pod for pod in world.running() if not pod.ready]
+    expected = {"voters": 3, "voters_wanted": 3, "learners": 4, "spares": 2, "spare": 0, "recoveries": 0}
+    assert expected.items() <= figures(leader).items()
+    assert [figures(pod)["spare"] for pod in spares] == [1, 1]
+    assert report_of(leader.replica)["elastic"]["spares"] == sorted(pod.member for pod in spares)
+    assert report_of(spares[0].replica)["elastic"]["waiting_for"]
+    learner = next(pod for pod in world.running() if pod.ready and pod not in world.voter_pods())
+    assert "spares" not in figures(learner) and report_of(learner.replica)["elastic"]["spares"] is None
+    assert world.wall_start <= figures(learner)["started_empty"] <= started_by, "it joined after the start"
+    assert learner.replica.machine.locks.gate.ttl_max == 10 * NANOSECONDS
+
+
+def test_a_recovery_is_counted_and_delays_grants(caplog):
+    world = World(3, recover=True)
+    survivor, *others = world.deploy(3)
+    world.wait_until_settled()
+    world.workload.acquire(survivor.process)
+    world.wait_for_grant()
+    before, lost_at = figures(survivor), world.wall_start + world.now
+    logs.flush(60)
+    caplog.clear()
+    for pod in others:
+        world.kill_pod(pod)
+    world.wait_for(lambda: world.leader() and figures(survivor)["recoveries"], "the recovery")
+    after = figures(survivor)
+    assert (after["recoveries"], after["started_empty"]) == (1, before["started_empty"])
+    assert after["recovered"] > lost_at and 9 < after["gate_seconds"] <= 70
+    world.workload.acquire(survivor.process)
+    assert world.wait_for_grant() == pytest.approx(after["gate_seconds"], abs=1)
+    logs.flush(60)
+    assert "started empty" not in caplog.text

@@ -23,12 +23,11 @@ from coord.errors import CoordError
 from coord.node import Node
 from coord.runtime.member import take_commands_at
 from coord.security.keys import Keys
+from coord.system.shutdown import LEAVE_SECONDS
 from coord.transports.address import Address
 
 #: Seconds for handing leadership over.
 _STOP_SECONDS = 5.0
-#: Seconds for the whole stop with `voters`, which includes handing over the vote.
-_LEAVE_SECONDS = 20.0
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -57,7 +56,7 @@ def node(args: argparse.Namespace) -> int:
         problem = _wait(member, endings)
         # Commands that run under a lock or a leadership held here have to end before it is released.
         timeout = settings.options.lease + _STOP_SECONDS
-        member.stop(timeout if settings.voters is None else max(timeout, _LEAVE_SECONDS))
+        member.stop(timeout if settings.voters is None else max(timeout, LEAVE_SECONDS))
     if problem is not None:
         complain(problem)
         return FAILED

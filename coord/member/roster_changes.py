@@ -67,6 +67,11 @@ class RosterChanges:
             self._demoting = change.kind == DEMOTE
         return "the registers are being copied to their next acceptors"
 
+    def abandon(self, name: str) -> None:
+        """Stop preparing the removal or demotion of `name`, so that another member's need not wait for it."""
+        if self._leaving == name:
+            self._leaving = ""
+
     def _is_settled(self) -> bool:
         """Whether this member leads, and has applied all changes of the members and of the roster in its log."""
         core, applied = self._member.core, self._member.machine.applied_index

@@ -13,6 +13,7 @@ from coord.member.elastic.roles import VOTER_SILENCE, Leaving
 from coord.member.elastic.spares import Spares
 from coord.member.freshness import Freshness
 from coord.member.joining import Joinable
+from coord.member.registers import Registers
 from coord.member.seeds import Seeds
 from coord.member.seeking import Seeking
 from coord.member.status import ReplicaStatus
@@ -29,6 +30,7 @@ class Owner(Joinable, Survivor, Protocol):
 
     failure: CoordError | None
     freshness: Freshness
+    registers: Registers
     seeking: Seeking
 
     @property
@@ -43,7 +45,7 @@ class Elastic:
         self.voters = seeds.voters
         self.waiting = Spares(replica, seeds)
         self._departures = Departures(replica)
-        self._driver = RoleDriver(replica, seeds, self._departures)
+        self._driver = RoleDriver(replica, seeds, self._departures, replica.registers.changes)
         self.recovery = Recovery(replica, group, address, seeds)
         #: When the leader next runs the policy. At rest it does so with a heartbeat, and needs no timer of its own.
         self._policy_at = -math.inf

@@ -1,6 +1,6 @@
 """Runs the role policy on the leader: describes the members to `coord.member.elastic.roles`, and starts its steps.
 
-Each decision is made from the current state, so a step that is rejected or lost needs no bookkeeping.
+Each decision is made from the current state, so a step that is rejected or lost is simply chosen again.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 from coord.member.elastic.departures import Departures
 from coord.member.elastic.roles import TRANSFER, Member, Step, lacks_voters, next_step
 from coord.member.joining import Joinable
+from coord.member.roster_changes import RosterChanges
 from coord.member.seeds import Seeds
 from coord.raft.membership import DEMOTE, PROMOTE, Change, MemberRecord, Membership, ghost_name
 from coord.raft.progress import Progress
@@ -24,8 +25,10 @@ _TRANSFERS_MAX = 2
 class RoleDriver:
     """Applies the role policy while this member leads."""
 
-    def __init__(self, replica: Joinable, seeds: Seeds, departures: Departures) -> None:
-        self._replica, self._seeds, self._departures = replica, seeds, departures
+    def __init__(self, replica: Joinable, seeds: Seeds, departures: Departures, roster: RosterChanges) -> None:
+        self._replica, self._seeds, self._departures, self._roster = replica, seeds, departures, roster
+        #: The member whose change was last put off, for example until the registers have been copied.
+        self._postponed = ""
         #: By name and incarnation: the log index of the first known membership with that member.
         self._joined: dict[tuple[str, int], int] = {}
         #: By name: the time of the last response, and how many voters there were then.
@@ -110,7 +113,10 @@ class RoleDriver:
                 _log.info("%s: transferring leadership to %s: %s", core.name, step.name, step.reason)
             return
         change = Change(step.kind, step.name, core.history.latest_index, learner=step.kind == DEMOTE)
+        if step.name != self._postponed:
+            self._roster.abandon(self._postponed)
         verdict = replica.membership_requests.attempt(change)
+        self._postponed = "" if verdict.index else step.name
         if verdict.index:
             _log.info("%s: %s %s: %s", core.name, step.kind, step.name, step.reason)
             if step.kind == PROMOTE:

@@ -271,3 +271,25 @@ def test_a_group_with_static_seeds_becomes_elastic_by_a_rolling_restart():
     stop(world, followers(world)[:1])
     world.wait_until_settled()
     world.finish()
+
+
+def test_one_copy_of_the_registers_does_not_delay_another_clean_stop():
+    world = settled(5, voters=5)
+    increment(world)
+    # The policy turns to the second voter while the registers are being copied away from the first.
+    second, first = sorted(followers(world), key=lambda pod: pod.member)[:2]
+    world.terminate(first)
+    world.run(0.02)
+    assert stop(world, [second]) < 5
+    world.wait_until_settled()
+    assert increment(world) == 2
+
+
+def test_a_new_last_voter_waits_for_hosts_that_have_yet_to_find_it():
+    world = settled(2, expect=2)
+    old, (last,) = world.leader(), followers(world)
+    stop(world, [old])
+    world.terminate(last)
+    world.run(1.5)
+    assert last.process is not None
+    assert world.wait_for(lambda: last.ended_at, "the last pod to end") < 3

@@ -3,8 +3,8 @@
 If one of them belongs to a group, this member asks that group's leader for a place, and takes no part in a bootstrap
 any more. If enough of them have no data, and it is one of them, they bootstrap a group. Otherwise it keeps asking.
 
-What must not live here: the bootstrap (`coord.member.bootstrap`), what a group answers (`coord.member.admission`), how
-a member that has a place learns of it (`coord.member.joining`), spares (`coord.member.elastic.seeking`).
+See `coord.member.bootstrap` for the bootstrap, `coord.member.admission` for a group's responses, `coord.member.joining`
+for how a member learns that it was added, and `coord.member.elastic.seeking` for spares.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from coord.wire.peer_messages import Founding
 from elastic.world import World
 
 WORLDS = range(int(os.environ.get("COORD_WORLDS", "2")))
-NOBODY = "tcp://10.9.9.9:7400"
+SILENT = "tcp://10.9.9.9:7400"
 
 
 def groups(world):
@@ -67,10 +67,10 @@ def test_the_first_membership_has_protocol_3_and_no_more_than_the_voters(replica
 
 def test_a_silent_address_prevents_the_bootstrap_until_it_is_unlisted():
     world = World(1)
-    world.zone.add(NOBODY)
+    world.zone.add(SILENT)
     pods = world.deploy(4)
-    assert_waits(world, pods[0], f"{NOBODY}: no answer")
-    world.zone.remove(NOBODY)
+    assert_waits(world, pods[0], f"{SILENT}: no answer")
+    world.zone.remove(SILENT)
     assert world.wait_for(lambda: groups(world), "a group") > 5
 
 
@@ -101,9 +101,9 @@ def test_an_answer_that_keeps_changing_prevents_the_bootstrap():
     world = World(1)
     pods = world.deploy(3)
     for _ in range(4):
-        world.zone.add(NOBODY)
+        world.zone.add(SILENT)
         world.run(6)
-        world.zone.remove(NOBODY)
+        world.zone.remove(SILENT)
         assert_waits(world, pods[0], "has changed within the last 5 s", seconds=4)
 
 
@@ -193,12 +193,13 @@ def test_initial_members_may_be_deleted_during_the_bootstrap(lost, seed):
 def test_initial_members_that_dns_omits_are_not_abandoned_while_they_run():
     world, founders, _ = accepted_but_not_started(6, 1)
     others = [pod for pod in world.running() if pod not in founders]
-    world.wait_for(lambda: all(pledge(pod).founders for pod in world.running()), "all to accept")
+    assert world.run_until(lambda: all(pledge(pod).founders for pod in world.running()), 60)
     world.partition(founders)
     show(others, others), show(founders, founders)
     world.run(30)
+    assert not any(pod.replica.seeking.heard_group for pod in others)
     world.heal()
-    world.wait_until_settled()
+    world.wait_for(lambda: all(pod.ready for pod in others), "the others to join")
     assert len(groups(world)) == 1
 
 
@@ -224,7 +225,7 @@ def test_initial_members_start_after_the_first_to_start_is_deleted(monkeypatch):
 
 def test_a_static_list_needs_only_the_expected_seeds():
     world = World(1)
-    addresses = (NOBODY, *(f"tcp://10.0.0.{number}:7400" for number in (2, 3, 4, 5)))
+    addresses = (SILENT, *(f"tcp://10.0.0.{number}:7400" for number in (2, 3, 4, 5)))
     pods = world.deploy(8, dns=None, addresses=addresses)
     world.wait_until_settled()
     world.wait_for(lambda: any(pod.replica.seeking.spare for pod in pods), "a spare")
@@ -252,9 +253,9 @@ def test_a_process_whose_answer_omits_the_members_is_found_by_them():
     world, _ = settled(3)
     new = world.deploy(3)
     show(new, new)
-    world.zone.add(NOBODY)
+    world.zone.add(SILENT)
     for pod in new:
-        pod.resolver.visible.add(NOBODY)
+        pod.resolver.visible.add(SILENT)
     world.wait_until_settled()
 
 
@@ -332,14 +333,15 @@ def test_a_process_stops_if_it_cannot_record_that_it_has_seen_a_group(monkeypatc
 
 def test_a_learner_that_is_removed_before_it_has_the_log_joins_again():
     world, _ = settled(3)
-    pod = world.add_pod()
-    assert world.run_until(lambda: pod.replica.core.log.last_index or pod.replica.identity.group_number, 60)
+    pod, leader = world.add_pod(), world.leader().replica.core
+    assert world.run_until(lambda: pod.member in leader.membership.pinned, 60)
     assert not pod.replica.core.belonged
     world.partition([pod])
     world.wait_for(lambda: pod.member not in world.leader().replica.core.membership.members, "its removal")
     world.run(40)
     world.heal()
     world.wait_until_settled()
+    assert pod.rejoining
 
 
 def test_former_members_are_no_longer_dialed():
@@ -355,11 +357,12 @@ def test_former_members_are_no_longer_dialed():
 # Two groups.
 
 
-def two_groups(sizes):
+def two_groups(sizes, **arguments):
     """Return a world in which DNS has hidden two groups from each other, and their pods. Conflicts do not fail it."""
-    world = World(1, expect=1)
+    world = World(1, expect=1, **arguments)
     world.checkers.allow_second_group = True
-    world.stopped = lambda process: world.buried(process, power=False)
+    stopped = world.stopped
+    world.stopped = lambda one: stopped(one) if one.replica.core.removed else world.buried(one, power=False)
     sides = [world.deploy(size) for size in sizes]
     for side in sides:
         show(side, side)
@@ -398,3 +401,12 @@ def test_members_of_a_group_without_a_majority_do_not_stop_one_that_serves():
     show(world.running(), None)
     world.run(60)
     assert single.ready
+
+
+def test_a_survivor_that_waits_for_a_recovery_joins_the_serving_group_instead_of_stopping():
+    world, old, _ = two_groups((3, 3), recover=True)
+    for pod in old[1:]:
+        world.kill_pod(pod)
+    world.run(10)
+    show(world.running(), None)
+    world.wait_for(lambda: len(groups(world)) == 1 and old[0].ready, "the survivor to join")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 import sys
 import tempfile
@@ -19,8 +20,9 @@ from coord.runtime.host import attach_address
 from coord.storage.directory import read_identity
 from coord.storage.files import OsFiles
 from coord.storage.retirement import PREVIOUS
-from coord.storage.seen_group import has_seen_group
+from coord.storage.seen_group import has_seen_group, record_seen_group
 from elastic.fleet import python_environment
+from ports import free_port
 
 OPTIONS = coord.Options(
     heartbeat=0.05,
@@ -101,8 +103,31 @@ def test_open_returns_before_the_group_exists_and_reports_why(hosts: Hosts) -> N
         assert worker.health().alive() == ""
     with pytest.raises(coord.Unavailable, match=r"b\.sock"):
         second.config.get("key", timeout=0.1)
+    with pytest.raises(coord.Unavailable, match="has no data yet"):
+        wait_until(lambda: first._backend._host.member.coordinator.config.get("key", timeout=1.5))  # as a command does
     hosts.open("b", "ab").config["key"] = 1
     wait_until(lambda: events == ["key"] and not first.health().ready() and not second.health().ready())
+
+
+def test_a_host_forgets_its_group_only_when_all_its_processes_restart(hosts: Hosts) -> None:
+    path = str(hosts.directory / "a")
+    first = hosts.open("a", "ab")
+    record_seen_group(OsFiles(), path)
+    second = hosts.open("a", "ab")
+    assert has_seen_group(OsFiles(), path)
+    second.stop(60)
+    first.stop(60)
+    first.start(60)
+    assert not has_seen_group(OsFiles(), path)
+
+
+def test_a_node_takes_its_generated_name(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+    real, port = socket.getaddrinfo, free_port()
+    monkeypatch.setattr(socket, "getaddrinfo", lambda host, *rest, **more: real("127.0.0.1", *rest, **more))
+    addresses = {"seeds": f"dns+tcp://orders.test:{port}", "bind": f"tcp://127.0.0.1:{port}"}
+    hosts.handles.append(node := coord.Node(**{**hosts.arguments("n"), **addresses}, options=OPTIONS))
+    node.start(60)
+    assert node.name == read_identity(OsFiles(), str(hosts.directory / "n")).name != "node"
 
 
 def test_a_spare_works_as_a_client_and_joins_when_there_is_room(hosts: Hosts) -> None:
@@ -139,6 +164,9 @@ def test_a_removed_member_joins_again_and_its_workers_keep_their_locks(hosts: Ho
     assert [len(a.lock(f"l{number}").describe().holders) for number in range(2)] == [1, 1]
     assert list((hosts.directory / "c").glob(f"{PREVIOUS}{before:016x}-wal-*"))
     assert has_seen_group(OsFiles(), str(hosts.directory / "c"))
+    for worker in workers:
+        worker.stop(60)
+    assert presence.was_removed(str(hosts.directory / "c"))
 
 
 def test_only_the_last_process_leaves(hosts: Hosts) -> None:
@@ -192,10 +220,12 @@ def test_a_node_follows_a_group_whose_other_members_are_all_replaced(hosts: Host
     (a,) = hosts.ready("a")
     hosts.handles.append(node := coord.Node("n", **hosts.arguments("n"), options=OPTIONS))
     node.start(60).config["key"] = 1
-    hosts.ready("b", "c", seeds="n", join=True)
+    b, _ = hosts.ready("b", "c", seeds="n", join=True)
     a.stop(60)
     wait_voters(node, "nbc")
-    node.cluster.remove("n")  # its only seed is gone too, so it relies on the addresses that it has learned
+    wait_until(lambda: b.cluster.leader() in ("n", "b", "c"))
+    b.cluster.remove("n")  # its only seed is gone too, so it relies on the addresses that it has learned
+    wait_until(lambda: node._backend.home in ("b", "c"))
     assert node.config.get("key", linearizable=True) == 1
 
 

@@ -11,6 +11,7 @@ from typing import Protocol
 from coord.errors import CoordError
 from coord.member.freshness import Freshness
 from coord.member.refusals import Refusals
+from coord.member.seeds import Seeds
 from coord.options import Options
 from coord.raft.core import Core
 from coord.raft.quorum import majority
@@ -29,6 +30,7 @@ class Owner(Protocol):
     core: Core
     freshness: Freshness
     refusals: Refusals
+    seeds: Seeds
 
 
 class ReplicaStatus:
@@ -57,6 +59,8 @@ class ReplicaStatus:
         replica = self._replica
         if not replica.freshness.is_blank:
             return False
+        if replica.seeds.voters:
+            return True  # a spare never gets data, and must not report every key as absent
         is_new = now < replica.freshness.started_at + max(FIRST_COPY_SECONDS, replica.options.election_timeout[1])
         return is_new or bool(replica.refusals.reason or replica.refusals.elsewhere) or not self.lacks_majority()
 

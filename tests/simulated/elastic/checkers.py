@@ -46,6 +46,7 @@ class Checkers(Watcher):
         self._world = world
         #: By cluster id, oldest first.
         self.groups: dict[str, Group] = {}
+        self._numbers = {0}
         #: Set by scenarios in which DNS omits running members, or a group recovers: a new group may then start while
         #: members of an earlier one run.
         self.allow_second_group = False
@@ -67,7 +68,7 @@ class Checkers(Watcher):
     def applied(self, process: Process, batch: Batch) -> None:
         if not process.replica.identity.group_number:
             return
-        group = self.group_of(process) or self._new_group(process)
+        group = self.groups.setdefault(process.replica.identity.cluster_id, Group(self._world.now))
         term = group.terms.get(batch.last)
         if term is None:
             group.terms[batch.last] = batch.term
@@ -76,14 +77,17 @@ class Checkers(Watcher):
         elif term != batch.term:
             self.require(False, f"diverged logs: entry {batch.last} was committed in terms {term} and {batch.term}")
 
-    def _new_group(self, process: Process) -> Group:
-        others = [other.name for other in self._world.alive() if self.group_of(other) is not None]
+    def _check_one_group(self, process: Process) -> None:
+        """Check the first process of each group, which may be an initial member that has no leader yet."""
+        number = process.replica.identity.group_number
+        if number in self._numbers:
+            return
+        self._numbers.add(number)
+        others = [one.name for one in self._world.alive() if one.replica.identity.group_number not in (0, number)]
         self.require(
             self.allow_second_group or not others,
-            f"two groups: {process.name} serves a new group while {', '.join(others)} of an earlier one still run",
+            f"two groups: {process.name} is in a new group while {', '.join(others)} of an earlier one still run",
         )
-        group = self.groups[process.replica.identity.cluster_id] = Group(self._world.now)
-        return group
 
     def _check_membership(self, group: Group, membership: Membership) -> None:
         world, group.membership = self._world, membership
@@ -118,6 +122,7 @@ class Checkers(Watcher):
 
     def after_turn(self, process: Process) -> None:
         core = process.replica.core
+        self._check_one_group(process)
         if process in self._holds:
             self._check_holders()
         if core.leads_surely and (group := self.group_of(process)) is not None and core.term > group.checked_term:

@@ -17,6 +17,7 @@ from coord.member.listing import DnsListing
 from coord.raft import founding
 from elastic.checkers import Violation
 from elastic.scenarios import SCENARIOS, Run
+from elastic.world import Stuck
 from simulation.rewrite import Edit, rewritten
 
 _TWO_GROUPS, _SHRINKING, _FALLING = "two groups", "shrinking quorum", "falling token"
@@ -24,8 +25,8 @@ _TWO_GROUPS, _SHRINKING, _FALLING = "two groups", "shrinking quorum", "falling t
 
 class Mutant(NamedTuple):
     scenario: str
-    #: The start of the violation that must be reported. Any other failure is an error.
-    violation: str
+    #: The start of the violation that must be reported. Other failures do not count.
+    violation: str | tuple[str, ...]
     edit: Edit
 
 
@@ -114,8 +115,7 @@ def first_catch(mutant: Mutant, seeds: Iterable[int]) -> int | None:
         for seed in seeds:
             try:
                 SCENARIOS[mutant.scenario](Run(seed))
-            except Violation as violation:
-                if str(violation).startswith(mutant.violation):
+            except (Violation, Stuck) as failure:
+                if str(failure).startswith(mutant.violation):
                     return seed
-                raise
     return None

@@ -11,6 +11,7 @@ from coord.raft.membership import Membership, ghost_name, read_membership
 from coord.testing.process import Process, Watcher
 
 if TYPE_CHECKING:
+    from elastic.client import Client
     from elastic.world import World
 
 #: A group admits this many members more than it has voters.
@@ -54,7 +55,7 @@ class Checkers(Watcher):
         self.tokens: list[int] = []
         #: Granted requests that were not released. Those of killed pods stay, because `held()` is true in a worker
         #: that outlives its member until the lease ends.
-        self._holds: dict[Process, Request] = {}
+        self._holds: dict[Process | Client, Request] = {}
 
     def require(self, condition: object, message: str) -> None:
         if not condition:
@@ -139,7 +140,7 @@ class Checkers(Watcher):
         if not self._world.pods[process.name].rejoining:
             self._holds = {holder: hold for holder, hold in self._holds.items() if holder.name != process.name}
 
-    def granted(self, process: Process, request: Request) -> None:
+    def granted(self, process: Process | Client, request: Request) -> None:
         self._world.say(process.name, f"is granted the lock with token {request.token}")
         self._holds[process] = request
         self._check_holders()
@@ -147,7 +148,7 @@ class Checkers(Watcher):
             self.require(request.token > self.tokens[-1], f"falling token: {request.token} after {self.tokens[-1]}")
         self.tokens.append(request.token)
 
-    def holders(self) -> list[Process]:
+    def holders(self) -> list[Process | Client]:
         """Return the processes in which `held()` is true now."""
         self._holds = {process: request for process, request in self._holds.items() if request.state == HELD}
         return [process for process, request in self._holds.items() if request.lease.stands(process.local())]

@@ -17,7 +17,7 @@ from coord.member.listing import DnsListing
 from coord.raft import founding
 from elastic.checkers import Violation
 from elastic.scenarios import SCENARIOS, Run
-from elastic.world import Stuck
+from elastic.world import EPOCH_START, Stuck
 from simulation.rewrite import Edit, rewritten
 
 _TWO_GROUPS, _SHRINKING, _FALLING = "two groups", "shrinking quorum", "falling token"
@@ -47,7 +47,9 @@ MUTANTS = {
         "too_few", _TWO_GROUPS, Edit(Bootstrap, "is_possible", "self._seeds.expect > 0 and ", "")
     ),
     "a spare helps to bootstrap": Mutant(
-        "stranded_spares", _TWO_GROUPS, Edit(Bootstrap, "is_possible", " and not self.group_exists", "")
+        "stranded_spares",
+        _TWO_GROUPS,
+        Edit(ElasticSeeking, "_heard_of_group", "self._bootstrap.group_exists = True", "pass"),
     ),
     "a spare forgets the group when its member moves": Mutant(
         "stranded_spares",
@@ -61,6 +63,12 @@ MUTANTS = {
     ),
     "a proposer ignores an accepted membership": Mutant(
         "one_shared_address", _TWO_GROUPS, Edit(founding, "propose", "newest.founders or founders", "founders")
+    ),
+    "an accepted membership is abandoned without a wait": Mutant(
+        "interrupted_bootstrap", _TWO_GROUPS, Edit(DnsBootstrap, "_propose", "since + _ABANDON", "since + 0")
+    ),
+    "the bootstrap record is not durable": Mutant(
+        "interrupted_bootstrap", _TWO_GROUPS, Edit(Bootstrap, "_keep", "self._seeds.keep(pledge)", "pass")
     ),
     "a silent voter is removed without a successor": Mutant(
         "no_successor",
@@ -96,14 +104,17 @@ MUTANTS = {
     "the wait is shorter than session_ttl": Mutant(
         "recreate", "two holders", Edit(epoch, "gate_command", "CLOCK_SKEW, session_ttl)", "CLOCK_SKEW, 0)")
     ),
+    "a session may have a longer TTL than the members": Mutant(
+        "long_session", "two holders", Edit(LeaderTasks, "_settle_gate", "machine.locks.gate.ttl_max != ttl", "False")
+    ),
     "the epoch comes from the start of the process": Mutant(
-        "recreate",
+        "late_bootstrap",
         _FALLING,
         Edit(
             LeaderTasks,
             "_settle_gate",
             "gate_command(machine, unix_time,",
-            "gate_command(machine, 1_735_689_600 + 60 * self._epoch,",
+            f"gate_command(machine, {EPOCH_START} + 60 * self._epoch,",
         ),
     ),
 }

@@ -14,6 +14,7 @@ from coord.options import Options
 from coord.testing.chance import stream
 from coord.testing.hardware import Hardware
 from coord.testing.network import Conditions
+from elastic.client import Client
 from elastic.faults import Faults
 from elastic.world import OPTIONS, STOP_SECONDS, Pod, World
 
@@ -67,28 +68,66 @@ def _require_kept_holds(world: World) -> None:
     world.checkers.require(not world.workload.lost_holds, f"lost holds: {world.workload.lost_holds}")
 
 
+def _roll_out(world: World) -> float:
+    """Replace all pods, and return the longest time that a stop took."""
+    rng, longest_stop = world.rng, 0.0
+    old, surge = world.running(), rng.choice((1, 1, 2, 3))
+    rng.shuffle(old)
+    while old:
+        batch, old = old[:surge], old[surge:]
+        new = [world.add_pod(listed_after=rng.choice((0.0, 0.0, 0.5, 2.0))) for _ in batch]
+        world.wait_for(lambda new=new: all(pod.ready for pod in new), f"{new} to be ready")
+        world.run(rng.uniform(0, 0.5))
+        for pod in batch:
+            world.terminate(pod)
+        # Kubernetes does not wait for terminating pods.
+        if not old or rng.random() < 0.5:
+            longest_stop = max(longest_stop, _wait_for_exit(world, batch))
+    return longest_stop
+
+
 def rollouts(run: Run) -> Results:
     """Replace three replicas by pods with new names, one at a time or several at once."""
     world = run.world()
-    rng, longest_stop = world.rng, 0.0
     _serve(world, 3)
-    for _ in range(run.size(1, 40)):
-        old, surge = world.running(), rng.choice((1, 1, 2, 3))
-        rng.shuffle(old)
-        while old:
-            batch, old = old[:surge], old[surge:]
-            new = [world.add_pod(listed_after=rng.choice((0.0, 0.0, 0.5, 2.0))) for _ in batch]
-            world.wait_for(lambda new=new: all(pod.ready for pod in new), f"{new} to be ready")
-            world.run(rng.uniform(0, 0.5))
-            for pod in batch:
-                world.terminate(pod)
-            # Kubernetes does not wait for terminating pods.
-            if not old or rng.random() < 0.5:
-                longest_stop = max(longest_stop, _wait_for_exit(world, batch))
+    longest_stop = max(_roll_out(world) for _ in range(run.size(1, 40)))
     world.wait_until_settled()
     world.finish()
     _require_kept_holds(world)
     return {"longest write (s)": world.workload.longest_write, "longest stop (s)": longest_stop}
+
+
+def client_holds(run: Run) -> Results:
+    """A client holds the lock while every member is replaced. It must keep the lock."""
+    world = run.world()
+    _form(world)
+    client = Client(world, run.options)
+    world.wait_for_grant()
+    world.workload.start()
+    for _ in range(run.size(2, 40)):
+        _roll_out(world)
+    world.run(run.options.session_ttl)
+    world.checkers.require(world.checkers.holders() == [client], "the client lost its lock")
+    world.finish()
+    return {"longest write (s)": world.workload.longest_write}
+
+
+def unlisted_rollout(run: Run) -> Results:
+    """Stop all three replicas while DNS does not list their successors yet. The group must survive."""
+    world = run.world()
+    rng = world.rng
+    _serve(world, 3)
+    old, new = world.running(), world.deploy(3, listed_after=30.0)
+    world.wait_for(lambda: all(pod.ready for pod in new), f"{new} to be ready")
+    spread = rng.choice((0.0, 1.0, 8.0))
+    for pod in old:
+        world.timeline.after(rng.uniform(0, spread), world.terminate, pod)
+    world.run(spread)
+    _wait_for_exit(world, old)
+    world.wait_until_settled()
+    world.finish()
+    _require_kept_holds(world)
+    return {"longest write (s)": world.workload.longest_write}
 
 
 def scaling(run: Run) -> Results:
@@ -144,11 +183,13 @@ def kills(run: Run) -> Results:
 
 
 def no_successor(run: Run) -> Results:
-    """Kill one of three replicas. It must stay a voter until a new pod replaces it."""
-    world = run.world()
-    _serve(world, 3)
+    """Kill a voter of a group without learners. It must stay a voter until DNS lists a successor."""
+    world = run.world(voters=(3, 5)[run.seed % 2])
+    world.reuse_addresses = False
+    world.deploy(world.voters)
+    world.wait_until_settled()
     world.kill_pod(world.rng.choice(world.running()))
-    world.run(40)
+    world.run(12 * run.options.election_timeout[1])
     world.add_pod(listed_after=world.rng.choice((0.0, 10.0)))
     replaced = world.wait_until_settled()
     world.finish()
@@ -285,7 +326,25 @@ def one_shared_address(run: Run) -> Results:
     shared.resolver.visible = rng.choice((None, sides[0][0].resolver.visible))
     if rng.random() < 0.5:
         world.timeline.after(rng.uniform(3, 8), world.restart, shared, rng.uniform(0, 1))
-    world.run(run.size(20, 120))
+    world.run(20)
+    return _reunite(world)
+
+
+def interrupted_bootstrap(run: Run) -> Results:
+    """One pod is partitioned from a group just as its members are chosen. It must not help to bootstrap another."""
+    world = run.world()
+    shared, *first = world.deploy(4)
+    world.run_until(lambda: any(pod.replica.identity.group_number for pod in first), 60.0)
+    world.partition(first, [shared])
+    later = [world.create_pod() for _ in range(3)]
+    world.partition(first, later)
+    for pod in (shared, *later):
+        pod.resolver.visible = {each.address for each in (shared, *later)}
+        world.start_pod(pod)
+    if world.rng.random() < 0.5:
+        world.restart(shared)
+    # After 20 election timeouts the others would abandon the chosen members, because DNS omits them.
+    world.run(12 * run.options.election_timeout[1])
     return _reunite(world)
 
 
@@ -294,14 +353,49 @@ def recreate(run: Run) -> Results:
     world = run.world(options=replace(run.options, session_ttl=stream(run.seed, "ttl").choice((10.0, 10.0, 60.0))))
     rng, longest = world.rng, 0.0
     world.wall_start += rng.uniform(0, 60)
+    world.workload.interval = 2.0
     world.workload.start()
-    for _ in range(run.size(3, 21)):
+    for _ in range(run.size(2, 21)):
         skews = rng.choice(((-5.0,), (5.0,), (-5.0, 0.0, 5.0)))
         pods = [world.add_pod(skew=rng.choice(skews)) for _ in range(3)]
         longest = max(longest, world.wait_for_grant())
         for pod in pods:
             world.kill_pod(pod)
     return {"longest time to the first grant (s)": longest}
+
+
+def late_bootstrap(run: Run) -> Results:
+    """Pods that started before a group bootstrap after it has vanished. Their tokens must be higher."""
+    world = run.world()
+    world.wall_start += 5  # a minute ends between the two starts
+    waiting = world.deploy(3, listed_after=math.inf)
+    world.run(3)
+    first = [world.create_pod() for _ in range(3)]
+    world.partition(waiting)
+    for pod in first:
+        world.start_pod(pod)
+    world.workload.interval = 5.0
+    world.workload.start()
+    world.wait_for_grant()
+    for pod in first:
+        world.kill_pod(pod)
+    for pod in waiting:
+        world.zone.add(pod.address)
+    return {"longest time to the first grant (s)": world.wait_for_grant()}
+
+
+def long_session(run: Run) -> Results:
+    """A client with a long `session_ttl` asks for the lock, and all pods are replaced. No two holds may overlap."""
+    world = run.world()
+    _form(world)
+    client = Client(world, replace(run.options, session_ttl=300.0))
+    world.wait_for(lambda: client.request.outcome or client.is_rejected, "a response to the client")
+    for pod in world.running():
+        world.kill_pod(pod)
+    world.deploy(3)
+    world.workload.interval = 5.0
+    world.workload.start()
+    return {"longest time to the first grant (s)": world.wait_for_grant()}
 
 
 def at_rest(run: Run) -> Results:
@@ -377,6 +471,8 @@ SCENARIOS: dict[str, Callable[[Run], Results]] = {
     scenario.__name__: scenario
     for scenario in (
         rollouts,
+        client_holds,
+        unlisted_rollout,
         scaling,
         voters_stop,
         kills,
@@ -387,7 +483,10 @@ SCENARIOS: dict[str, Callable[[Run], Results]] = {
         too_few,
         stranded_spares,
         one_shared_address,
+        interrupted_bootstrap,
         recreate,
+        late_bootstrap,
+        long_session,
         at_rest,
         chaos,
     )

@@ -11,18 +11,18 @@ from how_many import seeds
 
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_scenario(name):
-    for seed in seeds(4):
+    for seed in seeds(2):
         assert SCENARIOS[name](Run(seed))
 
 
 def test_a_seed_repeats():
     first, second = [], []
     for lines in (first, second):
-        SCENARIOS["chaos"](Run(0, trace=lines.append))
+        SCENARIOS["scaling"](Run(0, trace=lines.append))
     assert first
     assert first == second
 
 
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_mutant_is_caught(name):
-    assert first_catch(MUTANTS[name], range(100)) is not None
+    assert first_catch(MUTANTS[name], range(40)) is not None

@@ -34,6 +34,7 @@ from coord.testing.process import Process
 from coord.testing.simulation import Simulation
 from coord.wire.frame import fingerprint
 from elastic.checkers import LEARNERS, Checkers
+from elastic.client import Client
 from elastic.dns import Resolver, Zone
 from elastic.workload import Workload
 
@@ -41,8 +42,8 @@ from elastic.workload import Workload
 OPTIONS = Options(heartbeat=0.3)
 #: Seconds that a clean stop may take in all, and the part of them for the leave protocol.
 STOP_SECONDS, _LEAVE_SECONDS = 20.0, 18.0
-#: 2026-01-01 00:00:00 UTC.
-_WALL_START = 1_767_225_600
+#: Epochs count minutes from 2025-01-01, and the simulation runs a year later.
+EPOCH_START, _WALL_START = 1_735_689_600, 1_767_225_600
 _POLL_SECONDS = 0.1
 #: More events than this in one poll interval are a busy loop.
 _EVENTS_MAX = 20_000
@@ -128,6 +129,7 @@ class World(Simulation):
         self.workload = Workload(self)
         #: Every pod that was ever created, by name.
         self.pods: dict[str, Pod] = {}
+        self.clients: dict[str, Client] = {}
         #: The Unix time at virtual time 0. By default a minute ends 7 s later, which keeps the lock gate short.
         self.wall_start = _WALL_START - 7.0
         #: Whether a new pod gets the lowest free address, instead of one that was never used.
@@ -164,6 +166,8 @@ class World(Simulation):
         """Start the pod's process on the disk that it has, unless it runs or the pod was deleted."""
         if pod.ended_at is None and pod.process is None:
             pod.resolver.reset()
+            # As on a real host. Only a group without `voters` may use this epoch.
+            self.epoch = int(self.wall_time(pod.name) - EPOCH_START) // 60
             error = self.start(pod.name)
             self.checkers.require(error is None, f"{pod} cannot start: {error}")
 
@@ -309,6 +313,12 @@ class World(Simulation):
     def say(self, who: str, what: str) -> None:
         if self._log is not None:
             self._log(f"{self.now:9.3f} {who:<6} {what}")
+
+    def _arrived(self, target: str, source: str, frame: bytes) -> None:
+        if target in self.clients:
+            self.clients[target].receive(source, frame)
+        else:
+            super()._arrived(target, source, frame)
 
     def stopped(self, process: Process) -> None:
         pod, failure = self.pods[process.name], process.failure

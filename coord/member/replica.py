@@ -48,7 +48,8 @@ from coord.member.peer_news import PeerNews
 from coord.member.refusals import Refusals
 from coord.member.registers import Registers
 from coord.member.schedules import ScheduleIndex
-from coord.member.seeking import Seeds, Seeking
+from coord.member.seeds import Seeds
+from coord.member.seeking import Seeking
 from coord.member.snapshots import Background, Snapshots
 from coord.member.status import ReplicaStatus
 from coord.options import Options

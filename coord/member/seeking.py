@@ -15,7 +15,7 @@ from coord.member import admission
 from coord.member.bootstrap import Bootstrap, is_fresh
 from coord.member.listing import DnsListing, Listing
 from coord.member.rivals import FIRST_PROBE, Probing, Rivals
-from coord.member.seeds import Seeds as Seeds
+from coord.member.seeds import Seeds
 from coord.raft.founding import NO_BALLOT
 from coord.raft.membership import ANY
 from coord.raft.membership_changes import note_address

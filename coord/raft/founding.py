@@ -2,9 +2,10 @@
 
 Raft cannot decide that, since it needs a membership to begin with. Each seed has a `Pledge`, which is on its disk
 before another sees it, and reads those of the others again and again. A pledge serves as every message of Paxos: a
-higher `promised` asks for a promise and gives one, `accepted` likewise. A quorum is `expect` seeds, more than half.
+higher `promised` asks for a promise and gives one, `accepted` likewise. A quorum is `expect` seeds, more than half;
+with seeds from DNS, it is every listed process.
 
-What must not live here: asking the seeds, and when to try (`coord.member.seeking`).
+What must not live here: asking the seeds (`coord.member.seeking`), and when to try (`coord.member.bootstrap`).
 """
 
 from __future__ import annotations

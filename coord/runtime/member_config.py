@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from coord.errors import ConfigurationError
-from coord.member.seeking import Seeds
+from coord.member.seeds import Seeds
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
 from coord.options import Options
 from coord.peer_list import MEMBERS_MAX, DnsName

@@ -124,7 +124,7 @@ def recreate(fleet: LoopbackFleet, times: int) -> Results:
     """Kill all pods right after a grant, and start new ones.
 
     A killed process no longer calls `held()`. So in every second round the holder's pod keeps running without its
-    group and outside DNS, like a pod on a lost node, until the new group has granted the lock.
+    group and without DNS, like a pod on a lost node, until the new group has granted the lock.
     """
     waits = []
     fleet.settings["hold_seconds"] = 3600.0
@@ -133,7 +133,7 @@ def recreate(fleet: LoopbackFleet, times: int) -> Results:
         survivors = [pod for pod in fleet.running if number % 2 and holder.startswith(f"{pod.name}.")]
         fleet.kill(*(pod for pod in fleet.running if pod not in survivors))
         for pod in survivors:
-            fleet.unlist(pod)
+            fleet.cut_off_from_dns(pod)
         killed = clock()
         new = {fleet.start().name for _ in range(3)}
         fleet.wait(

@@ -54,6 +54,8 @@ class Fleet(ABC):
         self.port, self.probe_port = port, probe_port
         #: The port of `/readyz`. The other pages are always on coord's own port.
         self.readiness_port = probe_port
+        #: Fields of `coord.Options`, for the pods and for `connect`.
+        self.options: dict[str, Any] = {}
         self.secret = secrets.token_hex(32)
         #: Every pod that was ever started, oldest first.
         self.pods: list[Pod] = []
@@ -164,7 +166,8 @@ class Fleet(ABC):
     def connect(self) -> coord.Client:
         """Return a started client of the running pods."""
         addresses = [self.address(pod) for pod in self.running]
-        return coord.connect(addresses, group=GROUP, keys=coord.Keys(self.secret), timeout=DEADLINE)
+        keys, options = coord.Keys(self.secret), coord.Options(**self.options)
+        return coord.connect(addresses, group=GROUP, keys=keys, options=options, timeout=DEADLINE)
 
     def stored_keys(self, prefix: str) -> list[str]:
         with self.connect() as client:

@@ -51,7 +51,7 @@ class LoopbackFleet(Fleet):
         self._arguments = {"voters": 3, "seeds": f"dns+tcp://{pod_system.SERVICE}:{self.port}", **arguments}
         #: Changes apply to pods that start later.
         self.settings = {"workers": workers, "pace": pace, "hold_seconds": hold_seconds, "wall_time": 0.0}
-        self._options = dict(options or {})
+        self.options = dict(options or {})
         self._records: dict[str, tuple[float, float]] = {}
         self._history = History()
         self._holds: dict[tuple[int, str], Hold] = {}
@@ -74,7 +74,7 @@ class LoopbackFleet(Fleet):
         settings = {
             **self.settings,
             **{"name": name, "directory": str(self.directory), "parent": os.getpid(), "stale": stale},
-            "options": self._options,
+            "options": self.options,
             "open": {**own, **MODES[mode], **self._arguments, **arguments},
         }
         self._records[ip] = clock() + listed_after, math.inf
@@ -89,6 +89,11 @@ class LoopbackFleet(Fleet):
         start, end = self._records[pod.ip]
         self._records[pod.ip] = start, min(end, clock())
         self._publish()
+
+    def cut_off_from_dns(self, pod: Pod) -> None:
+        """Remove a running pod from DNS and make its lookups fail, so that it and later pods never meet."""
+        (self.directory / f"{pod.name}.{pod_system.DNS_DOWN}").touch()
+        self.unlist(pod)
 
     def _publish(self) -> None:
         draft = self.directory / f"{pod_system.RECORDS}.new"

@@ -17,7 +17,7 @@ SETTINGS = "POD_SETTINGS"
 SERVICE = "orders.test"
 #: A JSON object that maps each address to the times at which DNS starts and stops listing it.
 RECORDS = "dns.json"
-#: While this file exists, every lookup fails.
+#: While this file exists, every lookup fails. With the prefix `NAME.`, it affects only that pod.
 DNS_DOWN = "dns.down"
 
 
@@ -37,7 +37,7 @@ def install() -> None:
         now = time.clock_gettime(time.CLOCK_BOOTTIME)
         with open(directory / f"{settings['name']}.lookups", "a") as lookups:
             lookups.write(f"{now}\n")
-        if (directory / DNS_DOWN).exists():
+        if (directory / DNS_DOWN).exists() or (directory / f"{settings['name']}.{DNS_DOWN}").exists():
             raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
         records = json.loads((directory / RECORDS).read_text())
         addresses = [ip for ip, (start, end) in records.items() if start <= now - settings["stale"] < end]

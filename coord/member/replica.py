@@ -526,7 +526,9 @@ class Replica(Turn):
 
     def _on_halt(self, command: Halt) -> None:
         if self.core.removed:
-            _raft_log.info("%s: stopped: %s", self.identity.name, command.reason)
+            # The reason includes a remedy, which the host of an elastic group applies by itself.
+            reason = command.reason if self.elastic is None else "it has left the group, or was removed"
+            _raft_log.info("%s: stopped: %s", self.identity.name, reason)
             self.end(IdentityError(command.reason))
         self.fail(IdentityError(f"this member has stopped itself, going on would be unsafe: {command.reason}"))
 

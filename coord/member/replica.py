@@ -71,6 +71,7 @@ from coord.raft.messages import (
     Send,
     SendSnapshot,
     SnapshotChunk,
+    SnapshotMeta,
     StoreSnapshot,
     Unknown,
 )
@@ -155,10 +156,7 @@ class Replica(Turn):
             identity.name, options, storage, self.machine, self.counters, background, comparison.report
         )
         if start.snapshot is not None:
-            self.snapshots.restore(start.snapshot)
-            # The restored state is no change: a watch that begins now reads it anyway, and would hear of it twice.
-            self.machine.take_changes()
-            self.machine.take_session_events()
+            self._restore(start.snapshot)
         self.core = Core(identity.name, identity.incarnation, Settings.of(options), rng, start, now)
         protocol.check(self.core.membership.protocol, identity.speaks)
         self.core.note_version(identity.name, identity.speaks)
@@ -172,7 +170,7 @@ class Replica(Turn):
         self.registers = Registers(self, recovered, background, volatile)
         self.membership_requests, self.service = MembershipRequests(self, self.registers.changes), Service(self, group)
         self.joining = Joining(self, group, addresses, volatile)
-        seeking = ElasticSeeking if seeds is not None and seeds.voters else Seeking
+        seeking = ElasticSeeking if self.seeds.voters else Seeking
         self.seeking, self.absence = seeking(self, group, addresses.get(identity.name, ""), seeds), Absence(self)
         self.refusals, self.leaders, self.peer_news = Refusals(self, group), LeaderHistory(self), PeerNews(self)
         self.elastic = Elastic(self, group, addresses.get(identity.name, ""), self.seeds) if self.seeds.voters else None
@@ -180,7 +178,7 @@ class Replica(Turn):
         self._outbox_term = 0
         self._housekeeping_due = now
         self.reads, self.freshness = Reads(), Freshness(self)
-        self._epoch, self.wall_clock, self._is_elastic = epoch, wall_clock, bool(seeds and seeds.voters)
+        self._epoch, self.wall_clock = epoch, wall_clock
         self.leader_tasks: LeaderTasks | None = None
         #: When the next turn is due.
         self._due = now
@@ -191,6 +189,12 @@ class Replica(Turn):
         self._fast_path = FastPath(self)
         self._handlers = self._command_handlers()
         self.connect()
+
+    def _restore(self, snapshot: SnapshotMeta) -> None:
+        self.snapshots.restore(snapshot)
+        # The restored state is not a change: a watch that starts now reads it anyway, and would receive it twice.
+        self.machine.take_changes()
+        self.machine.take_session_events()
 
     # ----------------------------------------------------------------------------------------------------------------
     # Inputs, on the loop's thread.
@@ -485,7 +489,7 @@ class Replica(Turn):
         if self.core.heard_as:
             self.connect()  # a leader has other addresses for those names: see `sender_check.stand_in`
         if command.role == LEADER:
-            clock = self.wall_clock if self._is_elastic else None
+            clock = self.wall_clock if self.elastic is not None else None
             self.leader_tasks = LeaderTasks(self.core, self.machine, self.options, self.reads.add, self._epoch, clock)
         if command.leader is not None:
             self.refusals.over()

@@ -57,7 +57,9 @@ def gate_command(machine: Machine, now: float, session_ttl: float, *, recovered:
             *(epoch, ahead),
         )
     seconds = max(min(ahead, _AHEAD_MAX) + CLOCK_SKEW, session_ttl)
-    wait = max(int(seconds * NANOSECONDS), machine.locks.gate.ttl_max)
+    # A session may exceed the limit: it is older than that, or a roll-out is changing `session_ttl`.
+    ttls = (session.ttl for session in machine.sessions.values() if recovered)
+    wait = max(int(seconds * NANOSECONDS), machine.locks.gate.ttl_max, *ttls)
     return commands.close_gate(epoch, wait, max(0, int(now)), recovered)
 
 

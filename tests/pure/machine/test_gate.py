@@ -190,6 +190,16 @@ def test_a_recovery_raises_the_epoch_and_outlasts_the_old_limit():
     assert plan(MINUTE + 30, epoch=5, ttl_max=200) == (1_000_000, 200)
 
 
+def test_a_recovery_outlasts_a_session_above_the_leaders_limit():
+    # During a roll-out that changes session_ttl, the limit is that of the leader, and other members have longer TTLs.
+    locks = group(EPOCH)
+    locks.apply(commands.limit_ttl(10 * NANOSECONDS))
+    open_session(locks, 300 * NANOSECONDS, owner="new-member")
+    locks.hold(CLIENT)
+    _, _, wait, _, _ = command_checks.decode(gate_command(locks.machine, MINUTE, 10.0, recovered=True))
+    assert wait == 300 * NANOSECONDS
+
+
 @given(st.integers(0, 120_000), st.floats(-CLOCK_SKEW, CLOCK_SKEW), st.sampled_from([0, 999_999, 1_000_000]))
 def test_a_group_that_starts_after_a_grant_has_a_higher_epoch(milliseconds, skew, old_epoch):
     now = MINUTE + milliseconds / 1000

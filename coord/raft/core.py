@@ -146,7 +146,7 @@ class Core(State):
     def forget_member(self, name: str) -> None:
         """Free what is recorded about `name`, whose removal has committed."""
         self.gone.discard(name)
-        for records in (self.seen, self.speaks, self.refusing):
+        for records in (self.seen, self.heard_as, self.speaks, self.refusing):
             records.pop(name, None)
         if self.leading is not None and name not in self.leading.progress:
             for table in (self.leading.proposed, self.leading.awaited, self.leading.notices.awaited):

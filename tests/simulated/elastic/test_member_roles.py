@@ -216,7 +216,8 @@ def test_removed_members_are_forgotten():
         world.wait_until_settled()
         stop(world, followers(world)[:1])
     core = leader.replica.core
-    assert max(map(len, (core.speaks, core.seen, core.leading.awaited, leader.replica.status.last_contact))) <= 4
+    tables = core.speaks, core.seen, core.heard_as, core.leading.awaited, leader.replica.status.last_contact
+    assert max(map(len, tables)) <= 4
 
 
 def increment(world):

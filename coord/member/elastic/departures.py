@@ -16,8 +16,8 @@ from coord.wire.version import active
 
 #: The fractions of its timeout after which a departure is `Leaving.URGENT` and `Leaving.FINAL`.
 _URGENT_AFTER, _FINAL_AFTER = 0.3, 0.6
-#: How many addresses of departed members are remembered.
-_ADDRESSES_MAX = 128
+#: Longest election timeouts for which DNS may still list a departed member. Its address may then be a new host's.
+_STILL_LISTED = 10
 
 
 class Departures:
@@ -30,8 +30,8 @@ class Departures:
         self._announce_at = math.inf
         #: By name: the incarnation and stage in the latest announcement, and when it arrived.
         self._announced: dict[str, tuple[int, Leaving, float]] = {}
-        #: The addresses of members that announced their stop, oldest first. DNS may list them for a while.
-        self.addresses: dict[str, None] = {}
+        #: By address: when its member last announced its stop.
+        self._addresses: dict[str, float] = {}
 
     @property
     def own(self) -> Leaving:
@@ -76,10 +76,13 @@ class Departures:
             return False
         before = self.stage_of(sender.name)
         self._announced[sender.name] = sender.incarnation, Leaving(message.stage), self._replica.now
-        self.addresses[membership.members[sender.name].address] = None
-        if len(self.addresses) > _ADDRESSES_MAX:
-            del self.addresses[next(iter(self.addresses))]
+        self._addresses = self.recent() | {membership.members[sender.name].address: self._replica.now}
         return message.stage != before
+
+    def recent(self) -> dict[str, float]:
+        """Return the addresses of the members that have just stopped or are stopping, and when each last said so."""
+        since = self._replica.now - _STILL_LISTED * self._replica.options.election_timeout[1]
+        return {address: heard_at for address, heard_at in self._addresses.items() if heard_at >= since}
 
     def stage_of(self, name: str) -> Leaving:
         """Return whether the member `name` is stopping. It may be this member."""

@@ -45,7 +45,7 @@ class Elastic:
         self.voters = seeds.voters
         self.waiting = Spares(replica, seeds)
         self._departures = Departures(replica)
-        self._driver = RoleDriver(replica, seeds, self._departures, replica.registers.changes)
+        self._driver = RoleDriver(replica, seeds, replica.seeking.listing, self._departures, replica.registers.changes)
         self.recovery = Recovery(replica, group, address, seeds)
         #: When the leader next runs the policy. At rest it does so with a heartbeat, and needs no timer of its own.
         self._policy_at = -math.inf
@@ -136,9 +136,10 @@ class Elastic:
             listed, error, resolved_at = seeds.dns(True)
             if error or resolved_at < departures.started_at:
                 return True  # an older answer may omit a host that has just started
-        if departures.addresses and replica.now < core.led_since + replica.options.election_timeout[1]:
+        departed = departures.recent()
+        if departed and replica.now < core.led_since + replica.options.election_timeout[1]:
             return True  # the spares have yet to find this leader
-        unknown = {*listed} - departures.addresses.keys() - {core.membership.members[core.name].address}
+        unknown = {*listed} - departed.keys() - {core.membership.members[core.name].address}
         return bool(unknown or self.spares())
 
     @property

@@ -8,6 +8,7 @@ from __future__ import annotations
 from coord.member.elastic.departures import Departures
 from coord.member.elastic.roles import TRANSFER, Member, Step, lacks_voters, next_step
 from coord.member.joining import Joinable
+from coord.member.listing import Listing
 from coord.member.roster_changes import RosterChanges
 from coord.member.seeds import Seeds
 from coord.raft.membership import DEMOTE, PROMOTE, Change, MemberRecord, Membership, ghost_name
@@ -25,7 +26,10 @@ _TRANSFERS_MAX = 2
 class RoleDriver:
     """Applies the role policy while this member leads."""
 
-    def __init__(self, replica: Joinable, seeds: Seeds, departures: Departures, roster: RosterChanges) -> None:
+    def __init__(
+        self, replica: Joinable, seeds: Seeds, listing: Listing, departures: Departures, roster: RosterChanges
+    ) -> None:
+        self._listing = listing
         self._replica, self._seeds, self._departures, self._roster = replica, seeds, departures, roster
         #: The member whose change was last put off, for example until the registers have been copied.
         self._postponed = ""
@@ -67,7 +71,9 @@ class RoleDriver:
         members = [self._member(name, record) for name, record in records.items()]
         if dns is None:
             return members
-        listed = dns(False).addresses
+        answer = dns(False)
+        # Lookups fail while the name server is down, and at interpreter exit on Python 3.12, which starts no threads.
+        listed = self._listing.addresses if answer.error else answer.addresses
         members = [member._replace(listed=records[member.name].address in listed) for member in members]
         waits_for_dns = any(member.is_fit and not member.voter and not member.listed for member in members)
         if waits_for_dns and lacks_voters(members, self._seeds.voters):

@@ -76,7 +76,9 @@ class RoleDriver:
         listed = self._listing.addresses if answer.error else answer.addresses
         members = [member._replace(listed=records[member.name].address in listed) for member in members]
         waits_for_dns = any(member.is_fit and not member.voter and not member.listed for member in members)
-        if waits_for_dns and lacks_voters(members, self._seeds.voters):
+        # New hosts cannot find a group that DNS omits. It must find and probe them before they bootstrap another.
+        is_hidden = bool(listed) and not any(member.listed for member in members)
+        if is_hidden or (waits_for_dns and lacks_voters(members, self._seeds.voters)):
             dns(True)
         return members
 

@@ -294,3 +294,15 @@ def test_a_new_last_voter_waits_for_hosts_that_have_yet_to_find_it():
     world.run(1.5)
     assert last.process is not None
     assert world.wait_for(lambda: last.ended_at, "the last pod to end") < 3
+
+
+@pytest.mark.parametrize("delay", [0, 3, 6])
+def test_an_unlisted_last_voter_finds_a_new_pod_before_that_bootstraps(delay):
+    world = settled(1, expect=1)
+    old, successor = world.leader(), world.add_pod(listed_after=math.inf)
+    world.wait_for(lambda: successor.ready, "the successor")
+    stop(world, [old])
+    world.run(delay)
+    new = world.add_pod()
+    world.wait_until_settled()
+    assert new.replica.identity.group_number == old.replica.identity.group_number

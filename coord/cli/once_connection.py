@@ -9,13 +9,14 @@ from __future__ import annotations
 import argparse
 import os
 from collections.abc import Callable
+from functools import partial
 
 from coord.api.caller import caller_of
 from coord.api.job_records import LOCK
 from coord.api.job_rules import Period
 from coord.cli.child import Signals
 from coord.cli.control import client_of, data_dir_of
-from coord.cli.remote import Attached
+from coord.cli.remote import start_within_limit
 from coord.cli.standby import is_standby, require_single, standby_worker
 from coord.cli.stopped import StoredClient, read_directory
 from coord.client import Client
@@ -90,7 +91,8 @@ def _connect_stopped(
         if is_done(client):
             return None
     _require_shared_socket(path)
-    return _start_worker(path, stored.coordinator.name, stored.coordinator.group, period, signals)
+    member = stored.coordinator
+    return _start_worker(path, member.name, member.group, period, signals, member.machine.locks.gate.ttl_max)
 
 
 def _require_shared_socket(path: str) -> None:
@@ -103,12 +105,13 @@ def _require_shared_socket(path: str) -> None:
         )
 
 
-def _start_worker(path: str, name: str, group: str, period: Period, signals: Signals) -> ControlClient:
-    worker = standby_worker(path, name, group)
-    connection = Attached(worker, _START_SECONDS)
+def _start_worker(
+    path: str, name: str, group: str, period: Period, signals: Signals, ttl_max: int = 0
+) -> ControlClient:
+    connection = start_within_limit(partial(standby_worker, path, name, group), _START_SECONDS, ttl_max)
     try:
         if is_standby(path):
-            _await_dead_holder(worker, path, LOCK + period.name, signals)
+            _await_dead_holder(connection.client, path, LOCK + period.name, signals)
     except BaseException:
         connection.close()
         raise

@@ -8,7 +8,8 @@ from __future__ import annotations
 import random
 import shutil
 import tempfile
-from contextlib import ExitStack, suppress
+from collections.abc import Callable
+from contextlib import ExitStack
 
 from coord.api.caller import caller_of
 from coord.api.coordinator import set_backend
@@ -17,7 +18,8 @@ from coord.control.client import ControlClient
 from coord.control.listener import Listener, address_in
 from coord.control.server import ControlServer
 from coord.engine.loop import Loop
-from coord.errors import ConfigurationError, CoordError
+from coord.errors import ConfigurationError
+from coord.machine.cluster_clock import NANOSECONDS
 from coord.options import Options
 from coord.remote.engine import Remote
 from coord.runtime.client import ClientBackend
@@ -26,8 +28,6 @@ from coord.system.texts import split_list
 
 #: Seconds to find a member; and to answer what is still under way when the command ends.
 _START_SECONDS, _END_SECONDS = 10.0, 1.0
-#: Seconds to wait for the group to accept or refuse the session.
-_SESSION_SECONDS = 2.0
 
 
 class _UnwatchedBackend(ClientBackend):
@@ -47,26 +47,34 @@ def attach(endpoints: str, *, group: str | None, key: str | None, allowed: str |
     keys = None if key is None else Keys.load(key, allowed)
     addresses = split_list(endpoints)
 
-    def start(options: Options) -> tuple[Attached, Client]:
+    def make(options: Options) -> Client:
         client = Client(addresses, group=group or "coord", keys=keys, options=options)
         set_backend(client, _UnwatchedBackend(client, addresses, name=None, keys=keys))
-        return Attached(client, _START_SECONDS), client
+        return client
 
-    attached, client = start(Options())
-    if ttl_max := _ttl_max(client):
-        attached.close()
-        attached, _ = start(Options(session_ttl=ttl_max))
-    return attached
+    return start_within_limit(make, _START_SECONDS)
 
 
-def _ttl_max(client: Client) -> float:
-    """Return the members' `session_ttl` if an elastic group refuses the client's longer one; otherwise 0."""
-    caller = caller_of(client)
-    loop = caller.running_loop()
-    if loop.engine.own.refusal is None:
-        with suppress(CoordError):  # the command reports it, if it matters
-            caller.await_session(loop.clock() + _SESSION_SECONDS)
-    return loop.engine.own.ttl_max
+def start_within_limit(make: Callable[[Options], Client], timeout: float, ttl_max: int = 0) -> Attached:
+    """Start the client that `make` returns, and replace it if its `session_ttl` is too long for an elastic group.
+
+    `timeout` is in seconds, for each start. `ttl_max` is the group's limit in nanoseconds, if it is already known.
+    """
+    options = _options_within(ttl_max)
+    attached = Attached(make(options), timeout)
+    remote = caller_of(attached.client).running_loop().engine
+    assert isinstance(remote, Remote)
+    allowed = _options_within(remote.connection.settings.get("ttl_max", 0))
+    if options.session_ttl <= allowed.session_ttl:
+        return attached
+    attached.close()
+    return Attached(make(allowed), timeout)
+
+
+def _options_within(ttl_max: int) -> Options:
+    """Return the default options, with a `session_ttl` of at most `ttl_max` nanoseconds unless that is 0."""
+    defaults = Options()
+    return Options(session_ttl=min(defaults.session_ttl, ttl_max / NANOSECONDS)) if ttl_max else defaults
 
 
 class Attached(ControlClient):
@@ -74,6 +82,7 @@ class Attached(ControlClient):
 
     def __init__(self, client: Client, timeout: float) -> None:
         """Start `client` within `timeout` seconds. Raises the errors of `Client.start`."""
+        self.client = client
         with ExitStack() as stack:
             directory = tempfile.mkdtemp(prefix="coord-")
             stack.callback(shutil.rmtree, directory, ignore_errors=True)

@@ -40,9 +40,9 @@ _TAKEOVER_SECONDS = 2.0
 _STOP_SECONDS = 2.0
 
 
-def standby_worker(path: str, name: str, group: str) -> Client:
+def standby_worker(path: str, name: str, group: str, options: Options) -> Client:
     """Return a worker for the member `name` in the data directory `path`. It is not started."""
-    client = Client(attach_address(path), group=group)
+    client = Client(attach_address(path), group=group, options=options)
     set_backend(client, _StandbyBackend(client, MemberConfig(name=name, group=group, data_dir=path)))
     return client
 

@@ -71,8 +71,6 @@ class OwnSession:
         self.is_open = False
         #: Why the last attempt to open the session was refused: a new object for each attempt. None once it is open.
         self.refusal: QuotaExceeded | None = None
-        #: The group's limit in seconds, if it has refused the session's TTL; otherwise 0.
-        self.ttl_max = 0.0
         #: This member stops: its session is being closed, and no other opened.
         self.leaving = False
         self._closing = False
@@ -136,7 +134,6 @@ class OwnSession:
 
     def _refused(self, reply: replies.Reply) -> None:
         name, first = shown(self._context.identity.name), self.refusal is None
-        self.ttl_max = reply[2] / NANOSECONDS if reply[1] == replies.SESSION_TTL else 0.0
         why = ttl_refusal(reply) or (
             f"The group has reached max_sessions={reply[2]}. Stop other clients or raise the limit; this process "
             "retries automatically."

@@ -22,6 +22,10 @@ def welcome(replica: Asked, group_hash: int, state: str) -> Welcome:
         "max_client_bytes": options.max_client_bytes,
         "max_client_questions": options.max_client_questions,
     }
+    if replica.elastic is not None:
+        # A `session_ttl` that the group accepts from clients. The log of a new group has no limit yet.
+        own = settings["session_ttl"]
+        settings["ttl_max"] = min(own, replica.machine.locks.gate.ttl_max or own)
     members = [] if state == OTHER_GROUP else members_of(replica)
     return Welcome(
         *(group_hash, state, core.leader or "", core.term, members),

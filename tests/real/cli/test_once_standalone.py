@@ -125,11 +125,10 @@ def test_the_limits_and_the_address_of_the_application_are_kept(folder: Path) ->
 
 #: The command's worker, with a session of 1 s instead of 10 s, is killed while it holds the job's lock.
 KILLED = """
-import functools, os, signal, sys
+import os, signal, sys
 import coord
 from coord.cli import standby
-standby.Client = functools.partial(coord.Client, options=coord.Options(session_ttl=1.0))
-worker = standby.standby_worker(sys.argv[1], "web", "shop").start(60.0)
+worker = standby.standby_worker(sys.argv[1], "web", "shop", coord.Options(session_ttl=1.0)).start(60.0)
 hold = worker.lock("once:report").acquire()
 os.kill(os.getpid(), signal.SIGKILL)
 """

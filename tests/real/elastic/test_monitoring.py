@@ -98,11 +98,10 @@ def test_a_scrape_has_all_that_the_alerts_and_the_dashboard_use(waiting):
     assert used and used <= set(re.findall(r"^coord_\w+", scrape, re.MULTILINE))
 
 
-def test_a_longer_session_is_refused_and_commands_adopt_the_limit(short_ttl, monkeypatch):
+def test_a_longer_session_is_refused_and_commands_adopt_the_limit(short_ttl):
     with coord.connect(short_ttl.address, options=coord.Options(default_timeout=60.0)) as client:
         with pytest.raises(coord.QuotaExceeded, match="Use session_ttl=8 or less"):
             client.config["key"] = 1
         assert "session_ttl=8" in client.health().ready()
-    monkeypatch.setattr("coord.cli.remote._SESSION_SECONDS", 60.0)
     assert main(["put", "key", "2", "--endpoints", short_ttl.address]) == 0
     assert short_ttl.worker.config.get("key", linearizable=True) is not None

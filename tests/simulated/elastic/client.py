@@ -46,7 +46,7 @@ class Client:
     @property
     def is_rejected(self) -> bool:
         """Whether the group has rejected its session because of the TTL."""
-        return self._remote.own.ttl_max > 0
+        return "session_ttl" in str(self._remote.own.refusal)
 
     def local(self) -> float:
         return self._world.now

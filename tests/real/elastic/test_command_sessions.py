@@ -1,0 +1,52 @@
+"""Commands choose a `session_ttl` that an elastic group accepts, and use the default in any other group."""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import coord
+from cli.lab import PATIENCE, run_process
+from coord.api.caller import Caller, caller_of
+from coord.cli.remote import attach
+from coord.machine import commands
+from coord.member import leader_tasks
+from ports import free_addresses
+
+SHORT = coord.Options(heartbeat=0.05, election_timeout=(0.5, 1.0), session_ttl=8.0, default_timeout=PATIENCE)
+
+
+def start(directory: Path, address: str, **more: Any) -> coord.Client:
+    arguments = {"seeds": [address], "bind": address, "expect": 1, "mode": "thread", "registry": None}
+    return coord.open("a", data_dir=directory, options=SHORT, timeout=PATIENCE, **arguments, **more)
+
+
+@pytest.mark.parametrize(("voters", "ttl"), [(None, 10.0), (3, 8.0)])
+def test_attaching_does_not_wait_for_a_session(tmp_path, monkeypatch, voters, ttl):
+    address = next(free_addresses())
+    with start(tmp_path, address, voters=voters) as worker:
+        worker.config["key"] = 1
+        monkeypatch.setattr(Caller, "await_session", lambda *_: pytest.fail("the command waited for a session"))
+        with attach(address, group=None, key=None, allowed=None) as attached:
+            assert caller_of(attached.client).options.session_ttl == ttl
+
+
+def test_once_runs_in_a_group_of_one_with_a_short_ttl(tmp_path, monkeypatch):
+    def session_ttls(key: str) -> list[float]:
+        listing = f"{sys.executable} -m coord session ls -d {tmp_path} -o json"
+        done = run_process("once", "run", "report", key, "-d", str(tmp_path), "--", "sh", "-c", listing)
+        assert (done.returncode, done.stderr) == (0, "")
+        return [session["ttl"] for session in json.loads(done.stdout) if session["locks"]]
+
+    # Start the group without its wait for the first lock.
+    monkeypatch.setattr(leader_tasks, "gate_command", lambda *_: commands.set_epoch(1))
+    with start(tmp_path, next(free_addresses()), voters=3) as worker:
+        worker.config["key"] = 1
+        with worker.lock("first", timeout=PATIENCE):
+            pass
+        assert session_ttls("while the application runs") == [8.0]
+    assert session_ttls("while it is stopped") == [8.0]

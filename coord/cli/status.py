@@ -189,6 +189,7 @@ def _lines(replies: Sequence[Reply]) -> list[str]:
     return [
         f"group {printable(best['group'])}  leader {best['leader'] or 'none'}  {quorum}  commit {best['commit_index']}",
         *table(_HEADER, rows, _NUMBERS, _colour_of),
+        *(printable(f"{reply['name']}: {reply['waiting']}") for reply in replies if reply.get("waiting")),
     ]
 
 

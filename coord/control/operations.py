@@ -28,7 +28,7 @@ from coord.control.who_holds import list_locks, list_sessions
 from coord.errors import Conflict, Unavailable
 from coord.machine import commands
 from coord.machine.sessions import ENDING
-from coord.member.replica import member_of
+from coord.member.replica import Replica, member_of
 from coord.system.interpreter import breathe
 from coord.transactions.records import Records, TransactionStatus
 from coord.transports.poller import wait_readable
@@ -61,7 +61,11 @@ def _operation(name: str, *, needs_member: bool = False, timeout_max: float = TI
 
 @_operation("status")
 def _status(request: Request) -> dict[str, Any]:
-    return {**asdict(request.node.status()), "control": request.statistics(), "operations": list(OPERATIONS)}
+    status = {**asdict(request.node.status()), "control": request.statistics(), "operations": list(OPERATIONS)}
+    engine = request.caller.running_loop().engine
+    if not status["members"] and isinstance(engine, Replica) and engine.elastic is not None:
+        status["waiting"] = request.node.health().ready()
+    return status
 
 
 @_operation("settings", needs_member=True)

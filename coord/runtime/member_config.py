@@ -143,6 +143,11 @@ def check_seeding(config: MemberConfig) -> Seeds | None:
         _check_dns_addresses(config, dns)
         check_expect(config.expect, None)
         seeds = Seeds((), 0 if config.join else config.expect or config.voters or 0)
+    elif config.voters and (config.name is None or config.bind is None):
+        raise ConfigurationError(
+            f"seeds={config.seeds!r} is a fixed list of addresses: expected name and bind with it. Pass both, or use "
+            "seeds='dns+tcp://HOST:PORT' for all addresses of a DNS name."
+        )
     elif config.peers or config.name is None or config.bind is None:
         raise ConfigurationError("seeds: expected name and bind with them, and no peers")
     else:

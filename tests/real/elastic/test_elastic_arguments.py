@@ -54,6 +54,7 @@ def test_valid_arguments(arguments: dict[str, Any], seeds: Seeds | None) -> None
         ({"on_majority_lost": "panic"}, 'expected "wait" or "recover"'),
         ({**STATIC, "on_majority_lost": "recover"}, "needs DNS seeds"),
         ({**STATIC, "name": None}, "expected name and bind"),
+        ({"seeds": "tcp://orders:7400"}, "or use seeds='dns\\+tcp://HOST:PORT'"),
         ({"expect": 0}, "expect=0"),
         ({"data_dir": None}, "data_dir"),
         ({"insecure": False}, "needs keys"),

@@ -1,4 +1,4 @@
-"""Commands choose a `session_ttl` that an elastic group accepts, and use the default in any other group."""
+"""Commands in an elastic group: the `session_ttl` that they choose, and the status of a process that has not joined."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import coord
-from cli.lab import PATIENCE, run_process
+from cli.lab import PATIENCE, run, run_process, wait_until
 from coord.api.caller import Caller, caller_of
 from coord.cli.remote import attach
 from coord.machine import commands
@@ -50,3 +50,10 @@ def test_once_runs_in_a_group_of_one_with_a_short_ttl(tmp_path, monkeypatch):
             pass
         assert session_ttls("while the application runs") == [8.0]
     assert session_ttls("while it is stopped") == [8.0]
+
+
+def test_status_shows_what_a_new_process_waits_for(tmp_path):
+    addresses = free_addresses()
+    own, absent = next(addresses), next(addresses)
+    with coord.open("a", data_dir=tmp_path, seeds=[own, absent], bind=own, voters=3, registry=None, timeout=PATIENCE):
+        wait_until(lambda: "a: it waits" in run("status", "-d", str(tmp_path)).stdout, "the status has the reason")

@@ -11,7 +11,7 @@ import threading
 import time
 from contextlib import suppress
 
-from coord.errors import CoordError, Unavailable
+from coord.errors import CoordError
 from coord.runtime import presence
 from coord.runtime.helper import Helper
 from coord.runtime.host import Host, HostSelector
@@ -19,8 +19,13 @@ from coord.storage.directory import is_locked
 from coord.storage.files import OsFiles
 from coord.storage.seen_group import forget_seen_group, has_seen_group
 from coord.system.clock import clock
+from coord.system.logs import blocking_logger
+from coord.system.spawn import SpawnError
 from coord.system.threads import is_awaited
 from coord.wire.client_messages import Declined
+
+#: `Log` needs a new thread, which an exit handler may be unable to start.
+_log = blocking_logger("coord.host")
 
 #: Seconds for which the member's process waits for the other processes to begin stopping. A server signals its workers
 #: at about the same time, and this spares the member a restart in each of them.
@@ -72,12 +77,32 @@ class ElasticHost(Host):
                     return
             elif in_use or self.problem is not None or presence.has_left(self._path):
                 return
+            elif not is_locked(self._path) and not _can_start_threads():
+                finished = self._leave_in_helper(deadline)
+                if finished:
+                    return
             time.sleep(presence.POLL_SECONDS)
+
+    def _leave_in_helper(self, deadline: float) -> bool:
+        """Have the member leave from a helper process. Return False if another process was faster to start it."""
+        helper = Helper(self._wanted.name, self._attach, self._wanted.config)
+        try:
+            if not self._tell_if_lost():
+                helper.start_and_stop(deadline - clock())
+        except (CoordError, SpawnError) as error:
+            if isinstance(error, CoordError) and self._will_pass(error):
+                return False
+            _log.warning(
+                "%s: cannot start in order to leave its group: %s. The group replaces this member once it is silent. "
+                "Call stop() before the interpreter exits.",
+                *(helper.name, error),
+            )
+        return True
 
     @property
     def expects_member(self) -> bool:
         # Also called on the client's thread, but it reads the disk only while this process stops.
-        return super().expects_member and not self._is_finished()
+        return super().expects_member and not self._is_finished() and (not self._stopping or _can_start_threads())
 
     def _is_finished(self) -> bool:
         """Return whether this process is stopping and has no reason left to start the member."""
@@ -86,11 +111,9 @@ class ElasticHost(Host):
         return self._stopping and not presence.has_member(self._path)
 
     def _attempt(self, timeout: float, made: Helper | None = None) -> bool:
-        if self._stopping:
-            # The lock first: a member that leaves updates the directory before it releases the lock.
-            if is_locked(self._path) or self._is_finished():
-                return False
-            _require_threads()
+        # The lock first: a member that leaves updates the directory before it releases the lock.
+        if self._stopping and (is_locked(self._path) or self._is_finished() or not _can_start_threads()):
+            return False
         return super()._attempt(timeout, made)
 
     def _ended(self, error: CoordError) -> None:
@@ -133,12 +156,10 @@ class ElasticSelector(HostSelector):
         return self.refusal.reason if self.refusal is not None and not self.refusal.spare else ""
 
 
-def _require_threads() -> None:
-    """Raise Unavailable if no thread can be started, as in the exit handlers of Python 3.12."""
+def _can_start_threads() -> bool:
+    """Return False if no thread can be started, as in the exit handlers of early releases of Python 3.12."""
     try:
         threading.Thread(name="coord-probe", daemon=True).start()
-    except RuntimeError as error:
-        raise Unavailable(
-            f"Cannot start the member so that it can leave its group: {error}. The group replaces it once it is "
-            "silent. Call stop() before the interpreter exits."
-        ) from error
+    except RuntimeError:
+        return False
+    return True

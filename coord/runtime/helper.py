@@ -143,6 +143,28 @@ class Helper:
             self.stop(0.0)
             raise
 
+    def start_and_stop(self, timeout: float) -> None:
+        """Start the member in a new process and stop it again, without a thread in this process. Use it instead of
+        `load`. Blocks for about `timeout` seconds at most. Raises SpawnError, or the errors of `start`."""
+        deadline = clock() + timeout
+        process = self._process = PythonProcess("coord.runtime.helper_main", detached=False)
+
+        def read(size: int) -> bytes:
+            process.channel.settimeout(max(0.001, deadline - clock()))
+            return process.channel.recv(size)
+
+        try:
+            with suppress(TimeoutError):
+                process.wait_imported(deadline - clock())
+                self._tell(START, tuple(this_process() or ()), max(0.0, deadline - clock()), self._row)
+                for kind, *rest in receive(read):
+                    if kind == FAILED:
+                        raise rebuild(*rest)
+                    if kind == READY:
+                        self._tell(STOP, max(0.0, deadline - clock()))
+        finally:
+            process.close(kill=True)
+
     def status(self) -> Status:
         """Return the member's status without the state hash. Raises Unavailable if there is no answer in time."""
         with self._asking:

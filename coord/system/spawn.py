@@ -77,7 +77,8 @@ class PythonProcess:
             with theirs:
                 try:
                     self.pid = self._run(command, theirs.fileno(), detached)
-                except (OSError, ValueError, subprocess.SubprocessError) as error:
+                # RuntimeError: gevent's Popen forks, which early releases of Python 3.12 refuse in exit handlers.
+                except (OSError, ValueError, RuntimeError, subprocess.SubprocessError) as error:
                     self.channel.close()
                     raise SpawnError(f"{command[0]} could not be started: {error}") from error
             forks.mind(self)

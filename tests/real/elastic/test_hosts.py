@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import socket
 import subprocess
 import sys
@@ -9,6 +10,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +27,7 @@ from elastic.fleet import python_environment
 from ports import free_port
 
 OPTIONS = coord.Options(
-    heartbeat=0.05,
+    heartbeat=0.1,
     election_timeout=(0.5, 1.0),
     disk_stall_timeout=0.5,
     session_ttl=120.0,
@@ -77,13 +79,25 @@ class Hosts:
         return read_identity(OsFiles(), str(self.directory / name)).incarnation
 
 
-@pytest.fixture
-def hosts() -> Iterator[Hosts]:
+@contextmanager
+def running_hosts() -> Iterator[Hosts]:
     with tempfile.TemporaryDirectory(prefix="coord") as path:
         made = Hosts(Path(path))
         yield made
         for handle in made.handles:
             handle.stop(0)
+
+
+@pytest.fixture
+def hosts() -> Iterator[Hosts]:
+    with running_hosts() as made:
+        yield made
+
+
+@pytest.fixture
+def no_linger(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For tests that stop a host's processes one by one, so that each would wait in vain for the others."""
+    monkeypatch.setattr(elastic_host, "_LINGER_SECONDS", 0.0)
 
 
 def members(handle: coord.Coordinator) -> dict[str, bool]:
@@ -130,6 +144,7 @@ def test_a_node_takes_its_generated_name(hosts: Hosts, monkeypatch: pytest.Monke
     assert node.name == read_identity(OsFiles(), str(hosts.directory / "n")).name != "node"
 
 
+@pytest.mark.usefixtures("no_linger")
 def test_a_spare_works_as_a_client_and_joins_when_there_is_room(hosts: Hosts) -> None:
     a = hosts.with_locks()
     last = hosts.ready(*"bcdefg")[-1]
@@ -149,6 +164,7 @@ def test_a_spare_works_as_a_client_and_joins_when_there_is_room(hosts: Hosts) ->
 
 
 @pytest.mark.parametrize("mode", ["thread", "process"])
+@pytest.mark.usefixtures("no_linger")
 def test_a_removed_member_joins_again_and_its_workers_keep_their_locks(hosts: Hosts, mode: str) -> None:
     a = hosts.with_locks()
     hosts.ready("b")
@@ -167,53 +183,6 @@ def test_a_removed_member_joins_again_and_its_workers_keep_their_locks(hosts: Ho
     for worker in workers:
         worker.stop(60)
     assert presence.was_removed(str(hosts.directory / "c"))
-
-
-def test_only_the_last_process_leaves(hosts: Hosts) -> None:
-    a, _ = hosts.ready("a", "b")
-    runner, other = hosts.ready("c", "c")
-    wait_voters(a, "abc")
-    before = hosts.incarnation("c")
-    runner.stop()
-    wait_until(lambda: other.home == "c" and not other.health().ready())
-    assert (hosts.incarnation("c"), members(other)["c"]) == (before, True)
-    other.stop(60)
-    wait_voters(a, "ab")
-    assert presence.was_removed(str(hosts.directory / "c"))
-    other.start(60)
-    wait_voters(a, "abc")
-
-
-def test_processes_that_stop_together_leave_once(hosts: Hosts) -> None:
-    a, _ = hosts.ready("a", "b")
-    workers = hosts.ready(*"cccc")
-    wait_voters(a, "abc")
-    before = hosts.incarnation("c")
-    threads = [threading.Thread(target=worker.stop, args=(60,)) for worker in workers]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert presence.was_removed(str(hosts.directory / "c"))
-    assert hosts.incarnation("c") == before
-    wait_voters(a, "ab")
-
-
-def test_the_last_process_starts_the_member_in_order_to_leave(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
-    a, _ = hosts.ready("a", "b")
-    runner, last = hosts.ready("c", "c")
-    wait_voters(a, "abc")
-    attempt = elastic_host.ElasticHost._attempt
-
-    def only_while_stopping(host: elastic_host.ElasticHost, *arguments: Any) -> bool:
-        return host._client_stopped and attempt(host, *arguments)
-
-    monkeypatch.setattr(elastic_host.ElasticHost, "_attempt", only_while_stopping)
-    runner.stop()
-    assert presence.has_member(str(hosts.directory / "c"))
-    last.stop(60)
-    assert presence.was_removed(str(hosts.directory / "c"))
-    wait_voters(a, "ab")
 
 
 def test_a_node_follows_a_group_whose_other_members_are_all_replaced(hosts: Hosts) -> None:
@@ -238,14 +207,88 @@ sys.stdin.read()
 """
 
 
-def test_sigterm_leaves_the_group_at_interpreter_exit(hosts: Hosts) -> None:
-    a, _ = hosts.ready("a", "b")
-    program = SCRIPT.format(arguments=hosts.arguments("c"), options=OPTIONS)
-    environment = python_environment(hosts.directory)
-    with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, env=environment) as process:
+def refuse(*arguments: Any, **keywords: Any) -> None:
+    raise RuntimeError("not at interpreter shutdown")
+
+
+class TestLeaving:
+    """Host "c" joins and leaves a group of "a" and "b", which these tests share."""
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def hosts(cls) -> Iterator[Hosts]:
+        with running_hosts() as made:
+            made.ready("a", "b")
+            yield made
+
+    @pytest.fixture
+    def a(self, hosts: Hosts) -> Iterator[coord.Coordinator]:
+        wait_voters(hosts.handles[0], "ab")
+        yield hosts.handles[0]
+        while len(hosts.handles) > 2:
+            hosts.handles.pop().stop(60)
+        shutil.rmtree(hosts.directory / "c")
+
+    @pytest.mark.usefixtures("no_linger")
+    def test_only_the_last_process_leaves(self, hosts: Hosts, a: coord.Client) -> None:
+        runner, other = hosts.ready("c", "c")
         wait_voters(a, "abc")
-        with coord.connect(attach_address(str(hosts.directory / "c")), registry=None, timeout=60):
-            wait_until(lambda: presence.is_in_use(str(hosts.directory / "c")))
-        process.terminate()
-        assert process.wait(90) == 143
-    wait_voters(a, "ab")
+        before = hosts.incarnation("c")
+        runner.stop()
+        wait_until(lambda: other.home == "c" and not other.health().ready())
+        assert (hosts.incarnation("c"), members(other)["c"]) == (before, True)
+        other.stop(60)
+        wait_voters(a, "ab")
+        assert presence.was_removed(str(hosts.directory / "c"))
+        other.start(60)
+        wait_voters(a, "abc")
+
+    def test_processes_that_stop_together_leave_once(self, hosts: Hosts, a: coord.Client) -> None:
+        workers = hosts.ready(*"cccc")
+        wait_voters(a, "abc")
+        before = hosts.incarnation("c")
+        threads = [threading.Thread(target=worker.stop, args=(60,)) for worker in workers]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        assert presence.was_removed(str(hosts.directory / "c"))
+        assert hosts.incarnation("c") == before
+        wait_voters(a, "ab")
+
+    @pytest.mark.parametrize("refused", ["nothing", "threads", "fork"])
+    @pytest.mark.usefixtures("no_linger")
+    def test_the_last_process_starts_the_member_in_order_to_leave(
+        self, hosts: Hosts, a: coord.Client, monkeypatch: pytest.MonkeyPatch, refused: str
+    ) -> None:
+        """The exit handlers of Python 3.12.1 can neither start a thread nor fork, which gevent does for a helper."""
+        (runner,) = hosts.ready("c")
+        (last,) = hosts.ready("c", mode="process" if refused == "fork" else "thread")
+        wait_voters(a, "abc")
+        attempt = elastic_host.ElasticHost._attempt
+
+        def only_while_stopping(host: elastic_host.ElasticHost, *arguments: Any) -> bool:
+            return host._client_stopped and attempt(host, *arguments)
+
+        monkeypatch.setattr(elastic_host.ElasticHost, "_attempt", only_while_stopping)
+        runner.stop()
+        assert presence.has_member(str(hosts.directory / "c"))
+        with monkeypatch.context() as patch:
+            if refused == "threads":
+                patch.setattr(threading.Thread, "start", refuse)
+            elif refused == "fork":
+                patch.setattr(subprocess, "Popen", refuse)
+            last.stop(60)
+        assert presence.was_removed(str(hosts.directory / "c"))
+        wait_voters(a, "ab")
+
+    def test_sigterm_leaves_the_group_at_interpreter_exit(self, hosts: Hosts, a: coord.Client) -> None:
+        program = SCRIPT.format(arguments=hosts.arguments("c"), options=OPTIONS)
+        environment = python_environment(hosts.directory)
+        with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, env=environment) as process:
+            wait_voters(a, "abc")
+            with coord.connect(attach_address(str(hosts.directory / "c")), registry=None, timeout=60):
+                wait_until(lambda: presence.is_in_use(str(hosts.directory / "c")))
+            process.terminate()
+            assert process.wait(90) == 143
+        wait_voters(a, "ab")

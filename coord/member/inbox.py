@@ -111,7 +111,9 @@ class Inbox:
         try:
             sender, message = decode(frame, replica.identity)
         except BadFrame as error:
-            if replica.counters.dropped(error.reason):
+            # A leader sends to a new member before it introduces the group. In an elastic group that is routine.
+            is_joining = error.reason == "cluster" and replica.seeds.voters and not replica.identity.group_number
+            if not is_joining and replica.counters.dropped(error.reason):
                 _log.warning("%s: dropped a frame: %s (first of its kind)", replica.identity.name, error)
             replica.refusals.answer(error.stranger)
             for overhear in self.overhearers:

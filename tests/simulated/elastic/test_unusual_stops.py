@@ -30,3 +30,12 @@ def test_a_dead_voter_is_replaced_while_dns_fails():
     world.run(20)
     world.kill_pod(world.leader())
     world.wait_until_settled()
+
+
+def test_joining_is_not_reported_as_traffic_from_another_group():
+    world = World(1)
+    pods = world.deploy(3)
+    world.wait_until_settled()
+    pods += world.deploy(2)
+    world.wait_until_settled()
+    assert [pod.replica.counters.frames_dropped["cluster"] for pod in pods] == [0] * 5

@@ -14,6 +14,8 @@ from coord.api.once import JobRun
 from coord.api.recipes.barrier import Barrier, DoubleBarrier
 from coord.api.recipes.counter import Counter
 from coord.api.recipes.party import Party
+from coord.api.recipes.shards.handle import Shards
+from coord.api.recipes.shards.ownership import Shard
 from coord.api.register import Register, RegisterEntry
 from coord.api.session import Session
 from coord.api.status import LeaderChange, Member, Status
@@ -115,6 +117,8 @@ __all__ = [
     "RegisterUnknown",
     "Session",
     "SessionExpired",
+    "Shard",
+    "Shards",
     "StaleToken",
     "Status",
     "StorageError",

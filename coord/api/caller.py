@@ -111,6 +111,8 @@ class Caller:
         self.job_names: dict[str, None] = {}
         #: The declared schedules by name: see `coord.api.schedule`.
         self.schedules: dict[str, Any] = {}
+        #: The handles of shards that have a function, by name: see `coord.api.recipes.shards.handle`.
+        self.shards: dict[str, Any] = {}
         #: False inside `coord.testing.in_memory`, where a scheduled job runs only when it is called.
         self.runs_schedules = True
         #: False inside `coord.testing.in_memory`, where background recovery must not connect to the databases.
@@ -149,6 +151,8 @@ class Caller:
         self.jobs = Jobs()
         #: See `coord.api.schedule_timer`; None until a schedule is declared and the coordinator has started.
         self.schedule_timer: Any = None
+        #: See `coord.api.recipes.shards.worker`.
+        self.shard_workers: list[Any] = []
         #: See `coord.transactions.ledger`.
         self.ledgers: dict[Loop, Any] = {}
 

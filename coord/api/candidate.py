@@ -287,20 +287,22 @@ class Candidate:
 
     def _stand(self) -> Term:
         term, loop = Term(), self._the_loop
-        term.leadership = Leadership(
+        term.leadership = self._new_leadership(
             self._caller,
             loop,
             self.name,
             partial(self._decide, self._answered, term),
             partial(self._decide, self._over, term),
             self._release,
-            name=ELECTION + self.name,
             priority=self._handle.priority,
             delay=lock_delay(self._lock_delay, False, loop, self._ttl),
             ttl=self._ttl,
             value=self._value,
         )
         return term
+
+    def _new_leadership(self, *arguments: Any, **keywords: Any) -> Leadership:
+        return Leadership(*arguments, name=ELECTION + self.name, **keywords)
 
     def _release(self) -> None:
         """Resign, because the leadership was released like a lock."""
@@ -325,10 +327,13 @@ class Candidate:
         replica.own.watchers.append(self._watcher)
         said = self._the_loop.name, self.name, request.token
         _log.info("%s: elected leader of %r, token %d", *said, election=self.name, token=request.token)
-        if self.elected_hooks:
-            self._run_hooks(term, "", self._call_elected)
+        self._begin_work(term)
         if request.lease is not None:
             self._lease_changed(request.lease, request.lease.state(replica.now))
+
+    def _begin_work(self, term: Term) -> None:
+        if self.elected_hooks:
+            self._run_hooks(term, "", self._call_elected)
 
     def _refused(self, term: Term, error: CoordError | None) -> None:
         loop = self._the_loop

@@ -25,6 +25,7 @@ from coord.api.once import Job
 from coord.api.recipes.barrier import Barrier, DoubleBarrier
 from coord.api.recipes.counter import Counter
 from coord.api.recipes.party import Party
+from coord.api.recipes.shards.handle import Shards
 from coord.api.register import Decisions, Register
 from coord.api.session import Session
 from coord.api.status import Status
@@ -452,6 +453,36 @@ class Coordinator:
         return elections.on_leader(self._caller, fn)
 
     # -- recipes
+
+    def shards(
+        self,
+        name: str,
+        *,
+        count: int | None = None,
+        prefix: str | None = None,
+        stop_timeout: float = 20.0,
+        on_stuck: Literal["log", "abort"] | Callable[..., object] = "log",
+        lock_delay: float | None = None,
+    ) -> Shards:
+        """Return a handle on items that are divided among the live workers: see `coord.Shards`. Sends nothing.
+
+        name: 1 to 100 bytes in UTF-8, without "/".
+        count: the items are the numbers 0 to `count - 1`; at most 1,024.
+        prefix: the items are the keys of the config map with this prefix. Keys beyond 1,024 get no owner, and an error
+            is logged.
+        stop_timeout, on_stuck, lock_delay: as for `election`, for each item.
+
+        ConfigurationError for an invalid argument, or unless exactly one of `count` and `prefix` is given.
+        """
+        return Shards(
+            self._caller,
+            name,
+            count=count,
+            prefix=prefix,
+            stop_timeout=stop_timeout,
+            on_stuck=on_stuck,
+            lock_delay=lock_delay,
+        )
 
     def party(self, name: str, value: Any = None, *, member: str | None = None) -> Party:
         """A list of the processes that are here: see `coord.Party`."""

@@ -90,7 +90,7 @@ class Election:
         check_number("priority", priority, -_PRIORITY_MAX, _PRIORITY_MAX)
         check_delay(lock_delay)
         check_ttl(ttl)
-        _check_stopping(stop_timeout, on_stuck)
+        check_stopping(stop_timeout, on_stuck)
         self.priority = priority
         #: How many hooks have raised.
         self.failures = 0
@@ -378,7 +378,7 @@ class Election:
         return self._candidate.renounce_all(CLOSED, "")[1]
 
 
-def _check_stopping(stop_timeout: object, on_stuck: object) -> None:
+def check_stopping(stop_timeout: object, on_stuck: object) -> None:
     if not isinstance(stop_timeout, int | float) or isinstance(stop_timeout, bool) or not 0 <= stop_timeout <= 86_400:
         raise ConfigurationError(f"stop_timeout={stop_timeout!r}: expected seconds from 0 to 86400")
     if callable(on_stuck):

@@ -164,13 +164,18 @@ def execute(
 
 
 def end_work(caller: Caller, timeout: float) -> bool:
-    """Prepare a coordinator to stop: resign from all elections, refuse new runs of jobs, and wait for the work of both.
+    """Prepare a coordinator to stop: leave elections and shards, refuse new runs of jobs, and wait for all work.
     Return False if work continues after `timeout` seconds, or is the caller. Its lock must then be kept."""
     loop = caller.running_loop()
     deadline, jobs = loop.clock() + timeout, caller.jobs
     with jobs.condition:
         jobs.over = True
+    workers = caller.shard_workers[:]
+    for worker in workers:
+        worker.begin_close()
     stopped = not caller.elections or close_all(caller, timeout)
+    for worker in workers:
+        stopped &= worker.wait_stopped(deadline)
     with jobs.condition:
         if jobs.threads and threading.get_ident() not in jobs.threads:
             loop.wait_for(jobs.condition, lambda: not jobs.threads, max(0.0, deadline - loop.clock()))

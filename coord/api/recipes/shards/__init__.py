@@ -1,0 +1,1 @@
+"""Shards: items that are divided among the live workers."""

@@ -1,0 +1,155 @@
+"""The ownership of one item: an election's `Candidate` that campaigns while the plan assigns the item to its worker."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal, Protocol
+
+from coord.api.caller import Caller
+from coord.api.candidate import RESIGNED, Candidate
+from coord.api.election_term import Term
+from coord.api.hold import request_of
+from coord.api.leadership import Leadership
+from coord.errors import LeadershipLost
+from coord.system.callbacks import check_ignored
+from coord.system.logs import Log
+from coord.wire.shard_layout import Item, Layout, lock_name
+
+if TYPE_CHECKING:
+    from coord.engine.loop import Loop
+    from coord.system.threads import Dispatcher
+
+_log = Log("coord.shards")
+
+#: The first and the longest delay before a function is called again, in seconds.
+_RETRY_SECONDS_MIN, _RETRY_SECONDS_MAX = 1.0, 60.0
+
+
+class Shard(Leadership):
+    """The ownership of one item: a `Leadership` with the attribute `item`. Its `name` is that of the item's lock.
+
+    `stopping` is set when the item moves to another worker, its key is deleted, the worker closes, or the lock is lost.
+    `release()` sets it too; if the plan still names this worker, it requests the item again after `session_ttl`.
+    """
+
+    _kind = "shard"
+    #: A number from 0 to `count - 1`, or a whole key of the config map, including the `prefix`.
+    item: Any
+
+
+@dataclass(frozen=True)
+class Settings:
+    """The checked arguments of `Coordinator.shards`."""
+
+    name: str
+    layout: Layout
+    stop_timeout: float
+    on_stuck: Literal["log", "abort"] | Callable[[Any], object]
+    lock_delay: float | None
+
+
+class Owner(Protocol):
+    """The part of a `Worker` that its items use."""
+
+    settings: Settings
+    function: Callable[[Shard], object]
+    #: Starts the items' threads, because the loop's thread must not wait for hundreds of them.
+    starter: Dispatcher
+
+    def may_work(self, session: int) -> bool: ...
+
+    def discard(self, item: Item, candidate: ItemCandidate) -> None: ...
+
+
+@dataclass
+class _Handle:
+    name: str
+    priority: int = 0
+    failures: int = 0
+
+
+class WorkerCandidate(Candidate):
+    """A candidate that a worker controls from the loop's thread, for one run. It is not in `Caller.elections`."""
+
+    def __init__(self, caller: Caller, loop: Loop, name: str, settings: Settings, lock_delay: float | None) -> None:
+        stopping: dict[str, Any] = {"stop_timeout": settings.stop_timeout, "on_stuck": settings.on_stuck}
+        super().__init__(_Handle(name), caller, value=b"", lock_delay=lock_delay, ttl=None, **stopping)
+        self._loop = loop
+
+    def set_wanted(self, wanted: bool) -> None:
+        """On the loop's thread: request the lock, or stop the work and then release the lock."""
+        if wanted != self.wanted:
+            self.wanted = wanted
+            self._decide(self._withdraw, None if wanted else self.term, RESIGNED, "")
+
+    def _unregister(self) -> None:
+        """Do nothing: no list contains this candidate, and it keeps no threads."""
+
+
+class ItemCandidate(WorkerCandidate):
+    """Holds an item's lock, and calls the worker's function again and again until the term ends."""
+
+    def __init__(self, caller: Caller, loop: Loop, worker: Owner, item: Item) -> None:
+        settings = worker.settings
+        super().__init__(caller, loop, lock_name(settings.name, item), settings, settings.lock_delay)
+        self._worker, self._item = worker, item
+
+    def _new_leadership(self, *arguments: Any, **keywords: Any) -> Shard:
+        shard = Shard(*arguments, name=self.name, **keywords)
+        shard.item = self._item
+        return shard
+
+    def _unregister(self) -> None:
+        self._worker.discard(self._item, self)
+
+    def _release(self) -> None:
+        if (term := self.term) is not None:
+            self.renounce_now(self._the_loop, term)
+            term.failed = True  # otherwise a function that always releases would be called without a pause
+
+    def _begin_work(self, term: Term) -> None:
+        self._start_call(term, _RETRY_SECONDS_MIN)
+
+    def _start_call(self, term: Term, delay: float) -> None:
+        """Call the function on a new thread. delay: seconds from the end of this call to the next call."""
+        loop = self._the_loop
+        if term.ending:
+            return
+        if not self._worker.may_work(request_of(term.leadership).session):
+            loop.later(_RETRY_SECONDS_MIN, partial(self._decide, self._start_call, term, delay))
+            return
+        term.tasks += 1
+        thread = loop.executor(self.name)
+        self._worker.starter.run(partial(thread.run, partial(self._work, term, partial(self._call, thread, delay))))
+
+    def _call(self, thread: Dispatcher, delay: float, term: Term) -> None:
+        """On the item's thread."""
+        loop, shard = self._the_loop, term.leadership
+        assert isinstance(shard, Shard)
+        started = loop.clock()
+        try:
+            if shard.held() and not shard.stopping.is_set():
+                check_ignored(self._worker.function(shard), "on_assigned")
+        except BaseException as error:
+            if shard.held() or not isinstance(error, LeadershipLost):
+                loop.engine.counters.hook_failed()
+                _log.exception("%s: the function for %r raised an exception.", loop.name, self.name)
+        if loop.clock() - started >= _RETRY_SECONDS_MAX:
+            delay = _RETRY_SECONDS_MIN
+        if not term.ending:
+            loop.later(delay, partial(self._decide, self._start_call, term, min(2 * delay, _RETRY_SECONDS_MAX)))
+        thread.close()
+
+    def set_wanted(self, wanted: bool) -> None:
+        loop, term = self._the_loop, self.term
+        if self.wanted and not wanted and term is not None and term.tasks:
+            # No caller waits for a move, so only this timer can report a function that blocks it.
+            loop.later(self._stop_timeout, partial(loop.dispatcher.run, partial(self._report_slow_stop, term)))
+        super().set_wanted(wanted)
+
+    def _report_slow_stop(self, term: Term) -> None:
+        if not term.finished and not term.over:
+            what = f"still runs {self._stop_timeout:g} s after it was asked to stop, so the item cannot move"
+            self._say_stuck(term, what, self._the_loop.name)

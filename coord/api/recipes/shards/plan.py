@@ -1,0 +1,37 @@
+"""Computes which worker should own each item. Pure and deterministic."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable, Mapping, Sequence
+
+from coord.wire.shard_layout import Item
+
+
+def plan(
+    items: Sequence[Item], workers: Iterable[str], previous: Mapping[Item, str], *, rebalance: bool = True
+) -> dict[Item, str]:
+    """Return the worker of each item. The workers' numbers of items differ by at most one, and as few items as possible
+    have another worker than in `previous`. The result is empty if there are no workers.
+
+    rebalance: False assigns only the items that have no worker in `workers`, so the result may be uneven.
+    """
+    owned: dict[str, list[Item]] = {worker: [] for worker in sorted(workers)}
+    if not owned:
+        return {}
+    free: list[Item] = []
+    for item in items:
+        (owned.get(previous[item], free) if item in previous else free).append(item)
+    if rebalance:
+        share, remainder = divmod(len(items), len(owned))
+        # The remainder stays with the workers that have the most, because each of them then gives up one item less.
+        for rank, kept in enumerate(sorted(owned.values(), key=len, reverse=True)):
+            limit = share + (rank < remainder)
+            free += kept[limit:]
+            del kept[limit:]
+    loads = sorted((len(kept), worker) for worker, kept in owned.items())
+    for item in free:
+        load, worker = loads[0]
+        owned[worker].append(item)
+        heapq.heapreplace(loads, (load + 1, worker))
+    return {item: worker for worker, kept in owned.items() for item in kept}

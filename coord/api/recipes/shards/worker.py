@@ -1,0 +1,183 @@
+"""A worker: it registers itself, follows the plan, and requests the locks of its items. One for each run."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from coord.api.caller import Caller
+from coord.api.candidate import CLOSED
+from coord.api.recipes.keeper import Command, Keeper
+from coord.api.recipes.shards.ownership import ItemCandidate, Settings, Shard
+from coord.api.recipes.shards.planner import RETRY_SECONDS, Planner
+from coord.errors import CoordError
+from coord.machine import commands
+from coord.system.logs import Log
+from coord.wire import shard_layout as keys
+from coord.wire.shard_layout import Item, StoredPlan
+
+if TYPE_CHECKING:
+    from coord.engine.loop import Loop
+    from coord.engine.view import Reader
+
+_log = Log("coord.shards")
+
+#: Seconds without a forked worker after which its parent works again. Servers replace their workers sooner.
+_CHILDLESS_SECONDS = 60.0
+
+
+class Worker(Keeper):
+    """Is in `Caller.shard_workers` until it has closed and holds nothing. Private methods run on the loop's thread."""
+
+    def __init__(
+        self, caller: Caller, loop: Loop, settings: Settings, fn: Callable[[Shard], object], process: str, parent: str
+    ) -> None:
+        """process, parent: identify this process, and the process that forked it as a worker, if there is one."""
+        super().__init__(caller, keys.key_prefix(settings.name))
+        self.settings, self.function = settings, fn
+        self.starter = loop.executor(f"shards {settings.name}")
+        self._loop, self._id, self._process = loop, caller.owner, process
+        self._key = keys.worker_prefix(settings.name, settings.layout) + self._id
+        self._value = keys.encode_worker(settings.layout, parent)
+        self._planner = Planner(caller, loop, settings, partial(self._advance_soon, loop))
+        self._candidates: dict[Item, ItemCandidate] = {}
+        #: The plan, and the revisions of the keys that it was read from.
+        self._stored: StoredPlan | None = None
+        self._revisions: list[int] = []
+        #: The session in which this worker was last seen registered under a plan with its layout.
+        self._admitted: int | None = None
+        #: Until this time, the process leaves the items to its forked workers.
+        self._parent_until = -math.inf
+        self._closed = False
+        self._workers: list[Worker] = caller.shard_workers
+        self._workers.append(self)
+        self._wake(loop)
+
+    def may_work(self, session: int) -> bool:
+        """Return whether a lock granted in `session` may be used. After a pause, requests are repeated in a new
+        session, possibly under another layout. The layout cannot change while this worker is registered."""
+        return session == self._admitted and not self._closed
+
+    def discard(self, item: Item, candidate: ItemCandidate) -> None:
+        """On the loop's thread: forget a candidate that neither holds nor wants its lock."""
+        if self._candidates.get(item) is candidate:
+            del self._candidates[item]
+            self._finish_if_done()
+
+    def begin_close(self) -> None:
+        """Leave, and ask all functions to stop. Idempotent. Does not block."""
+        self._closed = True
+        # First, so that the next owners are already waiting when the locks are released.
+        self._wake(self._loop)
+        for candidate in (self._planner, *self._candidates.copy().values()):
+            candidate.renounce_all(CLOSED, "")
+
+    def wait_stopped(self, deadline: float) -> bool:
+        """After `begin_close`, wait for the functions. Return False at `deadline`, or if one of them is the caller."""
+        stopped = True
+        for candidate in self._candidates.copy().values():
+            stopped &= candidate.has_stopped(candidate.term, deadline - self._loop.clock())
+        return stopped
+
+    def close(self) -> bool:
+        """Implement `Shards.close`."""
+        loop, deadline = self._loop, self._loop.clock() + self.settings.stop_timeout
+        self.begin_close()
+        if not self.wait_stopped(deadline):
+            return False
+        with suppress(CoordError):  # the coordinator has stopped, so the locks end with its session
+            return bool(loop.when(lambda: self not in self._workers or None, deadline))
+        return True
+
+    def forget_parent(self) -> None:
+        """In a forked child, drop the parent's items."""
+        self._closed = True
+        for candidate in (self._planner, *self._candidates.values()):
+            candidate.forget_parent()
+
+    def _advance_soon(self, loop: Loop) -> None:
+        loop.post(partial(self._advance, loop))
+
+    def _plan(self, store: Reader, session: int) -> Command | None:
+        name, rows = self.settings.name, store.range(self._prefix)[1]
+        revisions = [record.revision for _, record in rows if not record.session]
+        if revisions != self._revisions:
+            self._revisions = revisions
+            self._set_plan(keys.read_plan(name, rows))
+        workers = keys.read_workers(name, rows)
+        self._planner.track(workers)
+        active = not self._is_parent(any(worker.parent == self._process for worker in workers)) and not self._closed
+        # A record of an older session does not count: it is about to be deleted.
+        registered = (record := store.get(self._key)) is not None and record.session == session
+        self._assign(session if active and registered else None)
+        self._planner.set_wanted(active)
+        command = self._planner.next_command(store, self._stored)
+        replaced = self._closed and any(other._key == self._key and not other._closed for other in self._workers)
+        self._idle = self._closed and (replaced or not registered)
+        if active != registered and not replaced:
+            return (commands.put, (self._key, self._value, True)) if active else (commands.delete, (self._key,))
+        self._finish_if_done()
+        return command
+
+    def _set_plan(self, stored: StoredPlan | None) -> None:
+        before, self._stored, own = self._stored, stored, self.settings.layout
+        if stored is not None and stored.layout != own and (before is None or before.layout != stored.layout):
+            _log.warning(
+                "%s owns no items of shards %r yet. It has %s, but the plan has %s. It starts when all workers with "
+                "that layout have left and their locks are free.",
+                *(self._loop.name, self.settings.name, keys.describe(own), keys.describe(stored.layout)),
+            )
+
+    def _assign(self, session: int | None) -> None:
+        """Request the locks that the plan names, and withdraw from the others. session: None unless registered."""
+        stored, items = self._stored, {}
+        self._admitted = None
+        if session is not None and stored is not None and stored.layout == self.settings.layout:
+            self._admitted = session
+            items = {item: None for item, worker in stored.assigned.items() if worker == self._id}
+        for item in items:
+            if item not in self._candidates:
+                self._candidates[item] = ItemCandidate(self._caller, self._loop, self, item)
+        for item, candidate in list(self._candidates.items()):
+            candidate.set_wanted(item in items)
+
+    def _is_parent(self, has_children: bool) -> bool:
+        """Return whether this process leaves the items to workers that it has forked, as a gunicorn master must."""
+        if has_children and self._parent_until == -math.inf:
+            _log.info("%s leaves shards %r to the workers that it has forked.", self._loop.name, self.settings.name)
+        if has_children:
+            self._parent_until = math.inf
+        elif self._parent_until == math.inf:
+            self._parent_until = self._loop.clock() + _CHILDLESS_SECONDS
+            self._loop.later(_CHILDLESS_SECONDS, partial(self._resume, self._parent_until))
+        return self._parent_until != -math.inf
+
+    def _resume(self, due: float) -> None:
+        if due == self._parent_until:
+            self._parent_until = -math.inf
+            self._advance(self._loop)
+
+    def _finish_if_done(self) -> None:
+        if self._closed and self._idle and not self._candidates and self in self._workers:
+            self._workers.remove(self)
+            self.starter.close()
+
+    def _begin(self, loop: Loop) -> None:
+        # After a restart, `Caller.view` belongs to another loop.
+        if loop.running and self in self._workers:
+            super()._begin(loop)
+
+    def _end(self, error: CoordError) -> None:
+        if self._loop.engine.failure is None and not self._closed:
+            name = self.settings.name
+            _log.error("Shards %r cannot read its plan, and retries in %g s: %s", name, RETRY_SECONDS, error)
+            self._loop.later(RETRY_SECONDS, self._reload)
+
+    def _reload(self) -> None:
+        if self._following is not None:
+            self._following.close()
+            self._following = None
+        self._begin(self._loop)

@@ -80,10 +80,13 @@ class LoopbackFleet(Fleet):
         self._records[ip] = clock() + listed_after, math.inf
         self._publish()
         variables = {"COORD_SECRET": self.secret, pod_system.SETTINGS: json.dumps(settings)}
-        command = [sys.executable, "-c", _PROGRAM]
-        process = self.spawn(name, command, variables, cwd=self.directory, stdin=subprocess.DEVNULL)
+        process = self.spawn(name, self.command(name), variables, cwd=self.directory, stdin=subprocess.DEVNULL)
         self.pods.append(Pod(name, ip, process, process.pid))
         return self.pods[-1]
+
+    def command(self, name: str) -> list[str]:
+        """Return the command line of the pod with this name."""
+        return [sys.executable, "-c", _PROGRAM]
 
     def unlist(self, pod: Pod) -> None:
         start, end = self._records[pod.ip]

@@ -98,12 +98,12 @@ class Worker:
         self._stopping.wait(0.2)
 
 
-def _open(settings: dict[str, Any]) -> coord.Client:
+def open_coordinator(settings: dict[str, Any]) -> coord.Client:
     options = {name: tuple(value) if isinstance(value, list) else value for name, value in settings["options"].items()}
     return coord.open(keys=coord.Keys(os.environ["COORD_SECRET"]), options=coord.Options(**options), **settings["open"])
 
 
-def _die_with(parent: int) -> None:
+def die_with(parent: int) -> None:
     """Have the kernel kill this process when its parent dies, even if this process is paused then."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
@@ -119,6 +119,13 @@ def _add_clock(record: logging.LogRecord) -> bool:
     """Give a log record the time of the histories, because the wall clock may be frozen."""
     record.clock = clock()
     return True
+
+
+def set_up_logging() -> None:
+    """Log to stderr, and exit at an unexpected exception in any thread."""
+    logging.basicConfig(level=logging.INFO, format="%(clock).3f %(process)d %(levelname)s %(name)s %(message)s")
+    logging.root.handlers[0].addFilter(_add_clock)
+    threading.excepthook = _crash
 
 
 def _supervise(workers: list[int]) -> int:
@@ -139,19 +146,17 @@ def _supervise(workers: list[int]) -> int:
 
 def main() -> int:
     settings = json.loads(os.environ[pod_system.SETTINGS])
-    _die_with(settings["parent"])
+    die_with(settings["parent"])
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM, signal.SIGCHLD])
     # The helper process ignores PYTHONPATH and sitecustomize.
     spawn._PROGRAM = f"import runpy; runpy.run_path({pod_system.__file__!r})['install']()\n{spawn._PROGRAM}"
-    logging.basicConfig(level=logging.INFO, format="%(clock).3f %(process)d %(levelname)s %(name)s %(message)s")
-    logging.root.handlers[0].addFilter(_add_clock)
-    threading.excepthook = _crash
-    preloaded = _open(settings) if settings["open"].get("on_fork") == "attach" else None
+    set_up_logging()
+    preloaded = open_coordinator(settings) if settings["open"].get("on_fork") == "attach" else None
     master, workers = os.getpid(), []
     for _ in range(settings["workers"]):
         if (pid := os.fork()) == 0:
-            _die_with(master)
-            Worker(preloaded or _open(settings), settings).run()
+            die_with(master)
+            Worker(preloaded or open_coordinator(settings), settings).run()
             return 0
         workers.append(pid)
     return _supervise(workers)

@@ -39,6 +39,8 @@ class ShardedFleet(LoopbackFleet):
         peers, so that hosts can be replaced. fenced: owners write through a `FenceGuard`. shards: for `shards()`."""
         super().__init__(directory, options=options)
         self._sizes, self._servers, self._elastic = workers, servers, elastic
+        #: The number of workers that `start_all` starts.
+        self.size = sum(workers)
         self.settings.update(fenced=fenced, shards={"count": count, **shards})
         self.journal = journal.Journal(directory / JOURNAL)
         #: The workers that were killed, terminated or paused one by one.
@@ -66,10 +68,9 @@ class ShardedFleet(LoopbackFleet):
     # -- Actions
 
     def start_all(self) -> None:
-        """Start all hosts, and wait for their workers."""
+        """Start all hosts. Does not wait."""
         for _ in self._sizes:
             self.start()
-        self.wait_workers(sum(self._sizes))
 
     def add_worker(self, pod: Pod) -> int:
         """Have a master fork one more worker. Returns its process id, once it has joined the party."""

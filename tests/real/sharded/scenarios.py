@@ -23,6 +23,7 @@ def start(fleet: ShardedFleet) -> Results:
     """Start all hosts. A client must then see the same owners as the workers have recorded."""
     started = clock()
     fleet.start_all()
+    fleet.wait_workers(fleet.size)
     runs = fleet.wait_balanced()
     owners = {item: run.pid for item, run in runs.items()}
     with fleet.connect() as client:
@@ -39,10 +40,10 @@ def first_plan(fleet: ShardedFleet) -> Results:
     fleet.start_all()
     writes: list[float] = []
     with fleet.connect() as client:
-        client.config.watch(f"coord/shards/{NAME}/", lambda event: writes.append(clock()), prefix=True)
-        if client.config.keys(f"coord/shards/{NAME}/"):
-            writes.append(clock())
+        client.config.watch(f"coord/shards/{NAME}/", initial=False, callback=lambda event: writes.append(clock()))
+        assert not client.config.keys(f"coord/shards/{NAME}/"), "the first plan was written before it could be timed"
         fleet.wait(lambda: writes, "the first plan")
+        fleet.wait_workers(fleet.size)
         runs = fleet.wait_balanced()
     first_starts: dict[int, float] = {}
     for run in fleet.journal.runs:

@@ -41,7 +41,7 @@ def test_no_overlap_after_a_pause_or_in_a_roll_out_that_changes_count(directory:
     """The scenarios share a group, because a new elastic group waits at least 10 s before its first lock."""
     arguments = {"servers": ["fork-preload"], "options": {**FAST, "session_ttl": 3.0}, "lock_delay": 0}
     with ShardedFleet(directory, count=6, workers=[1, 1, 1], elastic=True, fenced=True, **arguments) as fleet:
-        fleet.start_all()
+        print(scenarios.start(fleet))
         print(scenarios.pause(fleet, 0))
         print(scenarios.change_count(fleet, 12))
         fleet.finish()

@@ -29,6 +29,7 @@ COMMANDS = {
     "deployed": "three hosts with keys, forked workers and cached clients, under partitions, resets, kills and pauses",
     "rollouts": "elastic groups of real processes: roll-outs, scaling, killed voters, stale DNS",
     "kubernetes": "the Kubernetes guide's application, rolled out in network namespaces with gunicorn and dnsmasq",
+    "sharded": "shards on forked workers with keys: kills, pauses, gunicorn, roll-outs, and the time without an owner",
     "starved": "what a busy host costs the group that it leads",
     "hostile": "a group with keys under ten attacks",
     "scale": "a million keys",

@@ -11,7 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from coord.system.clock import clock
-from elastic.fleet import Pod
+from coord.wire.owner_names import shown
+from coord.wire.shard_layout import worker_prefix
+from elastic.fleet import DEADLINE, Pod
 from elastic.loopback import LoopbackFleet
 from safety import never
 from sharded import journal
@@ -73,13 +75,17 @@ class ShardedFleet(LoopbackFleet):
             self.start()
 
     def add_worker(self, pod: Pod) -> int:
-        """Have a master fork one more worker. Returns its process id, once it has joined the party."""
+        """Have a master fork one more worker. Returns its process id, once it has registered itself."""
         before = set(self.workers())
         os.kill(pod.main_pid, signal.SIGTTIN)
         (pid,) = self.wait(lambda: set(self.workers()) - before, "a new worker")
         with self.connect() as client:
-            party = client.party(f"shards:{NAME}")
-            self.wait(lambda: pid in map(pid_of, party.members(timeout=60)), "the new worker to join")
+
+            def joined() -> bool:
+                keys = client.config.keys(worker_prefix(NAME), timeout=DEADLINE)
+                return any(pid_of(shown(key)) == pid for key in keys)
+
+            self.wait(joined, "the new worker to join")
         return pid
 
     def signal_worker(self, pid: int, number: signal.Signals) -> None:
@@ -148,7 +154,7 @@ class ShardedFleet(LoopbackFleet):
 
 def pid_of(worker: str) -> int:
     """Return the process id with which the name of a process of `coord.open` ends."""
-    return int(worker.replace(".", "-").rpartition("-")[2])
+    return int(worker.rpartition("-")[2])
 
 
 def _is_alive(pid: int) -> bool:

@@ -11,6 +11,7 @@ import statistics
 from collections.abc import Collection
 
 from coord.system.clock import clock
+from coord.wire.shard_layout import plan_key
 from safety import never
 from sharded import journal
 from sharded.application import NAME
@@ -40,8 +41,8 @@ def first_plan(fleet: ShardedFleet) -> Results:
     fleet.start_all()
     writes: list[float] = []
     with fleet.connect() as client:
-        client.config.watch(f"coord/shards/{NAME}/", initial=False, callback=lambda event: writes.append(clock()))
-        assert not client.config.keys(f"coord/shards/{NAME}/"), "the first plan was written before it could be timed"
+        client.config.watch(plan_key(NAME), initial=False, callback=lambda event: writes.append(clock()))
+        assert not client.config.keys(plan_key(NAME)), "the first plan was written before it could be timed"
         fleet.wait(lambda: writes, "the first plan")
         fleet.wait_workers(fleet.size)
         runs = fleet.wait_balanced()

@@ -94,14 +94,14 @@ def encode_plan(name: str, plan: StoredPlan) -> dict[str, bytes]:
     for item in sorted(plan.assigned):
         key = f"{chunk_prefix(name)}{zlib.crc32(str(item).encode()) % _CHUNKS:02}"
         chunks.setdefault(key, []).append([item, plan.assigned[item]])
-    values = {plan_key(name): {"layout": plan.layout, "excess": plan.excess}, **chunks}
+    values: dict[str, Any] = {plan_key(name): {"layout": plan.layout, "excess": plan.excess}, **chunks}
     return {key: encode_value(value) for key, value in values.items()}
 
 
 def read_plan(name: str, rows: Rows) -> StoredPlan | None:
     """Return the plan in `rows`, or None if there is none. `rows` may include other keys."""
     records, chunks = dict(rows), chunk_prefix(name)
-    header = _fields(records.get(plan_key(name)))
+    header = _valid_fields(records.get(plan_key(name)))
     if not header:
         return None
     layout, excess = header["layout"], header.get("excess")
@@ -125,11 +125,11 @@ def read_workers(name: str, rows: Rows) -> list[StoredWorker]:
     return [
         StoredWorker(key[len(prefix) :].partition("/")[2], fields["layout"], str(fields.get("parent", "")))
         for _, key, record in found
-        if (fields := _fields(record))
+        if (fields := _valid_fields(record))
     ]
 
 
-def _fields(record: Record | None) -> Mapping[str, Any]:
+def _valid_fields(record: Record | None) -> Mapping[str, Any]:
     """Return the fields of a record that has a valid layout, or else no fields."""
     fields = None if record is None else _decode(record)
     if not isinstance(fields, dict):

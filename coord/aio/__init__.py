@@ -21,6 +21,7 @@ from coord.aio.lock import Lock
 from coord.aio.recipes import Barrier, Counter, DoubleBarrier, Party
 from coord.aio.register import Register
 from coord.aio.session import Session
+from coord.aio.shards import Shards
 from coord.aio.subscription import Subscription
 from coord.aio.transactions import DistributedTransaction, ThreePhaseTransaction, Transactions
 from coord.aio.watch import Watch
@@ -29,6 +30,7 @@ from coord.api.hold import Hold as Hold
 from coord.api.leadership import Leader as Leader
 from coord.api.leadership import Leadership as Leadership
 from coord.api.lock import LockInfo as LockInfo
+from coord.api.recipes.shards.ownership import Shard as Shard
 from coord.api.status import Member as Member
 from coord.api.status import Status as Status
 from coord.errors import CoordError, LeadershipLost, LockTimeout, QueueFull
@@ -58,6 +60,7 @@ __all__ = [
     "QueueFull",
     "Register",
     "Session",
+    "Shards",
     "Subscription",
     "T",
     "ThreePhaseTransaction",

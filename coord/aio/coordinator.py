@@ -21,6 +21,7 @@ from coord.aio.register import Register
 from coord.aio.retry import run_transaction
 from coord.aio.schedule import schedule
 from coord.aio.session import Session
+from coord.aio.shards import Shards
 from coord.aio.transactions import DistributedTransaction, ThreePhaseTransaction, Transactions, wait_for_recovery
 from coord.api import coordinator as coordinators
 from coord.api.callables import Name
@@ -351,6 +352,27 @@ class Coordinator:
         return fn
 
     # -- recipes
+
+    def shards(
+        self,
+        name: str,
+        *,
+        count: int | None = None,
+        prefix: str | None = None,
+        stop_timeout: float = 20.0,
+        on_stuck: Literal["log", "abort"] | Callable[..., object] = "log",
+        lock_delay: float | None = None,
+    ) -> Shards:
+        """Return a handle on items that are divided among the live workers. `on_stuck` may be a coroutine function."""
+        shards = self.sync.shards(
+            name,
+            count=count,
+            prefix=prefix,
+            stop_timeout=stop_timeout,
+            on_stuck=self._bridge.callbacks.queued(on_stuck, "on_stuck") if callable(on_stuck) else on_stuck,
+            lock_delay=lock_delay,
+        )
+        return Shards(self._bridge, shards)
 
     def party(self, name: str, value: Any = None, *, member: str | None = None) -> Party:
         """Return a handle on a list of the processes that are present."""

@@ -225,8 +225,8 @@ def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> Callab
             if leadership.stopping.is_set():
                 return None
         raise ClosedError(
-            f"The async function passed to {what} was cancelled while this process was the leader, probably because "
-            "its event loop ended. Start and stop the coordinator with `async with`."
+            f"The async function passed to {what} was cancelled while this process held {leadership.name!r}, probably "
+            "because its event loop ended. Start and stop the coordinator with `async with`."
         )
 
     return hook

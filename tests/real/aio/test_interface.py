@@ -51,6 +51,7 @@ def pairs():
             "Party": lambda here: here.party("p"),
             "Register": lambda here: here.register("r"),
             "Session": lambda here: here.session,
+            "Shards": lambda here: here.shards("s", count=1),
             "Transaction": lambda here: here.config.transaction(),
             "Transactions": lambda here: here.transactions,
             "Watch": lambda here: here.config.watch(),
@@ -77,7 +78,7 @@ def parameters(function: Any, defaulted: str = "") -> list[tuple[Any, ...]]:
 
 def test_every_class_with_methods_has_an_async_form(pairs) -> None:
     # Holds never block except to be renewed or released. The others make no calls to a group.
-    shared = {"Hold", "Leadership", "FenceGuard", "Keys", "Options", "Participant", "MarkableParticipant"}
+    shared = {"Hold", "Leadership", "Shard", "FenceGuard", "Keys", "Options", "Participant", "MarkableParticipant"}
     classes = {
         name
         for name, thing in ((name, getattr(coord, name)) for name in coord.__all__)

@@ -21,7 +21,10 @@ from node.group import PATIENCE
 #: Methods that return a decorator for coroutine functions.
 _DECORATOR_FACTORIES = {"locked", "once", "schedule", "leader_only"}
 #: Methods whose first argument is a coroutine function.
-_TAKE_COROUTINE_FUNCTION = {"run", "run_transaction", "on_leader", "on_elected", "on_revoked", "on_jeopardy"}
+_TAKE_COROUTINE_FUNCTION = {
+    *("run", "run_transaction"),
+    *("on_leader", "on_elected", "on_revoked", "on_jeopardy", "on_assigned"),
+}
 #: Properties that can wait, and so are coroutine methods in `coord.aio`.
 _AWAITED_PROPERTIES = {"revision", "value"}
 

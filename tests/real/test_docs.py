@@ -125,7 +125,8 @@ asyncio.run(serve())
 
 
 def test_the_code_for_asyncio(folder: Path) -> None:
-    plain, lifespan = blocks(read("asyncio"))
+    plain, lifespan, shards = blocks(read("asyncio"))
+    assert output(shards, folder) == "{0: 'node'}\n1\n"
     assert output(plain, folder) == "postgres://10.0.0.5/orders\nTrue\nscheduler leader\nput db/url\n"
     assert output(SERVE.format(code=lifespan.replace("/var/lib/app/coord", str(folder / "d"))), folder) == "1\n2\n"
 

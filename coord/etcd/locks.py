@@ -29,6 +29,7 @@ from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.commands import Command
 from coord.machine.replies import Reply
 from coord.system.clock import clock
+from coord.wire import shard_layout
 from coord.wire.owner_names import shown
 
 #: A blocking request joins the queue after losing this many races for a free lock.
@@ -45,7 +46,7 @@ class Standing(NamedTuple):
     #: Seconds for which it is granted, and when they are over, by `clock`.
     ttl: float
     ends_at: float = math.inf
-    #: While it waits: the revision that created its key, and the result of `LockState.watched`.
+    #: While it waits: the revision that created its key, and the result of `_watched`.
     created: int = 0
     watched: Mapping[bytes, Sequence[kv.Pair]] = {}
 
@@ -100,7 +101,7 @@ class SessionLocks:
         retries = self._session.gateway.retries(f"acquire {name!r}")
         while claim.id in (state := self._read_for(name, claim, standing.created)).queue:
             if (slot := state.slot_for(claim)) < 0:
-                self._note(request, standing._replace(watched=state.watched(claim)))
+                self._note(request, standing._replace(watched=self._watched(name, state, claim)))
                 return
             if self._take(name, state, claim._replace(slot=slot), [state.queue[claim.id]], standing.ttl):
                 return
@@ -185,9 +186,19 @@ class SessionLocks:
         key, value = claim.key(state.prefix, WAITING), claim.encode()
         if created := self._session.commit((), [kv.put(key, value, claim.session)]):
             # Keys that block the request in an older state still do, or their watches report that they have changed.
-            watched = state.with_key(kv.Pair(key, value, created, created, 1, claim.session)).watched(claim)
+            watched = self._watched(
+                name, state.with_key(kv.Pair(key, value, created, created, 1, claim.session)), claim
+            )
             self._note(claim.request, Standing(name, claim, 0, ttl, created=created, watched=watched))
         return bool(created)
+
+    def _watched(self, name: str, state: LockState, claim: Claim) -> Mapping[bytes, Sequence[kv.Pair]]:
+        """Return `state.watched(claim)`, under one prefix for all items of a set of shards. A worker may wait for a
+        thousand items, and each watched prefix needs a connection."""
+        watched, (shards, slash, _) = state.watched(claim), name.partition("/")
+        if not (watched and slash and shards.startswith(shard_layout.LOCK)):
+            return watched
+        return {self._session.layout.lock(shards + slash)[:-1]: [pair for pairs in watched.values() for pair in pairs]}
 
     def _take(self, name: str, state: LockState, claim: Claim, replaced: Sequence[Found], ttl: float) -> int:
         """Make `claim` a hold, in place of the `replaced` keys. Returns its token; 0: `state` is out of date."""

@@ -50,6 +50,7 @@ from coord.member.registers import Registers
 from coord.member.schedules import ScheduleIndex
 from coord.member.seeds import Seeds
 from coord.member.seeking import Seeking
+from coord.member.shards import ShardIndex
 from coord.member.snapshots import Background, Snapshots
 from coord.member.status import ReplicaStatus
 from coord.options import Options
@@ -151,6 +152,7 @@ class Replica(Turn):
         self.machine = Machine(history_revisions=options.history_revisions, history_bytes=options.history_bytes)
         self.job_index = JobIndex(self.machine.store)
         self.schedule_index = ScheduleIndex(self.machine.store)
+        self.shard_index = ShardIndex(self.machine)
         comparison = Comparison(self)
         self.snapshots = Snapshots(
             identity.name, options, storage, self.machine, self.counters, background, comparison.report

@@ -1,0 +1,53 @@
+"""The shard sets in a member's copy of the state. They are read on request, so writes cost nothing extra."""
+
+from __future__ import annotations
+
+from itertools import chain, groupby, islice
+
+from coord.machine.config_store import unpack
+from coord.machine.records import Record
+from coord.machine.state_machine import Machine
+from coord.wire.owner_names import shown
+from coord.wire.shard_layout import KEYS
+from coord.wire.shard_summary import ShardSummary, StoredSet, is_shard_lock, read_set, summarize_set
+
+#: Any writer can put keys under KEYS. This limit keeps one call short nevertheless.
+_KEYS_MAX = 10_000
+
+#: The keys of one set with their packed rows.
+_Packed = tuple[tuple[str, bytes], ...]
+
+
+class ShardIndex:
+    """Caches the decoded plans of a state machine. Any thread may use it."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._decoded: dict[_Packed, StoredSet | None] = {}
+
+    def summaries(self) -> list[ShardSummary]:
+        """Return a summary of each shard set."""
+        if not (sets := self._sets()):
+            return []
+        holders = {
+            lock.name: shown(hold.owner)
+            for lock in list(self._machine.locks.records())
+            if is_shard_lock(lock.name)
+            for hold in list(lock.holders.values())
+        }
+        return [summarize_set(stored, holders, self._count_keys) for stored in sets]
+
+    def _sets(self) -> list[StoredSet]:
+        """Return every stored set. Decodes only the sets that have changed since the last call."""
+        store, known, decoded = self._machine.store, self._decoded, {}
+        keys = list(islice(chain.from_iterable(store.key_blocks(KEYS)), _KEYS_MAX))
+        rows = [(key, row) for key, row in zip(keys, store.packed_rows(keys), strict=True) if row is not None]
+        for name, group in groupby(rows, lambda row: row[0].removeprefix(KEYS).partition("/")[0]):
+            packed = tuple(group)
+            records = ((key, Record(*unpack(row))) for key, row in packed)
+            decoded[packed] = known[packed] if packed in known else read_set(name, records)
+        self._decoded = decoded
+        return list(filter(None, decoded.values()))
+
+    def _count_keys(self, prefix: str) -> int:
+        return sum(map(len, self._machine.store.key_blocks(prefix)))

@@ -10,7 +10,16 @@ import json
 import re
 from typing import NamedTuple
 
-from coord.metrics.promql import election_has_leader, increase, per_group, per_job, per_node, per_schedule, quantile
+from coord.metrics.promql import (
+    election_has_leader,
+    increase,
+    per_group,
+    per_job,
+    per_node,
+    per_schedule,
+    quantile,
+    replicated,
+)
 
 CRITICAL, WARNING = "critical", "warning"
 
@@ -57,6 +66,9 @@ _MEAN_HOLD = (
     f"{per_group('coord_named_lock_hold_seconds_count', 'name')}"
 )
 
+#: Only members know which items have no owner. Without them, as on etcd, the items that workers wait for stand in.
+_UNOWNED = f"(max by (group) ({replicated('coord_shards_unowned')}) or {per_group('coord_shards_waiting')})"
+
 _GROUP = "Group {{ $labels.group }}"
 _MEMBER = "Member {{ $labels.node }} of group {{ $labels.group }}"
 _NODE = "Node {{ $labels.node }} of group {{ $labels.group }}"
@@ -93,6 +105,15 @@ ALERTS = (
         "Check that its candidates are running and can reach the group, and check their logs.",
     ),
     Alert(
+        "CoordShardsUnowned",
+        CRITICAL,
+        "2m",
+        f"{_UNOWNED} > 0 unless on (group) {_UNAVAILABLE}",
+        f"{_GROUP} has shard items without an owner: {{{{ $value }}}}.",
+        "`coord shards ls` shows the shard set. Check that its workers are running, and check their logs. If the set "
+        "is no longer in use, delete its keys under coord/shards/.",
+    ),
+    Alert(
         "CoordLockHeldTooLong",
         WARNING,
         "1m",
@@ -117,7 +138,7 @@ ALERTS = (
         WARNING,
         "0m",
         f"{increase('coord_hook_errors_total', '10m')} > 0",
-        f"{_NODE} had an exception in an election callback.",
+        f"{_NODE} had an exception in an election callback or a shard function.",
         "Check the node's log for the traceback.",
     ),
     Alert(

@@ -1,4 +1,4 @@
-"""The metrics of each lock, job and election.
+"""The metrics of each lock, job and election, and the totals of shards, whose locks get no series of their own.
 
 An engine only appends events to a queue (`Counters.events`), which costs a call almost nothing. A `Ledger` adds them up
 later. In its samples the label `name` is an id from the table of names, until `with_labels` replaces it.
@@ -24,6 +24,8 @@ from coord.system.logs import Log
 from coord.wire.job_summary import LOCK as JOB_PREFIX
 from coord.wire.job_summary import JobSummary
 from coord.wire.schedule_summary import ScheduleSummary
+from coord.wire.shard_layout import PLANNER
+from coord.wire.shard_summary import is_shard_lock
 
 _log = Log("coord.metrics")
 
@@ -103,6 +105,8 @@ class Ledger:
         self._pending: list[tuple[Subject, str, int, float]] = []
         #: The count and the seconds by kind, event and id.
         self._totals: dict[tuple[str, str, int], tuple[int, float]] = {}
+        #: Grants of the locks of shard items.
+        self._shard_moves = 0
         #: The argument and the result of the last `_job_histories`.
         self._histories: tuple[Sequence[JobSummary], dict[Subject, _History]] = (), {}
         #: The same for `_schedules_by_label`.
@@ -121,7 +125,7 @@ class Ledger:
         known: list[Subject] = []
         if reading is not None:
             in_use = chain(reading.declared, reading.led, reading.waiting, (name for name, _, _ in reading.holds))
-            used += map(self._subject, dict.fromkeys(in_use))
+            used += map(self._subject, filter(_has_series, dict.fromkeys(in_use)))
             used += self._schedules_by_label(reading.schedules)
             known += islice(self._job_histories(reading.jobs), names.CAPS[JOB] + 1)  # no more can be admitted
         self._admit(used, known)
@@ -140,6 +144,9 @@ class Ledger:
             sample.add_counters({(key[0], id, *key[1:]): count for key in counts})
             if total is not None:
                 sample.add_counters({(total[0], id, *total[1:]): seconds})
+        sample.counters["coord_shards_moves",] = self._shard_moves
+        sample.gauges["coord_shards_owned",] = sum(valid for name, _, valid in reading.holds if is_shard_lock(name))
+        sample.gauges["coord_shards_waiting",] = sum(map(is_shard_lock, reading.waiting))
         jobs, schedules = self._job_gauges(reading.jobs, table), self._schedule_gauges(reading, table)
         for family, subject, value in chain(self._gauges(reading), jobs, schedules):
             if (found := names.id_of(table, subject)) is not None:
@@ -151,7 +158,12 @@ class Ledger:
         for _ in range(len(self.events)):
             event, name, seconds = self.events.popleft()
             sums.setdefault((event, name), []).append(seconds)
-        rows = ((self._subject(name), event, len(each), sum(each)) for (event, name), each in sums.items())
+        rows = []
+        for (event, name), each in sums.items():
+            if _has_series(name):
+                rows.append((self._subject(name), event, len(each), sum(each)))
+            elif event == events.GRANTED and is_shard_lock(name):
+                self._shard_moves += len(each)
         return [row for row in rows if (row[0][0], row[1]) in _COUNTED]
 
     def _admit(self, used: list[Subject], known: list[Subject]) -> None:
@@ -178,6 +190,8 @@ class Ledger:
 
     def _gauges(self, reading: Reading) -> Iterator[tuple[str, Subject, float]]:
         for name, granted_at, valid in reading.holds:
+            if not _has_series(name):
+                continue
             subject = self._subject(name)
             if subject[0] == LOCK:
                 yield "coord_named_lock_holders", subject, 1
@@ -186,10 +200,10 @@ class Ledger:
                 yield "coord_job_running", subject, 1
             else:
                 yield "coord_election_is_leader", subject, valid
-        for subject in map(self._subject, reading.waiting):
+        for subject in map(self._subject, filter(_has_series, reading.waiting)):
             if subject[0] == LOCK:
                 yield "coord_named_lock_waiters", subject, 1
-        for subject in map(self._subject, reading.led):
+        for subject in map(self._subject, filter(_has_series, reading.led)):
             yield "coord_election_has_leader", subject, 1
 
     def _schedule_gauges(self, reading: Reading, table: Table) -> Iterator[tuple[str, Subject, float]]:
@@ -231,6 +245,11 @@ class Ledger:
                 histories[subject] = _combined((histories[subject], history)) if subject in histories else history
             self._histories = jobs, histories
         return histories
+
+
+def _has_series(lock: str) -> bool:
+    """Return False for the locks of shards. Items would crowd out other names, and planners duplicate their alert."""
+    return not (is_shard_lock(lock) or lock.startswith(ELECTION_PREFIX + PLANNER))
 
 
 def _combined(histories: Collection[_History]) -> _History:

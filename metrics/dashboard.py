@@ -9,7 +9,16 @@ from __future__ import annotations
 import json
 from typing import Any, NamedTuple
 
-from coord.metrics.promql import election_has_leader, increase, per_group, per_job, per_node, per_schedule, quantile
+from coord.metrics.promql import (
+    election_has_leader,
+    increase,
+    per_group,
+    per_job,
+    per_node,
+    per_schedule,
+    quantile,
+    replicated,
+)
 
 
 class Query(NamedTuple):
@@ -201,6 +210,10 @@ _HOSTS = tuple(
     Query(f"{_BY_GROUP} {metric.rpartition('_')[2]}", f"max by (group) ({metric}{{{_GROUP}}})")
     for metric in ("coord_raft_voters", "coord_raft_learners", "coord_elastic_spares")
 )
+_SHARD_ITEMS = tuple(
+    Query(f"{_BY_GROUP} {what}", f"max by (group) ({replicated(f'coord_shards_{what}{{{_GROUP}}}')})")
+    for what in ("items", "unowned")
+)
 _ROLE_CHANGES = increase(f"coord_elastic_role_changes_total{{{_GROUP}}}", _INTERVAL, "role")
 _STARTED_EMPTY = f"coord_elastic_started_empty_timestamp_seconds{{{_GROUP}}}"
 
@@ -215,9 +228,21 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         _stat("Writes in the time range", _BY_GROUP, f"sum by (group) ({_WRITES})"),
         _stat("Writes timed out", _BY_GROUP, f"sum by (group) ({_WRITES_GIVEN_UP})", limit=1),
         _stat("Locks and leaderships lost", _BY_GROUP, f"sum by (group) ({_LOCKS_LOST})", limit=1),
-        _stat("Election callback errors", _BY_GROUP, f"sum by (group) ({_HOOK_ERRORS})", limit=1),
+        _stat("Election and shard errors", _BY_GROUP, f"sum by (group) ({_HOOK_ERRORS})", limit=1),
     ),
     "Schedules": (_SCHEDULES, Panel("Time overdue", (Query(_BY_NAME, _OVERDUE),), "s", width=9)),
+    "Shards": (
+        Panel("Shard items", _SHARD_ITEMS, width=6, description="All shard sets together. Only members report this."),
+        Panel("Items owned", _gauge("coord_shards_owned"), width=6),
+        Panel("Items waited for", _gauge("coord_shards_waiting"), width=6),
+        Panel(
+            "Item moves",
+            (Query(_BY_NODE, increase(f"coord_shards_moves_total{{{_NODE}}}", _INTERVAL)),),
+            kind="bars",
+            width=6,
+            description="Items that a process of the node became the owner of, including first assignments.",
+        ),
+    ),
     "Raft health": (
         _stat("Raft leader", _BY_NODE, f"{per_node(f'coord_raft_is_leader{{{_GROUP}}}')} == 1"),
         _stat("Members running", _BY_GROUP, f"sum by (group) ({_MEMBER_ROLES})"),

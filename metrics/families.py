@@ -1,6 +1,7 @@
 """The metric families: names, types, labels and help texts, and where the values of those without `name` come from.
 
-`coord.metrics.by_name` computes the families that have the label `name`. No other label may have unbounded values.
+`coord.metrics.by_name` computes the families that have the label `name`, and those of shards. No other label may have
+unbounded values.
 """
 
 from __future__ import annotations
@@ -192,7 +193,7 @@ _MEMBER_COUNTERS: _Counted = {
 
 #: The counters of what the application does, in a member's process or in a client's.
 _ACTIVITY_COUNTERS: _Counted = {
-    "coord_hook_errors": (_counter("Election hooks that raised an exception."), lambda c: c.hook_errors),
+    "coord_hook_errors": (_counter("Exceptions in election hooks and shard functions."), lambda c: c.hook_errors),
     "coord_jobs": (_counter("Calls of jobs on this node, by outcome.", "result"), lambda c: c.jobs),
     "coord_txn": (_counter("Transactions with participants, by outcome.", "result"), lambda c: c.transactions),
     "coord_lock_losses": (_counter("Locks and leaderships lost, not released.", "reason"), lambda c: c.locks_lost),
@@ -226,6 +227,11 @@ FAMILIES: dict[str, Family] = {
     "coord_peer_lag_entries": Family("gauge", "Entries that member lacks.", ("peer",)),
     "coord_peer_round_trip_seconds": Family("gauge", "Leader: the last round trip to that member.", ("peer",)),
     **{name: family for name, (family, _) in (_MEMBER_COUNTERS | _ACTIVITY_COUNTERS).items()},
+    "coord_shards_items": Family("gauge", "Items of all shard sets of the group."),
+    "coord_shards_unowned": Family("gauge", "Items of the group's shard sets that have no owner."),
+    "coord_shards_owned": Family("gauge", "Items owned on this node.", merge=operator.add),
+    "coord_shards_waiting": Family("gauge", "Items whose locks this node is waiting for.", merge=operator.add),
+    "coord_shards_moves": Family("counter", "Times a process of this node became the owner of an item."),
     "coord_job_runs": _named(JOB, "counter", "Runs that ended on this node.", "result"),
     "coord_job_duration_seconds": _named(JOB, "summary", "Duration of the runs that ended on this node."),
     "coord_job_running": _named(JOB, "gauge", "Runs in progress on this node.", merge=operator.add),

@@ -60,10 +60,15 @@ def per_schedule(gauge: str, selector: str = "") -> str:
     return per_job(connected(gauge + selector), connected("coord_schedule_last_success_timestamp_seconds" + selector))
 
 
+def replicated(gauge: str) -> str:
+    """Return a gauge of the replicated state, except on members without a Raft leader, whose state is outdated."""
+    return f"{gauge} and on (group, node) coord_raft_has_leader == 1"
+
+
 def election_has_leader(selector: str = "") -> str:
     """Return 1 for each election that has a leader, and 0 for the others. `selector` is a label filter in braces.
 
-    A member without a Raft leader has an outdated state, so it is ignored. Clients report only whether they lead.
+    Clients report only whether they lead.
     """
-    replicated = f"coord_election_has_leader{selector} and on (group, node) coord_raft_has_leader == 1"
-    return f"max by (group, name) (({replicated}) or coord_election_is_leader{selector})"
+    on_members = replicated(f"coord_election_has_leader{selector}")
+    return f"max by (group, name) (({on_members}) or coord_election_is_leader{selector})"

@@ -20,6 +20,7 @@ from coord.member.leader_history import LeaderHistory
 from coord.member.peer_news import PeerNews
 from coord.member.registers import Registers
 from coord.member.schedules import ScheduleIndex
+from coord.member.shards import ShardIndex
 from coord.options import FRAME_MARGIN_BYTES
 from coord.paxos.engine import Paxos
 from coord.paxos.operations import DECISION
@@ -27,13 +28,25 @@ from coord.raft.quorum import majority
 from coord.raft.roles import LEADER
 from coord.security.permissions import ELECTION
 from coord.wire.owner_names import shown
+from coord.wire.shard_summary import ShardSummary, is_shard_lock
 
 #: At most so many rows of each kind, and so many holders and waiters of one lock.
 _ROWS_MAX, _REQUESTS_MAX = 200, 10
 #: How many locks are looked at, to find the elections among them.
 _LOCKS_MAX = 10_000
 #: The lists that are shortened if the report does not fit into a frame.
-_LISTS = ("history", "jobs", "schedules", "elections", "locks", "sessions", "transactions", "registers", "keys")
+_LISTS = (
+    "history",
+    "jobs",
+    "schedules",
+    "shards",
+    "elections",
+    "locks",
+    "sessions",
+    "transactions",
+    "registers",
+    "keys",
+)
 
 
 class Reported(queries.QueriedMember, JobMember, Protocol):
@@ -52,12 +65,16 @@ class Reported(queries.QueriedMember, JobMember, Protocol):
     @property
     def schedule_index(self) -> ScheduleIndex: ...
 
+    @property
+    def shard_index(self) -> ShardIndex: ...
+
 
 def report_of(replica: Reported) -> dict[str, Any]:
     """Return the report, on the loop's thread. Durations are seconds. A `_count` is the full length of its list."""
     core, machine, counters = replica.core, replica.machine, replica.counters
     every = machine.locks.records()
-    locks = list(islice(every, _LOCKS_MAX))
+    first = list(islice(every, _LOCKS_MAX))
+    locks = [lock for lock in first if not is_shard_lock(lock.name)]
     elections = [lock for lock in locks if lock.name.startswith(ELECTION)]
     plain = [lock for lock in locks if not lock.name.startswith(ELECTION)]
     now = replica.group_time()
@@ -66,6 +83,7 @@ def report_of(replica: Reported) -> dict[str, Any]:
     # Failing jobs and overdue schedules come first, so that they are never left out in favour of healthy ones.
     jobs = sorted(job_summaries(replica), key=lambda job: not job.failures)
     schedules = sorted(replica.schedule_index.summaries(jobs, time.time()), key=lambda schedule: -schedule.overdue)
+    shards = sorted(replica.shard_index.summaries(), key=lambda one: (not one.unowned, one.name))
     report = {
         "node": core.name,
         "role": queries.role(replica),
@@ -87,10 +105,12 @@ def report_of(replica: Reported) -> dict[str, Any]:
         "job_count": len(jobs),
         "schedules": [schedule._asdict() for schedule in schedules[:_ROWS_MAX]],
         "schedule_count": len(schedules),
+        "shards": [_shard_set(one) for one in shards[:_ROWS_MAX]],
+        "shard_count": len(shards),
         "elections": [_lock(lock, now) for lock in elections[:_ROWS_MAX]],
         "election_count": len(elections),
         "locks": [_lock(lock, now) for lock in plain[:_ROWS_MAX]],
-        "lock_count": len(every) - len(elections),
+        "lock_count": len(every) - len(first) + len(plain),
         "sessions": [_session(session) for session in queries.sessions(replica, _ROWS_MAX)],
         "session_count": len(machine.sessions),
         "transactions": [*at_sites[:_ROWS_MAX], *(_transaction(record, now) for record in in_doubt[:_ROWS_MAX])],
@@ -140,6 +160,11 @@ def _member(member: queries.MemberRow, replica: Reported) -> dict[str, Any]:
         "lag": member.lag,
         "silence": None if member.last_contact == float("inf") else member.last_contact,
     }
+
+
+def _shard_set(summary: ShardSummary) -> dict[str, Any]:
+    owners = [{"name": name, "items": items} for name, items in islice(summary.owners.items(), _REQUESTS_MAX)]
+    return {**summary._asdict(), "owners": owners, "owner_count": len(summary.owners)}
 
 
 def _session(session: queries.SessionRow) -> dict[str, Any]:

@@ -160,7 +160,11 @@ class MemberReader(WorkerReader):
 
     def _sample(self) -> Sample:
         status = self.status()
-        return member_sample(status.name, status, self.current_counters())
+        sample = member_sample(status.name, status, self.current_counters())
+        shards = member_of(self._loop).shard_index.summaries()
+        sample.gauges["coord_shards_items",] = sum(one.items for one in shards)
+        sample.gauges["coord_shards_unowned",] = sum(one.unowned for one in shards)
+        return sample
 
     def current_counters(self) -> Counters:
         counters = self.counters

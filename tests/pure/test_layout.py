@@ -71,6 +71,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "coord.metrics.by_name": (
         *("coord.metrics", "coord.engine.counters", "coord.system"),
         *("coord.wire.job_summary", "coord.wire.schedule_summary", "coord.security.permissions"),
+        *("coord.wire.shard_layout", "coord.wire.shard_summary"),
     ),
     "coord.metrics.files": ("coord.metrics", "coord.system", "coord.storage.directory"),
     "coord.metrics.register": ("coord.metrics", "coord.errors", "coord.system", "coord.transports.address"),

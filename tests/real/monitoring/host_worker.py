@@ -60,6 +60,21 @@ class ScrapedWorker(Worker):
         for function in (self._node.lock("busy").acquire, job):
             threading.Thread(target=function, daemon=True).start()
 
+    def own_items(self, count):
+        self._node.shards("mail", count=count).on_assigned(lambda shard: shard.stopping.wait())
+
+    def remove_plan(self):
+        self._node.config.delete("coord/shards/mail/plan")
+
+    def fork_worker(self):
+        """Fork as a web server does, and return the child's process id. The child exits after its parent."""
+        parent = os.getpid()
+        if child := os.fork():
+            return child
+        while os.getppid() == parent:
+            time.sleep(0.2)
+        os._exit(0)
+
     def in_children(self, count, method, **arguments):
         """Call `method` in `count` forked children of `multiprocessing`, which then exit. Return the results."""
         children = {}

@@ -59,6 +59,8 @@ def _application(node):
         of("coord_schedule_next_due_timestamp_seconds", node, name="report"): steady(9000),
         of("coord_schedule_last_success_timestamp_seconds", node, name="report"): steady(100),
         of("coord_election_is_leader", node, name="scheduler"): steady(node == "b"),
+        of("coord_shards_owned", node): steady(4),
+        of("coord_shards_waiting", node): steady(0),
         of("coord_named_lock_waiters", node, name="stock"): steady(0),
         of("coord_named_lock_oldest_hold_seconds", node, name="stock"): steady(0),
         of("coord_named_lock_hold_seconds_sum", node, name="stock"): steady(0),
@@ -75,6 +77,8 @@ def _member(name: str) -> dict[str, str]:
     own = f'group="g",node="{name}"'
     found = _application(name) | {
         of("coord_election_has_leader", name, name="scheduler"): steady(1),
+        of("coord_shards_items", name): steady(16),
+        of("coord_shards_unowned", name): steady(0),
         f"coord_raft_has_leader{{{own}}}": steady(1),
         f"coord_raft_is_leader{{{own}}}": steady(leads),
         f"coord_raft_voter{{{own}}}": steady(1),

@@ -177,6 +177,16 @@ def test_elections_table_has_one_row_per_election(tmp_path):
     check(tmp_path, series, {("Elections", "Has leader"): rows})
 
 
+@needs_promtool
+def test_shard_items_are_counted_once_and_ignore_a_partitioned_member(tmp_path):
+    series = HEALTHY | {
+        of("coord_shards_unowned", node): steady(count) for node, count in zip("abc", (2, 2, 9), strict=True)
+    }
+    series[of("coord_raft_has_leader", "c")] = steady(0)
+    expected = {"items": 16, "unowned": 2}
+    check(tmp_path, series, {("Shard items", "{{group}} " + what): {'{group="g"}': n} for what, n in expected.items()})
+
+
 #: A counter as each target shows it, and its increase from minute 10 to minute 40.
 COUNTERS = {
     "first appears as 1": ([step(None, 1, 20)], 1),

@@ -285,6 +285,7 @@ def test_a_follower_shows_jobs_and_a_dead_member(site, monkeypatch):
     ]
     # These share the site, because starting it takes most of the time.
     check_long_and_hostile_names(page, second)
+    check_shards(page, first)
     check_the_report_of_an_elastic_group(page)
     check_the_report_of_an_older_member(page, monkeypatch)
     assert not page.driver.get_log("browser")
@@ -304,6 +305,17 @@ def check_long_and_hostile_names(page, worker):
         assert page.overflow() == 0
         assert min(page.box(f"#{table} td")["width"] for table in ("jobs", "schedules", "locks")) >= least
     assert not page.driver.find_elements(By.TAG_NAME, "img")
+
+
+def check_shards(page, worker):
+    locks = [row[0] for row in page.rows("locks")]
+    worker.config[f"coord/shards/{HOSTILE}/plan"] = {"layout": 5, "excess": 0}
+    worker.config["tenants/1"] = worker.config["tenants/2"] = True
+    worker.shards("2-sync", prefix="tenants/").on_assigned(lambda shard: shard.stopping.wait())
+    expected = [[HOSTILE, "5", "5", "0", "none"], ["2-sync", "2 under tenants/", "0", "0", f"{worker.name} (2)"]]
+    until(lambda: page.rows("shards") == expected, "it shows both sets, and the unowned one first")
+    assert [row[0] for row in page.rows("locks")] == locks
+    assert page.overflow() == 0
 
 
 def check_the_report_of_an_elastic_group(page):
@@ -336,9 +348,9 @@ def check_the_report_of_an_older_member(page, monkeypatch):
         for member in report["members"]:
             member["alive"] &= member["name"] != "web-3"  # it may have been heard during the transfer
             del member["connected"]
-        newer = "jobs", "job_count", "schedules", "schedule_count", "election_count"
+        newer = "jobs", "job_count", "schedules", "schedule_count", "shards", "shard_count", "election_count"
         return {key: value for key, value in report.items() if key not in newer}
 
     monkeypatch.setattr(health, "report_of", older_report)
     until(lambda: page.text("#up") == "2 of 3, 1 unknown", "it does not guess")
-    assert "older release" in page.text("#jobs") and "older release" in page.text("#schedules")
+    assert all("older release" in page.text(f"#{table}") for table in ("jobs", "schedules", "shards"))

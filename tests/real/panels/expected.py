@@ -47,7 +47,8 @@ class Expected:
         self._scraped = Range(self.at - 2, time.time())
 
     def panels(self) -> dict[str, Series]:
-        return self._application() | self._schedules() | self._raft() | self._throughput() | self._resources()
+        application = self._application() | self._schedules() | self._shards()
+        return application | self._raft() | self._throughput() | self._resources()
 
     def _application(self) -> dict[str, Series]:
         total, recent = self.ledger.total, self.last_interval.total
@@ -65,7 +66,7 @@ class Expected:
             "Writes in the time range": {"": total(WRITES)},
             "Writes timed out": {"": total(WRITES, result="given_up")},
             "Locks and leaderships lost": {"": total("coord_lock_losses_total")},
-            "Election callback errors": {"": total("coord_hook_errors_total")},
+            "Election and shard errors": {"": total("coord_hook_errors_total")},
         }
 
     def _jobs(self) -> Series:
@@ -89,6 +90,11 @@ class Expected:
             table[f"{name} Next run"] = exactly(due) * _MILLISECONDS
             table[f"{name} Overdue"] = overdue[name]
         return {"Schedules": table, "Time overdue": overdue}
+
+    def _shards(self) -> dict[str, Series]:
+        """The scenario has no shards, so its other locks must not count. `monitoring/test_shards.py` has some."""
+        by_node = dict.fromkeys(("Items owned", "Items waited for", "Item moves"), dict.fromkeys(NODES, ZERO))
+        return {"Shard items": {"items": ZERO, "unowned": ZERO}, **by_node}
 
     def _elections(self) -> Series:
         series = {}

@@ -112,10 +112,11 @@ def names(text: str) -> list[str]:
 
 def test_json_has_the_names_that_are_promised(folder: Path) -> None:
     rows = re.findall(r"^\| `coord ([^`]+)` \| [^|]+ \| (.+) \|$", PAGE, re.MULTILINE)
-    assert len(rows) == 15
+    assert len(rows) == 17
     at, address = ("-d", str(folder / "a")), f"tcp://127.0.0.1:{free_port()}"
     with Node("a", bind=address, peers={"a": address}, data_dir=folder / "a", registry=None) as node, node.lock("held"):
         node.once("report", key="2026-12-20")(lambda: None)()
+        node.config["coord/shards/mail/plan"] = {"layout": 4, "excess": 0}
         for command, keys in rows:
             value = json.loads(run(*shlex.split(command), *at, "-o", "json").stdout.splitlines()[0])
             first = value[0] if isinstance(value, list) else value

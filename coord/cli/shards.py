@@ -1,0 +1,110 @@
+"""`coord shards ls`: the shard sets with their workers, or the items of one set with their owners.
+
+It only reads config keys and locks, so the member need not know about shards, and may be stopped.
+"""
+
+from __future__ import annotations
+
+import argparse
+from typing import Any
+
+from coord.cli.control import add_node_arguments
+from coord.cli.output import print_json, table
+from coord.cli.stopped import reader_of
+from coord.control.client import ControlClient
+from coord.control.errors import FAILED, OK, CommandError
+from coord.machine.records import Record
+from coord.machine.values import encode_value
+from coord.wire import shard_layout
+from coord.wire.shard_summary import ShardSummary, StoredSet, read_set, summarize_set
+
+#: Seconds to wait for each part of a listing.
+_TIMEOUT = 60.0
+
+
+def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+    parser = subparsers.add_parser("shards", help="list the shard sets, or the owners of a set's items")
+    commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
+    parser = commands.add_parser(
+        "ls",
+        help="list the shard sets, or the items of one",
+        description="List the shard sets and the number of items that each worker owns, as this node knows them.",
+    )
+    parser.add_argument("name", metavar="NAME", nargs="?", help="list the items of this set instead")
+    add_node_arguments(parser)
+    parser.set_defaults(func=ls)
+
+
+def ls(args: argparse.Namespace) -> int:
+    return _list_sets(args) if args.name is None else _list_items(args)
+
+
+def _list_sets(args: argparse.Namespace) -> int:
+    with reader_of(args) as client:
+        summaries = [_summarize(client, stored) for stored in _read_sets(client, shard_layout.KEYS)]
+    if args.output == "json":
+        print_json([summary._asdict() for summary in summaries])
+        return OK
+    header = ("NAME", "PREFIX", "ITEMS", "UNOWNED", "MOVING", "OWNERS")
+    for line in table(header, [_set_row(one) for one in summaries], frozenset(("ITEMS", "UNOWNED", "MOVING"))):
+        print(line)
+    return OK
+
+
+def _list_items(args: argparse.Namespace) -> int:
+    with reader_of(args) as client:
+        sets = _read_sets(client, shard_layout.key_prefix(args.name))
+        if [stored.name for stored in sets] != [args.name]:
+            raise CommandError(f"There is no shard set {args.name!r}. `coord shards ls` lists the sets.", FAILED)
+        (stored,) = sets
+        items = range(stored.layout) if isinstance(stored.layout, int) else _keys(client, stored.layout)
+        holds = _holds(client, stored.name)
+    entries = []
+    for item in items:
+        lock = shard_layout.lock_name(stored.name, item)
+        # A lock that the plan does not name may belong to an earlier layout.
+        hold = holds.get(lock, {}) if lock in stored.assigned else {}
+        fields = {field: hold.get(field) for field in ("owner", "token", "held_s")}
+        entries.append({"item": item, **fields, "assigned": stored.assigned.get(lock)})
+    if args.output == "json":
+        print_json(entries)
+        return OK
+    header = ("ITEM", "OWNER", "TOKEN", "HELD", "MOVING TO")
+    for line in table(header, [_item_row(entry) for entry in entries], frozenset(("TOKEN", "HELD"))):
+        print(line)
+    return OK
+
+
+def _read_sets(client: ControlClient, prefix: str) -> list[StoredSet]:
+    # The member sends only values. The readers need a session in the record of a worker, whose key is ephemeral.
+    rows = [
+        (key, Record(encode_value(value), 0, 0, 0, 1, 0, 0))
+        for key, value in client.stream("items", patience=_TIMEOUT, prefix=prefix)
+    ]
+    return [stored for name in shard_layout.names(key for key, _ in rows) if (stored := read_set(name, rows))]
+
+
+def _summarize(client: ControlClient, stored: StoredSet) -> ShardSummary:
+    holders = {lock: hold["owner"] for lock, hold in _holds(client, stored.name).items()}
+    return summarize_set(stored, holders, lambda prefix: len(_keys(client, prefix)))
+
+
+def _holds(client: ControlClient, name: str) -> dict[str, dict[str, Any]]:
+    pages = client.stream("locks", patience=_TIMEOUT, prefix=shard_layout.lock_prefix(name))
+    return {lock["name"]: lock["holders"][0] for page in pages for lock in page if lock["holders"]}
+
+
+def _keys(client: ControlClient, prefix: str) -> list[str]:
+    return [key for page in client.stream("ls", patience=_TIMEOUT, prefix=prefix) for key in page]
+
+
+def _set_row(summary: ShardSummary) -> list[str]:
+    owners = ", ".join(f"{worker} ({items})" for worker, items in summary.owners.items())
+    counts = summary.items, summary.unowned, summary.moving
+    return [summary.name, summary.prefix or "-", *map(str, counts), owners or "-"]
+
+
+def _item_row(entry: dict[str, Any]) -> list[str]:
+    owner, assigned = entry["owner"], entry["assigned"]
+    hold = ["-"] * 3 if owner is None else [owner, str(entry["token"]), f"{entry['held_s']:.1f}s"]
+    return [str(entry["item"]), *hold, "-" if assigned in (None, owner) else assigned]

@@ -85,7 +85,7 @@ ELSEWHERE = {
     "testing": "testing/test_plugin.py",
     "tutorial": "test_tutorial.py",
 }
-HERE = {"asyncio", "hosts", "processes", "security"}
+HERE = {"asyncio", "hosts", "processes", "security", "shards"}
 
 
 @pytest.fixture
@@ -105,6 +105,29 @@ def test_no_page_has_code_that_nobody_runs() -> None:
 @pytest.mark.parametrize("page", PRINTS)
 def test_it_runs(page: str, folder: Path) -> None:
     assert output("\n".join(blocks(read(page))), folder) == PRINTS[page]
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# shards.md
+
+#: Lets the first block poll once.
+POLL_ONCE = """
+polled.wait(60)
+here.stop()
+print(polled.is_set())
+"""
+#: Continues the last block until it has written a checkpoint.
+AWAIT_CHECKPOINT = """
+    with node.config.watch("offsets/", initial=True) as events:
+        print(next(iter(events)).value > 0)
+"""
+
+
+def test_the_code_for_shards(folder: Path) -> None:
+    first, tenants, checkpoint = blocks(read("shards"))
+    polling = "import threading\npolled = threading.Event()\n" + first.replace("print(", "polled.set(), (") + POLL_ONCE
+    printed = output(polling + tenants + checkpoint + AWAIT_CHECKPOINT, folder)
+    assert printed == "True\n{'tenants/acme': 'node'}\nTrue\nTrue\n"
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -61,6 +61,13 @@ SAYS = {
         "still here: b, c",
         "started 3 times",
     ],
+    "shards": [
+        "3 workers own 4, 4, 4 items",
+        "b is killed",
+        "2 workers own 6, 6 items; 4 moved",
+        "d joins",
+        "3 workers own 4, 4, 4 items; 4 moved",
+    ],
     "semaphore": [
         "never more than 2 at a time: True",
         "none is free: held by 'node', 'node'",

@@ -72,6 +72,9 @@ class Handle(Protocol):
 class Candidate:
     """The state machine that an `Election` holds."""
 
+    #: The words for the start and the end of a term in the log.
+    _start_verb, _end_verb = "elected leader of", "leads"
+
     def __init__(
         self,
         handle: Handle,
@@ -325,8 +328,8 @@ class Candidate:
             return
         replica = self._the_loop.engine
         replica.own.watchers.append(self._watcher)
-        said = self._the_loop.name, self.name, request.token
-        _log.info("%s: elected leader of %r, token %d", *said, election=self.name, token=request.token)
+        said = self._the_loop.name, self._start_verb, self.name, request.token
+        _log.info("%s: %s %r, token %d", *said, election=self.name, token=request.token)
         self._begin_work(term)
         if request.lease is not None:
             self._lease_changed(request.lease, request.lease.state(replica.now))
@@ -482,7 +485,8 @@ class Candidate:
         watchers = loop.engine.own.watchers
         if self._watcher in watchers:
             watchers.remove(self._watcher)
-        _log.info("%s: leads %r no more: %s", loop.name, self.name, term.ending, election=self.name, reason=term.ending)
+        arguments = loop.name, self._end_verb, self.name, term.ending
+        _log.info("%s: %s %r no more: %s", *arguments, election=self.name, reason=term.ending)
         with self.condition:
             if self.term is not term:
                 return

@@ -91,6 +91,8 @@ class WorkerCandidate(Candidate):
 class ItemCandidate(WorkerCandidate):
     """Holds an item's lock, and calls the worker's function again and again until the term ends."""
 
+    _start_verb = _end_verb = "owns"
+
     def __init__(self, caller: Caller, loop: Loop, worker: Owner, item: Item) -> None:
         settings = worker.settings
         super().__init__(caller, loop, lock_name(settings.name, item), settings, settings.lock_delay)
@@ -106,8 +108,8 @@ class ItemCandidate(WorkerCandidate):
 
     def _release(self) -> None:
         if (term := self.term) is not None:
-            self.renounce_now(self._the_loop, term)
             term.failed = True  # otherwise a function that always releases would be called without a pause
+            self.renounce_now(self._the_loop, term)
 
     def _begin_work(self, term: Term) -> None:
         self._start_call(term, _RETRY_SECONDS_MIN)

@@ -17,6 +17,7 @@ COMMANDS = {
     "commits": "two-phase commits in virtual time, with coordinators that die anywhere",
     "paxos": "random schedules of the registers alone, and of three-phase commit",
     "scheduling": "schedules for days or months in virtual time, with outages, restarts and changes of leader",
+    "shards": "shards in virtual time, with kills, pauses and partitions of workers and members",
     "elastic": "elastic groups in virtual time: roll-outs, scaling, kills and bootstrap by DNS",
     "exhaustive": "every order of events, in a scope of your choice",
     "fuzz": "hostile bytes, guided by coverage, for everything that reads any",

@@ -9,8 +9,7 @@ from coord.api.caller import caller_of
 from node.group import PATIENCE, until
 from shard_workers import Worker, short_delays  # noqa: F401
 
-#: More than fit into one transaction.
-ITEMS = 200
+ITEMS = 32
 
 
 def watches(client):

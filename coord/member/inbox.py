@@ -112,7 +112,7 @@ class Inbox:
             sender, message = decode(frame, replica.identity)
         except BadFrame as error:
             # A leader sends to a new member before it introduces the group. In an elastic group that is routine.
-            is_joining = error.reason == "cluster" and replica.seeds.voters and not replica.identity.group_number
+            is_joining = error.reason == "cluster" and replica.elastic and not replica.identity.group_number
             if not is_joining and replica.counters.dropped(error.reason):
                 _log.warning("%s: dropped a frame: %s (first of its kind)", replica.identity.name, error)
             replica.refusals.answer(error.stranger)

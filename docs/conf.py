@@ -40,7 +40,7 @@ html_copy_source = False
 html_show_copyright = False
 html_show_sphinx = False
 
-_LINK_OUT = re.compile(r"\[([^\]\n]+)\]\(\.\./[^)\s]+\)")
+_LINK_OUT = re.compile(r"\[([^\]\n]+)\]\(\.\./\.\./[^)\s]+\)")
 _PARAMETERS = re.compile(r"^([a-z_]+(?:, [a-z_]+)*): ")
 
 

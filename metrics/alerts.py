@@ -222,7 +222,7 @@ ALERTS = (
         "0m",
         "time() - max by (group) (coord_elastic_recovered_timestamp_seconds > 0) < seconds(30m)",
         f"{_GROUP} lost its majority and was recovered automatically. Acknowledged writes may be lost.",
-        "Check the most recent config changes and job runs. See docs/recovery.md.",
+        "Check the most recent config changes and job runs. See docs/operations/recovery.md.",
     ),
     Alert(
         "CoordLeaderFlapping",
@@ -321,7 +321,7 @@ ALERTS = (
         "1d",
         "min by (group) (coord_protocol_newest_version) < max by (group) (coord_protocol_newest_version)",
         f"{_GROUP} has had members with different protocol versions for a day.",
-        "Upgrade all members to the same release. See docs/upgrade.md.",
+        "Upgrade all members to the same release. See docs/operations/upgrade.md.",
     ),
     Alert(
         "CoordInsecure",
@@ -329,7 +329,7 @@ ALERTS = (
         "1h",
         f"{per_node('coord_insecure')} == 1",
         f"{_MEMBER} accepts unauthenticated connections from other machines.",
-        "Configure keys. See docs/security.md.",
+        "Configure keys. See docs/operations/security.md.",
     ),
 )
 

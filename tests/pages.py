@@ -17,6 +17,8 @@ import coord
 from checkout import ROOT
 
 DOCS = ROOT / "docs"
+#: The path of each page by its file name without the suffix, which is unique.
+PAGES = {path.stem: path for path in sorted(DOCS.rglob("*.md"))}
 PATIENCE = 120.0
 #: What coord warns of where others leave it no processor. Nothing is wrong with who said it.
 _BUSY = re.compile(
@@ -26,8 +28,8 @@ _BUSY = re.compile(
 
 
 def read(name: str) -> str:
-    """The text of docs/NAME.md."""
-    return (DOCS / f"{name}.md").read_text(encoding="utf-8")
+    """Return the text of the page `name`."""
+    return PAGES[name].read_text(encoding="utf-8")
 
 
 def blocks(text: str, language: str = "python") -> list[str]:
@@ -38,7 +40,7 @@ def blocks(text: str, language: str = "python") -> list[str]:
 def functions(text: str) -> Iterator[tuple[str, str]]:
     """Module and name of each function that is named as `Class.method()`: it is in the file that was linked last."""
     module = ""
-    for path, name in re.findall(r"\]\((?:\.\./)?([\w/]+)\.py\)|`([\w.]+)\(\)`", text):
+    for path, name in re.findall(r"\]\((?:\.\./)*([\w/]+)\.py\)|`([\w.]+)\(\)`", text):
         if path:
             module = ("" if path.startswith("coord/") else "coord.") + path.replace("/", ".")
         else:

@@ -2,7 +2,7 @@
 
 A lock is a lease: its holder may be paused until after the end of the lease, and write then. Only the resource that is
 written to can refuse that write. The rule is one line: accept a token that is not less than the newest seen, and store
-it in one step with the write. `docs/fencing.md` says how, with a guard from here or without one.
+it in one step with the write. `docs/guides/fencing.md` says how, with a guard from here or without one.
 
 What must not live here: locks, sessions, clocks, or anything that asks the group. A guard needs neither a node nor a
 network, and decides by the tokens alone. `sqlite3` is imported only by the functions that use it.

@@ -128,7 +128,7 @@ def check_directory(place: Place) -> Finding:
             WRONG,
             f"{path}: the identity cannot be read: {error}",
             why,
-            "see docs/recovery.md: a lost disk",
+            "see docs/operations/recovery.md: a lost disk",
         )
     if identity is None:
         return Finding("directory", FINE, f"{path} has no member yet", why)
@@ -402,7 +402,7 @@ def check_group(place: Place, answers: Mapping[str, Answer]) -> Finding | None:
     if not others:
         return None
     found = f"another group named {place.group!r} answers at the address of {', '.join(others)}"
-    return Finding("group", WRONG, found, why, 'keep one group: see "Two groups of one name" in docs/members.md')
+    return Finding("group", WRONG, found, why, 'keep one group: see "Two groups of one name" in docs/operations/members.md')
 
 
 def check_software(place: Place) -> Finding:
@@ -414,7 +414,7 @@ def check_software(place: Place) -> Finding:
     runs = __version__ if place.says is None else place.says["release"]
     if runs != __version__:
         found = f"the member runs coord {runs}; installed here: {found}"
-        return Finding("software", DOUBTFUL, found, why, "start the member again, one at a time: docs/upgrade.md")
+        return Finding("software", DOUBTFUL, found, why, "start the member again, one at a time: docs/operations/upgrade.md")
     if msgpack.Packer.__module__ == "msgpack.fallback":
         why = "every message and every command passes through it, and without its compiled part it is far slower"
         return Finding(
@@ -436,7 +436,7 @@ def check_versions(place: Place) -> Finding | None:
             "protocol", WRONG, f"{found}; the software of this command is another: {problem}", why, "upgrade"
         )
     if len(set(speaks.values())) > 1:
-        return Finding("protocol", DOUBTFUL, found, why, "finish the upgrade: docs/upgrade.md")
+        return Finding("protocol", DOUBTFUL, found, why, "finish the upgrade: docs/operations/upgrade.md")
     return Finding("protocol", FINE, found, why)
 
 
@@ -470,7 +470,7 @@ def check_encryption(place: Place) -> Finding:
         return Finding("keys", FINE, "connections are encrypted, and strangers are refused", why)
     if place.bind is None or is_local(place.bind):
         return Finding("keys", FINE, "no keys, and only this machine can connect", why)
-    fix = "make a key with coord keygen, and give it to all members and clients: docs/security.md"
+    fix = "make a key with coord keygen, and give it to all members and clients: docs/operations/security.md"
     if place.insecure or place.says is not None:
         return Finding("keys", DOUBTFUL, f"no keys, and other machines can reach {place.bind}", why, fix)
     return Finding("keys", WRONG, f"no keys, and other machines could reach {place.bind}: it will not start", why, fix)

@@ -16,7 +16,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     parser = subparsers.add_parser(
         "monitoring",
         help="alert rules and a scrape configuration for Prometheus, a dashboard for Grafana",
-        description="Print a file for Prometheus or Grafana; docs/monitoring.md says where it goes.",
+        description="Print a file for Prometheus or Grafana; docs/operations/monitoring.md says where it goes.",
     )
     kinds = parser.add_subparsers(metavar="WHAT", required=True)
     rules = kinds.add_parser("rules", help="alert rules, for rule_files in prometheus.yml")

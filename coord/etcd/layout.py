@@ -1,6 +1,6 @@
 """Which keys a group has in etcd, how values are written there, and what the id of a lease tells.
 
-Programs in other languages rely on all of this: docs/etcd.md describes it. What must not live here: requests.
+Programs in other languages rely on all of this: docs/guides/etcd.md describes it. What must not live here: requests.
 """
 
 from __future__ import annotations

@@ -276,5 +276,5 @@ class Rivals:
             f"{', '.join(core.membership.members)}, but its {setting} include {others} of another group of that name. "
             "No data was changed. Choose the group to keep. Stop the members of the other one, move their data "
             "directories away, start them with join=True, and add them with `coord member add`. "
-            'See "Two groups of one name" in docs/members.md'
+            'See "Two groups of one name" in docs/operations/members.md'
         )

@@ -2,7 +2,7 @@
 
 After its own sync, the leader sends `LeaderPersisted` to each follower that forwarded one of the entries. A follower
 that has them on disk too then knows of a quorum, and replies to its caller after two network hops instead of four.
-`docs/design.md` has the safety argument.
+`docs/internals/design.md` has the safety argument.
 
 A caller may therefore see an entry before the leader has committed it. Anything that must include every committed entry
 uses `State.commit_bound`, not the leader's commit index.

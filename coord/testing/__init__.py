@@ -1,6 +1,6 @@
 """Tools for tests: an in-memory group for an application's handle, a group with faults, and checkers of histories.
 
-See docs/testing.md. `coord.testing.plugin` has the pytest fixtures. Nothing else in `coord` imports this package.
+See docs/guides/testing.md. `coord.testing.plugin` has the pytest fixtures. Nothing else in `coord` imports this package.
 """
 
 from __future__ import annotations

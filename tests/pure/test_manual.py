@@ -1,4 +1,4 @@
-"""What the pages for maintainers say about the sources is so: docs/inside.md, docs/design.md, docs/upgrade.md.
+"""What the pages for maintainers say about the sources is so: docs/internals/architecture.md, docs/internals/design.md, docs/operations/upgrade.md.
 
 What must not live here: what takes a running group (`tests/real/test_inside.py`).
 """
@@ -19,7 +19,7 @@ from pages import functions, read
 from test_layout import SOURCES, imports, within
 
 TRAPS = 55
-#: As docs/upgrade.md names them.
+#: As docs/operations/upgrade.md names them.
 FORMATS = {
     "frames between members and with clients": version.NEWEST,
     "log segments": records.FORMAT_VERSION,
@@ -37,7 +37,7 @@ def section(page: str, title: str) -> str:
     return read(page).partition(f"\n## {title}\n")[2].partition("\n## ")[0]
 
 
-@pytest.mark.parametrize("text", [read("inside"), CONTRIBUTING], ids=["inside", "contributing"])
+@pytest.mark.parametrize("text", [read("architecture"), CONTRIBUTING], ids=["inside", "contributing"])
 def test_every_function_that_is_named_exists(text: str) -> None:
     named = list(functions(text))
     assert named
@@ -52,7 +52,7 @@ def test_links_of_contributing_lead_somewhere() -> None:
 
 def test_packages_import_in_the_order_of_the_page() -> None:
     rows = {}
-    for number, cell in re.findall(r"^\| (\d+) \| (.*?) \|", section("inside", "Packages"), re.MULTILINE):
+    for number, cell in re.findall(r"^\| (\d+) \| (.*?) \|", section("architecture", "Packages"), re.MULTILINE):
         for path in re.findall(r"`(coord/\w+)(?:\.py)?`", cell):
             rows[path.replace("/", ".")] = int(number)
 

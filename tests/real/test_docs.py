@@ -37,7 +37,7 @@ from coord.wire.client_codec import MESSAGE_BYTES_MAX
 from coord.wire.client_messages import WATCHES_MAX
 from hosts.server import environment, run
 from node.group import until
-from pages import DOCS, ROOT, blocks, output, read
+from pages import DOCS, PAGES, ROOT, blocks, output, read
 
 #: What the code of a page prints, all of its blocks one after the other.
 PRINTS = {
@@ -85,7 +85,7 @@ ELSEWHERE = {
     "testing": "testing/test_plugin.py",
     "tutorial": "test_tutorial.py",
 }
-HERE = {"asyncio", "hosts", "processes", "security", "shards"}
+HERE = {"asyncio", "integrations", "processes", "security", "shards"}
 
 
 @pytest.fixture
@@ -96,7 +96,7 @@ def folder() -> Iterator[Path]:
 
 
 def test_no_page_has_code_that_nobody_runs() -> None:
-    with_code = {page.stem for page in DOCS.glob("*.md") if blocks(read(page.stem))}
+    with_code = {page for page in PAGES if blocks(read(page))}
     assert with_code == PRINTS.keys() | ELSEWHERE.keys() | HERE
     for page, module in ELSEWHERE.items():
         assert f'read("{page}")' in (ROOT / "tests" / "real" / module).read_text(encoding="utf-8")
@@ -208,7 +208,7 @@ def examples(folder: Path) -> list[str]:
     """The blocks of hosts.md; the first, which is the module that all others import, is in `folder`.
 
     hosts/test_example_apps.py tests the blocks that quote an example."""
-    found = [block for block in blocks(read("hosts")) if not block.startswith("# examples/")]
+    found = [block for block in blocks(read("integrations")) if not block.startswith("# examples/")]
     (folder / "coordination.py").write_text(found[0].replace("/var/lib/app/coord", str(folder / "data")))
     return found
 
@@ -312,12 +312,12 @@ def test_keys_are_made_and_used_as_written(
     peers = {name: f"tcp://127.0.0.1:740{number}" for number, name in enumerate("abc")}
     one, each = blocks(text)
     found: dict[str, object] = {"coord": coord, "PEERS": peers}
-    exec(compile(one.replace("coord.connect(", "coord.Client("), "docs/security.md", "exec"), found)
+    exec(compile(one.replace("coord.connect(", "coord.Client("), "docs/operations/security.md", "exec"), found)
     assert repr(found["node"]) == "coord.Node('a', group='coord')"
     (listed,) = blocks(text, "text")
     lines = [re.sub(r"\S+…", public[re.split(r"[\s-]+", line)[1]], line) for line in listed.splitlines()[1:]]
     (folder / "allowed").write_text("\n".join(lines))
-    exec(compile(each, "docs/security.md", "exec"), found)
+    exec(compile(each, "docs/operations/security.md", "exec"), found)
     keys = found["keys"]
     assert isinstance(keys, coord.Keys)
     assert [keys.of_member(name) for name in "abc"] == [[bytes.fromhex(public[name])] for name in "abc"]
@@ -419,7 +419,7 @@ def test_the_limits_of_the_config_map_are_those_in_force() -> None:
 # What other pages name.
 
 
-@pytest.mark.parametrize("page", sorted(path.stem for path in DOCS.glob("*.md")))
+@pytest.mark.parametrize("page", PAGES)
 def test_the_commands_to_type_exist_and_take_these_arguments(page: str) -> None:
     for block in blocks(read(page), "sh"):
         for line in block.replace("\\\n", " ").splitlines():
@@ -454,7 +454,7 @@ def test_the_times_of_sessions_are_the_defaults() -> None:
     options = coord.Options()
     assert (options.session_ttl, options.jeopardy, options.session_grace) == (10.0, 6.0, 45.0)
     assert f"SUSPENDED | {options.lease:.2f} s without" in read("locks")
-    drawn = re.findall(r">([\d.]+) s<", (DOCS / "leases.svg").read_text(encoding="utf-8"))
+    drawn = re.findall(r">([\d.]+) s<", (DOCS / "guides" / "leases.svg").read_text(encoding="utf-8"))
     ends = (0.0, options.jeopardy, options.lease, options.session_ttl, 2 * options.session_ttl)
     assert sorted(float(seconds) for seconds in drawn) == [round(end, 2) for end in ends]
 
@@ -482,6 +482,6 @@ def test_the_comparison_has_no_figures_of_its_own() -> None:
 
 
 def test_the_reference_has_every_public_name() -> None:
-    told = re.findall(r"^\.\. (?:auto\w+|data):: (\w+)$", read("reference").partition("\n## asyncio")[0], re.MULTILINE)
+    told = re.findall(r"^\.\. (?:auto\w+|data):: (\w+)$", read("api").partition("\n## asyncio")[0], re.MULTILINE)
     told += re.findall(r"^\.\. autoexception:: (\w+)$", read("errors"), re.MULTILINE)
     assert sorted(told) == sorted(coord.__all__)

@@ -1,4 +1,4 @@
-"""Fencing guards refuse what is stale, in each of their forms, and docs/fencing.md says what is so.
+"""Fencing guards refuse what is stale, in each of their forms, and docs/guides/fencing.md says what is so.
 
 There is no server here: other databases are SQLite behind a thin driver that has their manners.
 """
@@ -901,7 +901,7 @@ def test_many_processes_and_one_that_is_killed(tmp_path: Path, journal_mode: str
     )
 
 
-# --- docs/fencing.md ---
+# --- docs/guides/fencing.md ---
 
 
 def sections() -> dict[str, list[str]]:

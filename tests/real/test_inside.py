@@ -1,4 +1,4 @@
-"""docs/inside.md tells the way of a write and of a lock: a real group goes it, through every function that is named."""
+"""docs/internals/architecture.md tells the way of a write and of a lock: a real group goes it, through every function that is named."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 
 from node.group import Group, until
-from pages import DOCS, functions, read
+from pages import PAGES, functions, read
 
-PAGE = read("inside")
+PAGE = read("architecture")
 
 
 def steps(title: str) -> dict[str, CodeType]:
@@ -71,8 +71,8 @@ def test_every_step_is_taken(called: set[CodeType]) -> None:
             group.close()
 
 
-@pytest.mark.parametrize("page", sorted(path.stem for path in DOCS.glob("*.md")))
+@pytest.mark.parametrize("page", PAGES)
 def test_links_to_the_sources_lead_somewhere(page: str) -> None:
     """The site leaves them out, so its build does not look."""
     for target in re.findall(r"\]\((\.\./[^)#]+)", read(page)):
-        assert (DOCS / target).exists(), target
+        assert (PAGES[page].parent / target).exists(), target

@@ -13,7 +13,7 @@ import pytest
 import coord
 from coord.cli.commands import build_parser
 from node.group import until
-from pages import DOCS, ROOT, blocks, complaints, read, shell_variables
+from pages import PAGES, ROOT, blocks, complaints, read, shell_variables
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 PYTHON, SHELL = blocks(README), blocks(README, "sh")
@@ -72,9 +72,9 @@ def test_a_link_leads_somewhere(target: str) -> None:
 
 
 def test_every_page_has_a_line_in_the_table() -> None:
-    listed = re.findall(r"^\| \[([\w-]+)\]\(docs/([\w-]+)\.md\) \| ", README, re.MULTILINE)
+    listed = re.findall(r"^\| \[([\w-]+)\]\(docs/(?:\w+/)?([\w-]+)\.md\) \| ", README, re.MULTILINE)
     assert all(name == target for name, target in listed)
-    assert sorted(name for name, _ in listed) == sorted(page.stem for page in DOCS.glob("*.md"))
+    assert sorted(name for name, _ in listed) == sorted(PAGES)
 
 
 def test_the_figures_are_those_of_the_page_that_has_them_all() -> None:

@@ -1,4 +1,4 @@
-"""docs/tutorial.md, followed as it is written: its files saved, its commands typed into one shell, its workers killed.
+"""docs/guides/tutorial.md, followed as it is written: its files saved, its commands typed into one shell, its workers killed.
 
 Two things differ from a reader's setup: coord is already installed, and the ports are free ones.
 """

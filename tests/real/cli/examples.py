@@ -1,4 +1,4 @@
-"""The examples of docs/cli.md, and whether what a command prints is what the page says.
+"""The examples of docs/reference/cli.md, and whether what a command prints is what the page says.
 
 What must not live here: how they are run.
 """

@@ -1,4 +1,4 @@
-"""docs/cli.md: every command has an example there, which prints what the page says; JSON has the names it promises."""
+"""docs/reference/cli.md: every command has an example there, which prints what the page says; JSON has the names it promises."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs each test of this directory on every entry point of docs/entry-points.md.
+"""Runs each test of this directory on every entry point of docs/reference/entry-points.md.
 
 Markers:
 

@@ -1,4 +1,4 @@
-"""docs/kubernetes.md: its files fit together, and survive one roll-out. `python tests kubernetes` runs ten."""
+"""docs/operations/kubernetes.md: its files fit together, and survive one roll-out. `python tests kubernetes` runs ten."""
 
 from __future__ import annotations
 

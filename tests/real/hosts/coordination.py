@@ -1,4 +1,4 @@
-"""What docs/hosts.md says a host needs: one module, imported wherever it is used."""
+"""What docs/guides/integrations.md says a host needs: one module, imported wherever it is used."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""docs/deploy.md: the systemd unit and the Kubernetes manifests, each run as three machines."""
+"""docs/operations/deploy.md: the systemd unit and the Kubernetes manifests, each run as three machines."""
 
 from __future__ import annotations
 

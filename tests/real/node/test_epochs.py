@@ -1,4 +1,4 @@
-"""Fencing tokens of a group that is deleted and created again, as docs/fencing.md describes them."""
+"""Fencing tokens of a group that is deleted and created again, as docs/guides/fencing.md describes them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""From one machine to three: the procedure in docs/deploy.md, and what happens without it."""
+"""From one machine to three: the procedure in docs/operations/deploy.md, and what happens without it."""
 
 from __future__ import annotations
 

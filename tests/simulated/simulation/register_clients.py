@@ -21,7 +21,7 @@ def _newest_roster(world):
 
 def has_lost_acceptors(world):
     """Faults spare a majority of the voters. While the acceptors change to those, the old ones may lose theirs for
-    good. Then the registers stand still, and members are replaced only by force, as docs/registers.md says."""
+    good. Then the registers stand still, and members are replaced only by force, as docs/guides/registers.md says."""
     roster = _newest_roster(world)
     # One that was replaced may still run, but the group refuses its frames.
     running = {process.replica.identity.incarnation for process in world.healthy()}

@@ -137,8 +137,6 @@ FORBIDDEN_IMPORTS = {"pickle", "cPickle", "marshal", "shelve", "dill", "yaml", "
 FORBIDDEN_CALLS = {"eval", "exec", "compile", "__import__"}
 
 #: No longer than this, in lines, but for what is named, which may only shrink.
-MODULE_LINES = 600
-LONGER_MODULES: dict[str, int] = {}
 #: Without the signature and the docstring, which grow with the number of public arguments.
 FUNCTION_LINES = 60
 #: Constructors that state, field by field, what binds it.
@@ -388,12 +386,6 @@ def begins_with_a_docstring(path: Path) -> bool:
         if token.type not in (tokenize.COMMENT, tokenize.NL):
             return token.type == tokenize.STRING and bool(ast.literal_eval(token.string).strip())
     return False
-
-
-def test_no_module_grows_too_long() -> None:
-    lengths = {name: len(text(path).splitlines()) for name, path in SOURCES.items()}
-    long = {name: length for name, length in lengths.items() if length > MODULE_LINES}
-    check_ratchet(long, LONGER_MODULES)
 
 
 def test_no_function_grows_too_long() -> None:

@@ -101,6 +101,8 @@ class Caller:
         self.status = status
         #: Features that the backend lacks, each with the message of its error.
         self.unsupported: Mapping[Feature, str] = {}
+        #: The backend has one write in flight at a time, so a burst of writes delays all later ones.
+        self.writes_serially = False
         self.rename(name, owner if owner is not None else name)
         self.starter: Starter | None = None
         #: The next use starts the coordinator, or waits for the thread that is starting it.

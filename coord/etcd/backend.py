@@ -55,6 +55,7 @@ class EtcdBackend(ClientBackend):
         self._gateway = Gateway(parse(address), patience=min(2.0, max(0.5, self._options.session_ttl / 5)))
         self._layout = Layout(self._caller.group)
         self._caller.unsupported = UNSUPPORTED
+        self._caller.writes_serially = True
 
     def status(self) -> Status:
         """etcd's term, and its revision for the indexes; no leader and no members. Unavailable without a quorum."""

@@ -6,6 +6,7 @@ import threading
 
 from conformance.holds import in_thread
 from coord.api.caller import caller_of
+from coord.engine.lock_requests import ASKED, NEW, Requests
 from node.group import PATIENCE, until
 from shard_workers import Worker, short_delays  # noqa: F401
 
@@ -40,3 +41,16 @@ def test_waiting_items_share_one_watch_and_none_waits_for_another(etcd):
     assert all(shard.token > first.tokens[item] for item, shard in second.wait_for(ITEMS).items())
     assert second.shards.owners() == dict.fromkeys(range(ITEMS), "new")
     until(lambda: watches(new) == 1, "only the plan's watch to remain")
+
+
+def test_a_worker_requests_a_few_locks_at_a_time(alone, monkeypatch):
+    ask, requests, unanswered = Requests.ask, [], []
+
+    def recording(self, request):
+        requests.append(request)
+        unanswered.append(sum(one.state in (NEW, ASKED) for one in requests))
+        ask(self, request)
+
+    monkeypatch.setattr(Requests, "ask", recording)
+    Worker(alone.shards("mail", count=ITEMS)).wait_for(ITEMS)
+    assert max(unanswered) == 16

@@ -12,6 +12,7 @@ from coord.api.candidate import RESIGNED, Candidate
 from coord.api.election_term import Term
 from coord.api.hold import request_of
 from coord.api.leadership import Leadership
+from coord.engine.lock_requests import ASKED, NEW
 from coord.errors import LeadershipLost
 from coord.system.callbacks import check_ignored
 from coord.system.logs import Log
@@ -97,6 +98,10 @@ class ItemCandidate(WorkerCandidate):
         settings = worker.settings
         super().__init__(caller, loop, lock_name(settings.name, item), settings, settings.lock_delay)
         self._worker, self._item = worker, item
+
+    def is_unanswered(self) -> bool:
+        """Return whether the group has yet to grant or queue the request for the lock."""
+        return self.term is not None and request_of(self.term.leadership).state in (NEW, ASKED)
 
     def _new_leadership(self, *arguments: Any, **keywords: Any) -> Shard:
         shard = Shard(*arguments, name=self.name, **keywords)

@@ -27,6 +27,8 @@ _log = Log("coord.shards")
 
 #: Seconds without a forked worker after which its parent works again. Servers replace their workers sooner.
 _CHILDLESS_SECONDS = 60.0
+#: On etcd: the limit on unanswered lock requests, and the seconds between two checks for room.
+_UNANSWERED_MAX, _BATCH_SECONDS = 16, 0.05
 
 
 class Worker(Keeper):
@@ -51,7 +53,7 @@ class Worker(Keeper):
         self._admitted: int | None = None
         #: Until this time, the process leaves the items to its forked workers.
         self._parent_until = -math.inf
-        self._closed = False
+        self._closed = self._batch_pending = False
         self._workers: list[Worker] = caller.shard_workers
         self._workers.append(self)
         self._wake(loop)
@@ -138,11 +140,25 @@ class Worker(Keeper):
         if session is not None and stored is not None and stored.layout == self.settings.layout:
             self._admitted = session
             items = {item: None for item, worker in stored.assigned.items() if worker == self._id}
-        for item in items:
-            if item not in self._candidates:
-                self._candidates[item] = ItemCandidate(self._caller, self._loop, self, item)
+        new = [item for item in items if item not in self._candidates]
+        for item in self._next_batch(new):
+            self._candidates[item] = ItemCandidate(self._caller, self._loop, self, item)
         for item, candidate in list(self._candidates.items()):
             candidate.set_wanted(item in items)
+
+    def _next_batch(self, new: list[Item]) -> list[Item]:
+        """Return the items to request now. On etcd, the application's writes would queue behind all the requests."""
+        if not new or not self._caller.writes_serially:
+            return new
+        room = max(0, _UNANSWERED_MAX - sum(candidate.is_unanswered() for candidate in self._candidates.values()))
+        if len(new) > room and not self._batch_pending:
+            self._batch_pending = True
+            self._loop.later(_BATCH_SECONDS, self._request_more)
+        return new[:room]
+
+    def _request_more(self) -> None:
+        self._batch_pending = False
+        self._advance(self._loop)
 
     def _is_parent(self, has_children: bool) -> bool:
         """Return whether this process leaves the items to workers that it has forked, as a gunicorn master must."""

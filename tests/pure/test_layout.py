@@ -136,8 +136,7 @@ DOORS = {
 FORBIDDEN_IMPORTS = {"pickle", "cPickle", "marshal", "shelve", "dill", "yaml", "imp"}
 FORBIDDEN_CALLS = {"eval", "exec", "compile", "__import__"}
 
-#: No longer than this, in lines, but for what is named, which may only shrink.
-#: Without the signature and the docstring, which grow with the number of public arguments.
+#: The longest function body in lines, without the signature and the docstring.
 FUNCTION_LINES = 60
 #: Constructors that state, field by field, what binds it.
 LONGER_FUNCTIONS: dict[str, int] = {}

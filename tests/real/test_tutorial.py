@@ -1,4 +1,4 @@
-"""docs/guides/tutorial.md, followed as it is written: its files saved, its commands typed into one shell, its workers killed.
+"""Follow the tutorial as written: save its files, type its commands into one shell, and kill its workers.
 
 Two things differ from a reader's setup: coord is already installed, and the ports are free ones.
 """

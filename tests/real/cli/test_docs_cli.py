@@ -1,4 +1,4 @@
-"""docs/reference/cli.md: every command has an example there, which prints what the page says; JSON has the names it promises."""
+"""Every command has an example in docs/reference/cli.md, and its output and JSON keys match the page."""
 
 from __future__ import annotations
 

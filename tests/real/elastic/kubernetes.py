@@ -1,4 +1,4 @@
-"""Roll out the application of docs/operations/kubernetes.md under load, with gunicorn, dnsmasq and no injected resolver.
+"""Roll out the application of the Kubernetes guide under load, with gunicorn, dnsmasq and no injected resolver.
 
 Each pod has its own network, mount, UTS and PID namespaces, and gunicorn is its process 1. The pods' network, dnsmasq
 and the load generator live in one more set of namespaces, which has no route to the outside. Needs root.

@@ -1,4 +1,4 @@
-"""docs/operations/kubernetes.md: its files fit together, and survive one roll-out. `python tests kubernetes` runs ten."""
+"""The files of the Kubernetes guide fit together, and survive one roll-out. `python tests kubernetes` runs ten."""
 
 from __future__ import annotations
 

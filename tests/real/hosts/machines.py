@@ -1,4 +1,4 @@
-"""The three machines of docs/operations/deploy.md, each on its own loopback address, set up from the files on that page.
+"""The three machines of the deployment guide, each on its own loopback address, set up from the files on that page.
 
 Differences from the page: ports are free ones, and gunicorn is the one that runs these tests and listens on a Unix
 socket.

@@ -31,8 +31,9 @@ TABLE = Path(__file__).with_name("MUTANTS.md")
 _HEAD = """# Mistakes put back in
 
 `python tests mutants` writes this file. Each mistake is put into the code, and seed after seed is tried until an oracle
-raises. [How coord is tested](../../../docs/internals/test-suite.md#mistakes-put-back-in) says what the names of the oracles mean, and
-[the design](../../../docs/internals/design.md#traps) what "trap N" is. "Found here" was a mistake of coord's own. The seconds are
+raises. [How coord is tested](../../../docs/internals/test-suite.md#mistakes-put-back-in) names the oracles, and
+[the design](../../../docs/internals/design.md#traps) lists the pitfalls. "Found here" was a mistake of coord's own.
+The seconds are
 those of one hunt on one core.
 """
 #: So many seeds without catching it, and it is missed.

@@ -325,9 +325,10 @@ class LocalView:
         names: list[str] = self._loop.call(lambda: machine.locks.names(prefix), self._caller.default_timeout)
         return names
 
-    def locks(self, names: Sequence[str]) -> list[tuple[str, LockFacts]]:
-        found: list[tuple[str, LockFacts]] = self._loop.call(
-            lambda: [(name, queries.lock(self._replica, name)) for name in names], self._caller.default_timeout
+    def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
+        loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
+        found: list[tuple[str, LockFacts]] = loop.call(
+            lambda: [(name, queries.lock(self._replica, name)) for name in names], deadline - loop.clock()
         )
         return found
 

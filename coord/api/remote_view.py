@@ -321,8 +321,9 @@ class RemoteView:
             found += names
         return found
 
-    def locks(self, names: Sequence[str]) -> list[tuple[str, LockFacts]]:
-        return [(name, self.lock(name)) for name in names]
+    def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
+        loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
+        return [(name, self.lock(name, max(0.0, deadline - loop.clock()))) for name in names]
 
     def sighting(self, name: str) -> Sighting | None:
         return sighting_of(self.ask("leader", name).value)

@@ -171,8 +171,8 @@ class View(Protocol):
         """The names of the locks in use that start with `prefix`, in order."""
         ...
 
-    def locks(self, names: Sequence[str]) -> list[tuple[str, LockFacts]]:
-        """What the state says of each of these locks, with their names."""
+    def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
+        """Return the name and the state of each of these locks. `timeout` covers all of them."""
         ...
 
     def sighting(self, name: str) -> Sighting | None:

@@ -174,8 +174,9 @@ class EtcdView:
             pairs = kv.scan(self.gateway, span, deadline)[1]
         return sorted({unquote(pair.key[len(self.layout.locks) :].partition(b"/")[0]) for pair in pairs})
 
-    def locks(self, names: Sequence[str]) -> list[tuple[str, LockFacts]]:
-        return [(name, self.lock(name)) for name in names]
+    def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
+        loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
+        return [(name, self.lock(name, max(0.0, deadline - loop.clock()))) for name in names]
 
     def sighting(self, name: str) -> Sighting | None:
         with self.asking(None) as deadline:

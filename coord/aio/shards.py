@@ -3,6 +3,7 @@ event loop runs the item's task."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from coord.aio.bridge import Bridge
@@ -27,9 +28,9 @@ class Shards:
         self.sync.on_assigned(elected_hook(self._bridge, fn, "on_assigned"))
         return fn
 
-    async def owners(self) -> dict[Any, str | None]:
-        """Return the name of each item's owner, or None for an item without an owner."""
-        return await self._bridge.query(self.sync.owners)
+    async def owners(self, *, timeout: float | None = None) -> dict[Any, str | None]:
+        """Return the name of each item's owner, or None for an item without an owner. Unavailable after `timeout`."""
+        return await self._bridge.query(partial(self.sync.owners, timeout=timeout))
 
     async def close(self) -> bool:
         """Hand all items over, permanently. Returns True when their functions have ended and the items are released,

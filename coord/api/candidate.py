@@ -74,6 +74,8 @@ class Candidate:
 
     #: The words for the start and the end of a term in the log.
     _start_verb, _end_verb = "elected leader of", "leads"
+    #: The word for the holder in the log, if its work does not stop.
+    _noun = "leader"
 
     def __init__(
         self,
@@ -215,8 +217,9 @@ class Candidate:
             self._say_stuck(term, f"goes on {patience:g} s after it was to stop, so the lock is kept", loop.name)
         return False
 
-    def has_stopped(self, term: Term | None, patience: float) -> bool:
-        """Wait until the work has stopped; the release of the lock is then on its way. False if that takes too long."""
+    def has_stopped(self, term: Term | None, patience: float, waited: float = 0.0) -> bool:
+        """Wait until the work has stopped; the release of the lock is then on its way. False if that takes too long.
+        waited: the seconds that the caller has already waited for other work, for the log."""
         loop = self._loop
         if term is None or loop is None or not term.elected:
             return True
@@ -225,7 +228,7 @@ class Candidate:
             return term.finished
         if self.wait_for(loop, lambda: term.finished, max(0.0, patience)):
             return True
-        self._say_stuck(term, f"goes on {patience:g} s after it was to stop, so the lock is kept", loop.name)
+        self._say_stuck(term, f"goes on {waited + patience:g} s after it was to stop, so the lock is kept", loop.name)
         return False
 
     def leave_body(self, loop: Loop, term: Term) -> None:
@@ -252,7 +255,7 @@ class Candidate:
         frames, body = sys._current_frames(), term.body
         threads = self._working if body is None else [*self._working, body.thread.ident]
         stacks = ["".join(traceback.format_stack(frames[thread])) for thread in threads if thread in frames]
-        _log.error("%s: the work of leader %r %s; it is here:\n%s", member, self.name, what, "\n".join(stacks))
+        _log.error("%s: the work of %s %r %s; it is here:\n%s", member, self._noun, self.name, what, "\n".join(stacks))
 
     def _decide(self, act: Callable[..., None], *arguments: Any, patience: float = BRIEFLY) -> None:
         """On the loop's thread: call `act`, which has the condition for itself throughout. If a signal handler has

@@ -126,6 +126,17 @@ def test_a_released_item_is_requested_again(group: Group) -> None:
     assert worker.seen[0].token > token
 
 
+def test_an_item_is_requested_again_if_its_function_sets_stopping(group: Group) -> None:
+    tokens: list[int] = []
+
+    @group["a"].shards("mail", count=1).on_assigned
+    def work(shard: coord.Shard) -> None:
+        tokens.append(shard.token)
+        shard.stopping.set()  # as a function does to end its helper threads
+
+    group.wait_until(lambda: len(set(tokens)) == 2, 30)
+
+
 def test_a_slow_function_keeps_its_lock_and_is_logged(group: Group, caplog: pytest.LogCaptureFixture) -> None:
     node, owners = group["a"], []
     node.config["t/1"] = None

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import check_name, check_number
 from coord.api.election import check_stopping
 from coord.api.lock import check_delay
+from coord.api.recipes.keeper import seconds_left
 from coord.api.recipes.shards.ownership import Settings, Shard
 from coord.api.recipes.shards.worker import Worker
 from coord.errors import ClosedError, ConfigurationError
@@ -87,22 +89,24 @@ class Shards:
         caller.when_started(self._start, f"shards {self.name!r}")
         return fn
 
-    def owners(self) -> dict[Any, str | None]:
+    def owners(self, *, timeout: float | None = None) -> dict[Any, str | None]:
         """Return the name of each item's owner, or None for an item without one, in the order of the items.
 
-        These are plain reads: a worker that died is listed until its session has ended. A client makes one query for
-        each owned item, and raises Unavailable if one takes longer than `default_timeout`. While the workers use
-        another `count` or `prefix` than this handle, no item has an owner.
+        These are plain reads: a worker that died is listed until its session has ended. While the workers use another
+        `count` or `prefix` than this handle, no item has an owner.
+
+        timeout: seconds for the whole call, by default `default_timeout`; then Unavailable. A client makes one query
+            for each item, so many items on a slow network need more.
         """
         caller, layout = self._caller, self._settings.layout
-        config = caller.config()
-        stored = keys.read_plan(self.name, config.range(keys.plan_key(self.name))[1])
-        items = range(layout) if isinstance(layout, int) else config.keys(layout)
-        locks = {keys.lock_name(self.name, item): item for item in items}
+        loop = caller.running_loop()
+        left = partial(seconds_left, loop, caller.deadline(loop, timeout))
+        stored = keys.read_plan(self.name, caller.config_as_of(False, left()).range(keys.key_prefix(self.name))[1])
+        items = range(layout) if isinstance(layout, int) else caller.config_as_of(False, left()).keys(layout)
         owners: dict[Any, str | None] = dict.fromkeys(items)
         if stored is not None and stored.layout == layout:
-            used = [lock for lock in caller.view.lock_names(keys.lock_prefix(self.name)) if lock in locks]
-            for lock, facts in caller.view.locks(used):
+            locks = {keys.lock_name(self.name, item): item for item in items if item in stored.assigned}
+            for lock, facts in caller.view.locks(list(locks), left()):
                 owners[locks[lock]] = shown(facts.holders[0].owner) if facts.holders else None
         return owners
 

@@ -93,6 +93,7 @@ class ItemCandidate(WorkerCandidate):
     """Holds an item's lock, and calls the worker's function again and again until the term ends."""
 
     _start_verb = _end_verb = "owns"
+    _noun = "shard"
 
     def __init__(self, caller: Caller, loop: Loop, worker: Owner, item: Item) -> None:
         settings = worker.settings
@@ -123,6 +124,9 @@ class ItemCandidate(WorkerCandidate):
         """Call the function on a new thread. delay: seconds from the end of this call to the next call."""
         loop = self._the_loop
         if term.ending:
+            return
+        if term.leadership.stopping.is_set():
+            self._release()  # the function has set `stopping` itself, so no further call could work in this term
             return
         if not self._worker.may_work(request_of(term.leadership).session):
             loop.later(_RETRY_SECONDS_MIN, partial(self._decide, self._start_call, term, delay))

@@ -79,9 +79,10 @@ class Worker(Keeper):
 
     def wait_stopped(self, deadline: float) -> bool:
         """After `begin_close`, wait for the functions. Return False at `deadline`, or if one of them is the caller."""
-        stopped = True
+        stopped, started = True, self._loop.clock()
         for candidate in self._candidates.copy().values():
-            stopped &= candidate.has_stopped(candidate.term, deadline - self._loop.clock())
+            now = self._loop.clock()
+            stopped &= candidate.has_stopped(candidate.term, deadline - now, now - started)
         return stopped
 
     def close(self) -> bool:

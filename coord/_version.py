@@ -1,3 +1,3 @@
 """The release, where the build reads it without importing the rest."""
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"

@@ -519,5 +519,5 @@ def test_the_commands_of_the_documentation_run_in_its_order(folder: Path, start_
 
 def test_the_documentation_names_the_figures_and_files_in_force() -> None:
     assert LEAP == 1 << 30
-    assert "go on 2³⁰ above" in DOCUMENT
+    assert "continue 2³⁰ above" in DOCUMENT
     assert f"`backup.coord{NOTES_SUFFIX}`" in DOCUMENT

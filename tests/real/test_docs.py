@@ -54,6 +54,7 @@ put db/url postgres://10.0.0.6/orders
 busy
 False True
 """,
+    "elastic-groups": "hello\n",
     "jobs": "",
     "metrics": "",
     "locks": """\
@@ -338,20 +339,20 @@ def test_the_reasons_for_refusals_are_counted() -> None:
 
 
 def test_the_limits_of_the_network_are_those_in_force() -> None:
-    section = read("security").partition("## What a member takes")[2].partition("\n## ")[0]
+    section = read("security").partition("## Network limits")[2].partition("\n## ")[0]
     options = coord.Options()
     for said in (
         f"{HANDSHAKE_TIMEOUT_MS // 1000} s for a handshake",
-        f"{options.max_frame_bytes >> 20} MiB in a frame | `max_frame_bytes`",
-        f"{MESSAGE_BYTES_MAX >> 10} KiB in a client's frame",
-        f"{FRAMES_PER_SECOND} frames of a connection in a second, {FRAMES_AT_ONCE} at once",
-        f"each {FRAME_BYTES >> 10} KiB of a long one count, and a damaged one counts {BAD_FRAME}",
-        f"up to {WAITING_MAX};",
+        f"{options.max_frame_bytes >> 20} MiB per frame | `max_frame_bytes`",
+        f"{MESSAGE_BYTES_MAX >> 10} KiB per client frame",
+        f"{FRAMES_PER_SECOND} frames per second per connection, in bursts of up to {FRAMES_AT_ONCE}.",
+        f"Each {FRAME_BYTES >> 10} KiB of a large frame counts as one frame, and a corrupt frame counts as {BAD_FRAME}",
+        f"Up to {WAITING_MAX} frames are queued",
         f"{options.max_clients} clients | `max_clients`",
-        f"{options.max_client_bytes >> 20} MiB of one client's writes on their way, ",
-        f" {options.max_clients_bytes >> 20} MiB of all | `max_client_bytes`, `max_clients_bytes`",
-        f"{options.max_client_questions} questions of a client at a time, {WATCHES_MAX} watches",
-        f"{REPLIES_QUEUED} answers",
+        f"{options.max_client_bytes >> 20} MiB of in-flight writes per client, ",
+        f" {options.max_clients_bytes >> 20} MiB in total | `max_client_bytes`, `max_clients_bytes`",
+        f"{options.max_client_questions} concurrent queries and {WATCHES_MAX} watches",
+        f"{REPLIES_QUEUED} unread responses",
     ):
         assert said in section
 
@@ -439,7 +440,7 @@ def test_the_file_with_settings_of_a_member_is_one(folder: Path) -> None:
 
 
 def test_every_file_of_a_data_directory_is_explained(folder: Path) -> None:
-    section = read("recovery").partition("## What is in a data directory")[2]
+    section = read("recovery").partition("## Contents of a data directory")[2]
     told = {name.rstrip("…") for row in re.findall(r"^\| (`.+?) \|", section, re.MULTILINE) for name in row.split("`")}
     with coord.open(data_dir=folder / "d", registry=None, options=coord.Options(snapshot_entries=1)) as here:
         for number in range(5):

@@ -3,7 +3,6 @@ event loop runs the item's task."""
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any
 
 from coord.aio.bridge import Bridge
@@ -30,7 +29,7 @@ class Shards:
 
     async def owners(self, *, timeout: float | None = None) -> dict[Any, str | None]:
         """Return the name of each item's owner, or None for an item without an owner. Unavailable after `timeout`."""
-        return await self._bridge.query(partial(self.sync.owners, timeout=timeout))
+        return await self._bridge.request(self.sync.owners, timeout)
 
     async def close(self) -> bool:
         """Hand all items over, permanently. Returns True when their functions have ended and the items are released,

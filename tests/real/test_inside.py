@@ -1,4 +1,4 @@
-"""docs/internals/architecture.md tells the way of a write and of a lock: a real group goes it, through every function that is named."""
+"""A write and a lock in a real group call every function that docs/internals/architecture.md lists for them."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ PAGE = read("architecture")
 
 
 def steps(title: str) -> dict[str, CodeType]:
-    """The functions that a section names."""
+    """Return the functions that a section names."""
     section = PAGE.partition(f"\n## {title}\n")[2].partition("\n## ")[0]
     return {name: resolve_name(f"{module}:{name}").__code__ for module, name in functions(section)}
 
 
 @pytest.fixture
 def called() -> Iterator[set[CodeType]]:
-    """What has been called, in any thread that was started since."""
+    """Collect the functions that are called in this thread and in threads that start later."""
     seen: set[CodeType] = set()
 
     def note(frame: FrameType, event: str, argument: Any) -> None:
@@ -50,14 +50,17 @@ def test_every_step_is_taken(called: set[CodeType]) -> None:
             until(partial(called.__contains__, code), name)
 
     with tempfile.TemporaryDirectory(prefix="coord") as folder:
-        # All that is called is noted, which takes time: no hold is to be lost by that.
+        # Profiling slows every call, so use timeouts that are long enough to keep the hold.
         group = Group(folder, durable=True, election_timeout=(2.0, 3.0), session_ttl=10.0)
         try:
             group.start()
             follower, other = group.followers()
             called.clear()
-            # Not each write meets a steady group.
-            until(lambda: follower.config.put("k", "v") and called.issuperset(write.values()), "a write as it is told")
+            # A write takes the documented path only if the group is in a steady state.
+            until(
+                lambda: follower.config.put("k", "v") and called.issuperset(write.values()),
+                "a write on the documented path",
+            )
             called.clear()
             hold = follower.lock("jobs").acquire()
             assert hold is not None and hold.held()
@@ -73,6 +76,6 @@ def test_every_step_is_taken(called: set[CodeType]) -> None:
 
 @pytest.mark.parametrize("page", PAGES)
 def test_links_to_the_sources_lead_somewhere(page: str) -> None:
-    """The site leaves them out, so its build does not look."""
+    """Sphinx does not check these links, because the site omits them."""
     for target in re.findall(r"\]\((\.\./[^)#]+)", read(page)):
         assert (PAGES[page].parent / target).exists(), target

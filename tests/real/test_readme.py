@@ -1,4 +1,4 @@
-"""What the README says is so: its code runs, its links lead somewhere, its figures are those of the pages it names."""
+"""The README's code runs, its links resolve, and its results match the performance page."""
 
 from __future__ import annotations
 
@@ -30,18 +30,22 @@ def test_the_two_commands_to_begin_with_are_one_line_each_and_come_first() -> No
 
 def test_the_first_code_is_short_and_there_is_no_other() -> None:
     (code,) = PYTHON
-    assert len([line for line in code.splitlines() if line]) == 6
+    assert len([line for line in code.splitlines() if line]) == 11
     assert blocks(read("index")) == [code]
 
 
 def test_the_first_code_in_two_terminals(tmp_path: Path) -> None:
-    """One reader saves it, and one pastes it into an interpreter, where a blank line ends a block."""
+    """Run the example from a file, and pasted into an interpreter, where a blank line ends a block."""
     (tmp_path / "main.py").write_text(PYTHON[0])
     variables = {**shell_variables(tmp_path), "PYTHONSTARTUP": "", "PYTHONUNBUFFERED": "1"}
     logs = [tmp_path / "saved", tmp_path / "pasted"]
 
     def reports(log: Path) -> list[str]:
-        return re.findall(r"report for \d{4}-\d\d-\d\d \d\d:\d\d:\d[02468]\+00:00\n", log.read_text())
+        line = r"report for \d{4}-\d\d-\d\d \d\d:\d\d:\d[02468]\+00:00 to ops@example\.com\n"
+        return re.findall(line, log.read_text())
+
+    def leads(log: Path) -> bool:
+        return "this worker is the leader" in log.read_text()
 
     def start(log: Path, *arguments: str) -> subprocess.Popen[bytes]:
         with log.open("w") as printed, log.with_suffix(".err").open("w") as errors, open(tmp_path / "main.py") as code:
@@ -54,6 +58,7 @@ def test_the_first_code_in_two_terminals(tmp_path: Path) -> None:
     with ExitStack() as stack:
         first = start(logs[0], "main.py")
         until(lambda: reports(logs[0]), "the first report")
+        until(lambda: leads(logs[0]), "the first process leads")
         start(logs[1], "-q", "-i")
         until(lambda: reports(logs[1]), "a report in the second terminal")
         together = reports(logs[0]) + reports(logs[1])
@@ -61,7 +66,9 @@ def test_the_first_code_in_two_terminals(tmp_path: Path) -> None:
         for log in logs:
             # The interpreter writes its prompts to stderr.
             assert not complaints(re.sub(r"(?:>>>|\.\.\.) ", "", log.with_suffix(".err").read_text())).strip()
+        assert not leads(logs[1])
         first.kill()
+        until(lambda: leads(logs[1]), "the second process leads")
         before = len(reports(logs[1]))
         until(lambda: len(reports(logs[1])) > before, "the second process continues")
 
@@ -78,7 +85,7 @@ def test_every_page_has_a_line_in_the_table() -> None:
 
 
 def test_the_figures_are_those_of_the_page_that_has_them_all() -> None:
-    section = README.partition("## Figures")[2].partition("\n## ")[0]
+    section = README.partition("## Performance")[2].partition("\n## ")[0]
     figures = re.findall(r"\b\d[\d.,]*(?:/s| ms| s)", section)
     assert len(figures) == 8
     assert [figure for figure in figures if figure not in read("performance")] == []

@@ -1,4 +1,4 @@
-"""The step on disk of an automatic recovery. `coord.member.elastic.recovery` decides which survivor takes it."""
+"""The on-disk step of automatic recovery. `coord.member.elastic.recovery` chooses the survivor that performs it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def finish_recovery(
     mint: Callable[[], int],
     wall_clock: Callable[[], float],
 ) -> None:
-    """Turn the data directory `path` into that of a new group, if its member has decided to. Otherwise do nothing.
+    """Convert the data directory `path` into a new group if its member has decided to recover. Otherwise do nothing.
 
     Call this before the member starts. It blocks on the disk, and can be repeated after a crash at any point.
     Raises the errors of `open_stopped`, and ConfigurationError if the clock is too far ahead for an epoch.

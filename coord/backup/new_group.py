@@ -1,9 +1,7 @@
-"""Defines how a new group takes over the state of an old one, and turns a stopped member into such a group.
+"""Defines how a new group inherits the state of an old one, and converts a stopped member into such a group.
 
-All sessions have ended, so no lock is held. Fencing tokens and revisions are above all that the old group issued. The
-group number is new, so that no member of the old group is ever mistaken for a member of the new one.
-
-What must not live here: writing to a data directory (`coord.storage.offline`).
+All sessions are ended, so no lock is held. Fencing tokens and revisions are higher than any that the old group issued.
+The group number is new, so that a member of the old group is never mistaken for a member of the new one.
 """
 
 from __future__ import annotations
@@ -25,31 +23,31 @@ from coord.raft.membership import FIRST_PROTOCOL, Membership, membership_of
 from coord.raft.messages import SnapshotMeta
 from coord.storage.offline import Stopped
 
-#: The log of a new group begins this many entries above the last known entry of the old one. That must be more than the
-#: old group can have written since: clients know those revisions, so they must not be given again.
+#: A new group's log starts this many entries after the old group's last known entry. The gap must exceed what the old
+#: group can have written since, because clients may have seen those revisions and they must not be reused.
 LEAP = 1 << 30
 _ROSTER_LEAP = 10_000
 
 
 def mint() -> int:
-    """64 random bits, never 0."""
+    """Return a random, non-zero 64-bit number."""
     return random.SystemRandom().getrandbits(64) or 1
 
 
 @dataclass(slots=True)
 class NewGroup:
-    """What a new group begins with."""
+    """The initial state of a new group."""
 
     meta: SnapshotMeta
     #: Name of its one member.
     name: str
     epoch: int
-    #: Index of the last entry of the old group that it has.
+    #: Index of the last entry inherited from the old group.
     before: int
 
 
 def force_new_group(stopped: Stopped, found: Survey, group_number: int, set_epoch: bytes) -> NewGroup:
-    """Replace the data in `stopped` by that of a new group with this one member. See `begin_anew` for `set_epoch`."""
+    """Convert `stopped` into a new group with this single member. See `begin_anew` for `set_epoch`."""
     replayed = found.replayed
     known = replayed.membership
     address, version = "", FIRST_PROTOCOL
@@ -61,7 +59,8 @@ def force_new_group(stopped: Stopped, found: Survey, group_number: int, set_epoc
     membership = replace(membership_of({found.name: address}), group_number=group_number, protocol=version)
     before = replayed.index
     if found.has_registers:
-        # Above all that the old group may have reached. Since epoch 0, so the member keeps what it has accepted.
+        # Skip past any number that the old group may have used. The seat dates from roster version 0, so the member
+        # keeps the values that it has accepted.
         roster = replayed.machine.roster
         seat = Seat(roster.last_number + _ROSTER_LEAP, found.name, stopped.identity.incarnation, 0)
         replayed.machine.roster = Roster(roster.epoch + _ROSTER_LEAP, (seat,), (seat.number,), (), seat.number)
@@ -72,25 +71,27 @@ def force_new_group(stopped: Stopped, found: Survey, group_number: int, set_epoc
 
 
 def next_epoch(epoch: int) -> int:
-    """The epoch of a group that succeeds one with `epoch`: above that epoch, and above those of all groups founded in
-    earlier minutes. CommandError if there is none left, which only a wrong clock can cause."""
+    """Return an epoch above `epoch`, and above the epoch of any group that was bootstrapped in an earlier minute.
+
+    Raises CommandError if the epochs are exhausted, which only a wrong clock can cause.
+    """
     following = max(epoch + 1, founding_epoch() + 1)
     if following > commands.EPOCH_MAX:
         raise CommandError(
-            f"no token of a new group could be above those of epoch {epoch}: there are only {commands.EPOCH_MAX}; is "
-            "this machine's clock right?"
+            f"Cannot issue fencing tokens above epoch {epoch}, because the highest epoch is {commands.EPOCH_MAX}. "
+            "Check this machine's clock."
         )
     return following
 
 
 def begin_anew(machine: Machine, term: int, leap: int, set_epoch: bytes) -> Cut:
-    """The state that a new group takes over from an old one, whose last state `machine` has: `leap` entries later, with
-    the higher epoch of the command `set_epoch`, and with every session ended.
+    """Return the initial state of a new group, given the old group's last state in `machine`.
 
-    Ordinary commands of the log make it, so the result is the same on every machine: sessions expire, their ephemeral
-    keys are deleted, and a lock that was held stays closed for its lock-delay, as its holder may still be at work.
+    The index advances by `leap` entries, the command `set_epoch` raises the epoch, and every session ends. Ordinary log
+    commands make these changes, so the result is the same on every machine. Sessions expire and their ephemeral keys
+    are deleted. A held lock stays unavailable for its lock-delay, because its holder may still be running.
     """
-    machine.transactions.id_prefix = 0  # the old group's transactions must not pass for the new group's
+    machine.transactions.id_prefix = 0  # the old group's transactions must not be mistaken for the new group's
     index, time, old_epoch = machine.applied_index + leap, machine.time, machine.epoch
     machine.skip(index, time)
     for payload in _commands_to_begin(machine, term, set_epoch):
@@ -111,7 +112,7 @@ def _commands_to_begin(machine: Machine, term: int, set_epoch: bytes) -> Iterato
 
 
 def describe(cut: Cut, term: int, membership: Membership) -> SnapshotMeta:
-    """The description of `cut` as the snapshot with which a group of this membership begins."""
+    """Return the metadata for `cut` as the initial snapshot of a group with this membership."""
     digest, size = sha256(), 0
     for chunk in cut.chunks():
         digest.update(chunk)

@@ -19,19 +19,21 @@ from coord.storage.directory import StoredIdentity
 from coord.storage.offline import make_directory
 from coord.wire import version as protocol
 
-#: How many groups can be made from one file: the leaps of all of them must fit into the log index of a token.
+#: How many groups can be restored from one backup. The index gaps of all attempts must fit in a token's log index.
 ATTEMPTS_MAX = 99
 
 
 @dataclass(slots=True)
 class Founding:
-    """A group that begins with a saved state. With several members, everything but `epoch` is the same wherever
-    it is computed, so the members agree without any communication."""
+    """A group that is restored from a backup.
+
+    With several members, every field except `epoch` is deterministic, so the members agree without communicating.
+    """
 
     group: str
     meta: SnapshotMeta
     chunks: list[bytes]
-    #: A member that is made now raises the epoch to this, if it is the first leader.
+    #: A member that is restored now raises the epoch to this value if it becomes the first leader.
     epoch: int
 
     @property
@@ -53,16 +55,15 @@ class Founding:
         }
 
     def make(self, path: str, name: str, fingerprint: int) -> None:
-        """Make the data directory of the member `name`; see `make_directory` for the errors.
+        """Create the data directory of member `name`. See `make_directory` for the errors.
 
-        All members begin with the same snapshot. After it, each member's log has one entry of its own, not known to be
-        committed, that raises the epoch to the minute in which its directory was made. The first leader's entry
-        replaces those of the others. So tokens are above those of any group that was made from the same file in an
-        earlier minute, even on a machine that knows nothing of this group. Each of these entries has its own term,
-        below that of any election.
+        All members start with the same snapshot. Each member's log then has its own uncommitted entry, which raises the
+        epoch to the minute in which the directory was created. The first leader's entry replaces those of the other
+        members. Tokens are therefore higher than those of any group restored from the same backup in an earlier minute,
+        even on an unrelated machine. Each of these entries has a distinct term, lower than that of any election.
 
-        Groups that are made from copies of one file can have the same group number. So a second entry has a random
-        prefix for transaction ids, and again the first leader's entry counts.
+        Groups restored from copies of one backup can have the same group number. A second entry therefore sets a random
+        prefix for transaction ids. Here too, the first leader's entry wins.
         """
         meta, names = self.meta, sorted(self.meta.membership.members)
         entries = [encode_entry(commands.set_epoch(self.epoch))]
@@ -77,21 +78,24 @@ class Founding:
 def found(
     digest: str, state: State, term: int, version: int, group: str, peers: Mapping[str, str], attempt: int
 ) -> Founding:
-    """The new group that is the `attempt`th made from a saved file with this `digest`. `state`, `term` and `version`,
-    the protocol version in force, come from the file. IdentityError: newer software wrote it."""
+    """Return the group for restore number `attempt` of the backup with this `digest`.
+
+    `state`, `term` and the cluster protocol `version` come from the backup. Raises IdentityError if a newer release
+    wrote the backup.
+    """
     protocol.check(version)
     machine = Machine()
     machine.install(state)
     machine.protocol = version
-    machine.roster = Roster()  # a saved file has no registers
+    machine.roster = Roster()  # a backup has no registers
     epoch = machine.epoch + attempt
     if epoch > commands.EPOCH_MAX:
-        raise CommandError(f"no token of a new group could be above those of epoch {machine.epoch}: there are no more")
+        raise CommandError(f"Cannot issue fencing tokens above epoch {machine.epoch}, because no epochs are left.")
     cut = begin_anew(machine, term + 1, attempt * LEAP, commands.set_epoch(epoch))
     parts = [digest, group, str(attempt), *(f"{name}={peers[name]}" for name in sorted(peers))]
     framed = b"".join(len(part.encode()).to_bytes(4, "little") + part.encode() for part in parts)
     number = int.from_bytes(blake2b(framed, digest_size=8, person=b"coord restored").digest(), "little") or 1
     if len(peers) == 1:
-        number = mint()  # no other member must arrive at the same number
+        number = mint()  # a single member need not agree with others, so the number can be random
     membership = replace(membership_of(peers), group_number=number, protocol=version)
     return Founding(group, describe(cut, term + 1, membership), list(cut.chunks()), next_epoch(epoch - 1))

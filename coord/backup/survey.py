@@ -11,8 +11,11 @@ from coord.storage.offline import Stopped
 
 
 def replay(stopped: Stopped, through: int) -> Replayed:
-    """Apply the snapshot and the log of a stopped member, up to the entry `through`. StorageError: its snapshot cannot
-    be read. IdentityError: newer software wrote the data, and this one would misread it."""
+    """Apply a stopped member's snapshot and log, up to the entry `through`.
+
+    Raises StorageError if the snapshot is unreadable, and IdentityError if a newer, incompatible release wrote the
+    data.
+    """
     machine = Machine()
     done = Replayed(machine)
     snapshot = stopped.snapshot
@@ -22,7 +25,7 @@ def replay(stopped: Stopped, through: int) -> Replayed:
         except ValueError as error:
             raise StorageError(f"the snapshot in {stopped.path!r} cannot be restored: {error}") from error
         if (machine.applied_index, machine.state_hash) != (snapshot.index, snapshot.state_hash):
-            raise StorageError(f"the snapshot in {stopped.path!r} holds another state than its description says")
+            raise StorageError(f"the snapshot in {stopped.path!r} does not match its metadata")
         done = Replayed(machine, snapshot.index, snapshot.term, snapshot.membership, snapshot.membership_index)
     for batch in stopped.batches:
         if done.index < batch.last <= through:
@@ -32,7 +35,7 @@ def replay(stopped: Stopped, through: int) -> Replayed:
 
 @dataclass(slots=True)
 class Survey:
-    """What a stopped member has; all its entries count as committed."""
+    """The state of a stopped member, with all of its log entries treated as committed."""
 
     path: str
     group: str
@@ -43,12 +46,12 @@ class Survey:
 
 
 def survey(stopped: Stopped) -> Survey:
-    """Read what a stopped member has; changes nothing. ConfigurationError if it never was part of a running group."""
+    """Read a stopped member's state without changing it. Raises ConfigurationError if it never joined a group."""
     identity, last = stopped.identity, stopped.last_index
     if not identity.group_number or not last:
         raise ConfigurationError(
-            f"data_dir {stopped.path!r} never was part of a running group: there is nothing in it to recover; nothing "
-            "was changed; give the directory of a member that was, or restore a saved snapshot"
+            f"data_dir {stopped.path!r} was never part of a running group, so it has no data to recover. Nothing "
+            "was changed. Pass the directory of another member, or restore a backup."
         )
     replayed = replay(stopped, last)
     has_registers = stopped.has_registers or bool(replayed.machine.roster.epoch)

@@ -1,7 +1,6 @@
-"""`coord bench`: measures how fast the group answers calls from here, and whether that is fast enough.
+"""`coord bench`: measures the group's throughput and latency from this machine, and checks them against thresholds.
 
-The load comes from a client of the group in this process, as `coord.connect` makes it. What must not live here: how
-load is made and measured (`coord.cli.load`).
+The load comes from a `coord.connect` client in this process. `coord.cli.load` generates and measures it.
 """
 
 from __future__ import annotations
@@ -28,11 +27,11 @@ PREFIX = "coord/bench/"
 _DELETED = 100
 _QUANTILES = (0.5, 0.99, 0.999)
 _CALLERS_MAX = 1000
-#: The default bounds. A group on the slowest disks in sensible use keeps them.
+#: Default thresholds, which a group meets even on the slowest disks that are reasonable for production.
 _LEAST_RATE, _MOST_P99_SECONDS = 100.0, 0.1
-#: The default bound with --rate: the group keeps up if it answers this fraction of the calls.
+#: Default threshold with --rate: the fraction of the requested rate that the group must sustain.
 _KEPT_UP = 0.9
-#: Upper bounds of the histogram's steps, in seconds.
+#: Upper bounds of the histogram buckets, in seconds.
 _STEPS = [step * 10.0**power for power in range(-6, 3) for step in (1, 2, 5)]
 _BAR_WIDTH = 40
 _DRAW_SECONDS = 0.1
@@ -41,33 +40,33 @@ _DRAW_SECONDS = 0.1
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = subparsers.add_parser(
         "bench",
-        help="measure how fast the group is, and whether that is enough",
-        description="Put load on the group for some seconds, and measure it. It is real load: others will notice. What "
-        f"it writes is below {PREFIX!r}, and is deleted in the end.",
-        epilog="exit code: 0 all bounds are kept, 1 one is not",
+        help="measure the group's throughput and latency",
+        description="Put load on the group for a few seconds, and measure throughput and latency. The load is real and "
+        f"affects other clients. The benchmark writes keys under {PREFIX!r} and deletes them afterwards.",
+        epilog="exit codes: 0 all thresholds were met, 1 a threshold was missed",
     )
     parser.add_argument("call", choices=CALLS, nargs="?", default="put", help="default: put; read is linearizable")
-    parser.add_argument("--callers", type=_callers, default=16, metavar="N", help="at the same time; default: 16")
+    parser.add_argument("--callers", type=_callers, default=16, metavar="N", help="concurrent callers; default: 16")
     parser.add_argument("--seconds", type=_positive, default=5.0, metavar="SECONDS", help="how long to run; default: 5")
     parser.add_argument(
         "--rate",
         type=_positive,
         metavar="N",
-        help="begin this many calls a second, whether or not earlier ones were answered, as independent users do; "
-        "default: each caller begins its next call when it has an answer",
+        help="start N calls per second without waiting for earlier responses, as independent users would; "
+        "default: each caller starts its next call when the previous one returns",
     )
     parser.add_argument(
         "--min-rate",
         type=_positive,
         metavar="N",
-        help=f"FAIL below so many answers a second; default: {_LEAST_RATE:g}, or {100 * _KEPT_UP:g} %% of --rate",
+        help=f"fail below N responses per second; default: {_LEAST_RATE:g}, or {100 * _KEPT_UP:g} %% of --rate",
     )
     parser.add_argument(
         "--max-p99",
         type=seconds,
         default=_MOST_P99_SECONDS,
         metavar="SECONDS",
-        help=f"FAIL if more than one call in a hundred takes longer; default: {_MOST_P99_SECONDS:g}",
+        help=f"fail if the p99 latency is higher than this; default: {_MOST_P99_SECONDS:g}",
     )
     add_node_arguments(parser)
     add_timeout(parser)
@@ -80,7 +79,7 @@ def measure(args: argparse.Namespace) -> int:
     addresses = [member["address"] for member in status["members"] if member["address"]]
     if not addresses:
         raise CommandError(
-            f"{status['name']!r} listens nowhere, so no client can reach it; start it with --bind", USAGE
+            f"Member {status['name']!r} has no listen address, so clients cannot reach it. Start it with --bind.", USAGE
         )
     with connect(addresses, group=status["group"], timeout=args.timeout) as client:
         try:
@@ -98,7 +97,7 @@ def measure(args: argparse.Namespace) -> int:
 
 @dataclass(frozen=True)
 class Bound:
-    """A measured figure, and the bound that it has to keep."""
+    """A measured value and the threshold that it must meet."""
 
     name: str
     found: float
@@ -135,7 +134,7 @@ def _print_json(call: str, result: Result, bounds: Sequence[Bound]) -> None:
 
 def _print(call: str, result: Result, bounds: Sequence[Bound]) -> None:
     took = result.took
-    header = (call, "a second", "half within", "99 % within", "99.9 % within", "longest", "failed")
+    header = (call, "calls/s", "p50", "p99", "p99.9", "max", "failed")
     times = [_ms(each) for each in (*map(took.quantile, _QUANTILES), took.longest)]
     row = ["", f"{result.rate:.0f}", *times, str(result.failed.total())]
     for line in table(header, [row], frozenset(header)):
@@ -149,9 +148,9 @@ def _print(call: str, result: Result, bounds: Sequence[Bound]) -> None:
     print()
     rate, p99, failed = bounds
     texts = (
-        f"{rate.found:.0f} a second; at least {rate.bound:.0f} were wanted",
-        f"99 % within {_ms(p99.found)}; at most {_ms(p99.bound)} were wanted",
-        f"{failed.found:.0f} failed; none should",
+        f"{rate.found:.0f} calls per second (minimum: {rate.bound:.0f})",
+        f"p99 latency {_ms(p99.found)} (maximum: {_ms(p99.bound)})",
+        f"{failed.found:.0f} failed calls (none allowed)",
     )
     for bound, text in zip(bounds, texts, strict=True):
         print(f"{style('PASS', GREEN) if bound.kept else style('FAIL', RED)}  {text}")
@@ -162,7 +161,7 @@ def _ms(duration: float) -> str:
 
 
 def _steps(took: Histogram) -> list[tuple[float, int]]:
-    """The number of calls between each step and the one before it. Empty steps at both ends are left out."""
+    """Return the upper bound and call count of each bucket, omitting empty buckets at both ends."""
     within = [took.within(step) for step in _STEPS]
     counts = [later - earlier for earlier, later in zip([0, *within], within, strict=False)]
     some = [number for number, count in enumerate(counts) if count]
@@ -211,11 +210,11 @@ def _clean_up(client: Client) -> None:
 
 def _callers(text: str) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= _CALLERS_MAX:
-        raise argparse.ArgumentTypeError(f"{text!r} is no whole number from 1 to {_CALLERS_MAX}")
+        raise argparse.ArgumentTypeError(f"{text!r} is not an integer from 1 to {_CALLERS_MAX}")
     return int(text)
 
 
 def _positive(text: str) -> float:
     if not 0 < float(text) <= 1e6:
-        raise argparse.ArgumentTypeError(f"{text} is not above 0, or beyond a million")
+        raise argparse.ArgumentTypeError(f"{text} must be greater than 0 and at most 1000000")
     return float(text)

@@ -1,7 +1,6 @@
-"""The checks of `coord doctor`: each looks at one thing, and says what it found, why that matters, and what to do.
+"""The checks of `coord doctor`. Each check reports what it found, why that matters, and how to fix it.
 
-What must not live here: how things are measured (`coord.cli.measure`), the order of the checks and how their findings
-are shown (`coord.cli.doctor`).
+`coord.cli.measure` takes the measurements, and `coord.cli.doctor` runs the checks and prints the findings.
 """
 
 from __future__ import annotations
@@ -56,13 +55,13 @@ class Finding:
     mark: str
     found: str
     why: str
-    #: What to do; empty if nothing is to be done.
+    #: The remedy; empty if no action is needed.
     fix: str = ""
 
 
 @dataclass(frozen=True)
 class Place:
-    """The place where a member runs, or will run, and the member's settings."""
+    """The environment and settings of a member that is running or about to be started."""
 
     data_dir: str
     options: Options = field(default_factory=Options)
@@ -75,7 +74,7 @@ class Place:
     #: The setting `voters` of an elastic group, whose data directories are disposable; 0 for other groups.
     wanted_voters: int = 0
     keys: Keys | None = None
-    #: Why there are no keys, though there should be.
+    #: The error message if the configured keys could not be loaded.
     key_problem: str = ""
     encrypted: bool = False
     insecure: bool = False
@@ -83,9 +82,9 @@ class Place:
     dns: DnsSeeds | None = None
     expect: int = 0
     advertise: str | None = None
-    #: Id of the process that runs the member; None if there is none, or it cannot be seen.
+    #: PID of the process that runs the member; None if there is no such process or it is not visible.
     pid: int | None = None
-    #: What the running member reports about itself; None if no member here answers commands.
+    #: The settings that the running member reports; None if no member responds to commands.
     says: Mapping[str, Any] | None = None
 
 
@@ -102,23 +101,27 @@ def mib(size: int) -> str:
 
 
 def check_directory(place: Place) -> Finding:
-    why = "log, votes and snapshots are kept there: a member that loses them is another member"
+    why = "The directory holds the log, votes and snapshots. A member that loses them must be replaced."
     path = place.data_dir
     if not os.path.isdir(path):
         parent = existing_parent(path)
         if os.path.isdir(parent) and os.access(parent, os.W_OK | os.X_OK):
-            return Finding("directory", FINE, f"{path} is made at the first start", why)
+            return Finding("directory", FINE, f"{path} will be created at the first start", why)
         return Finding(
-            "directory", WRONG, f"{path} is no directory, and cannot be made", why, f"make it, for user {os.geteuid()}"
+            "directory",
+            WRONG,
+            f"{path} is not a directory and cannot be created",
+            why,
+            f"Create it for user {os.geteuid()}.",
         )
     owner = os.stat(path).st_uid
     if owner != os.geteuid() or not os.access(path, os.R_OK | os.W_OK | os.X_OK):
         return Finding(
             "directory",
             WRONG,
-            f"{path} is user {owner}'s, and this is user {os.geteuid()}",
-            "a member must be able to write there, and whoever may write there is the member",
-            f"run this, and the member, as user {owner}; or chown -R {os.geteuid()} {path}",
+            f"{path} is owned by user {owner}, and this command runs as user {os.geteuid()}",
+            "The member needs write access to the directory, and anyone with write access can act as the member.",
+            f"Run this command and the member as user {owner}, or run: chown -R {os.geteuid()} {path}",
         )
     try:
         identity = read_identity(OsFiles(), path)
@@ -126,34 +129,34 @@ def check_directory(place: Place) -> Finding:
         return Finding(
             "directory",
             WRONG,
-            f"{path}: the identity cannot be read: {error}",
+            f"{path}: the identity file cannot be read: {error}",
             why,
-            "see docs/operations/recovery.md: a lost disk",
+            "Treat this as a lost disk. See docs/operations/recovery.md.",
         )
     if identity is None:
         return Finding("directory", FINE, f"{path} has no member yet", why)
-    whose = f"{path} is member {identity.name!r} of group {identity.group!r}"
+    whose = f"{path} belongs to member {identity.name!r} of group {identity.group!r}"
     if place.name is None and place.says is None and identity.name != ALONE and not place.wanted_voters:
         return Finding(
             "directory",
             DOUBTFUL,
-            f"{whose}; {'it takes no commands' if place.pid else 'it does not run'}, and was not described",
-            "what is said below is of a group of one, but for this machine",
-            f"give this command what the member is given: --name {identity.name}, --bind, --peers ...",
+            f"{whose}. It {'accepts no commands' if place.pid else 'is not running'}, and no settings were passed",
+            "Without the member's settings, the checks that are not about this machine assume a single-member group.",
+            f"Pass the member's settings to this command: --name {identity.name}, --bind, --peers ...",
         )
     if place.name not in (None, identity.name) or identity.group != place.group:
         return Finding(
             "directory",
             WRONG,
             f"{whose}, not {place.name or identity.name!r} of {place.group!r}",
-            "a member does not start on another's data",
-            "give each member a directory of its own, or the right --name and --group",
+            "A member refuses to start with another member's data.",
+            "Give each member its own directory, or correct --name and --group.",
         )
     return Finding("directory", FINE, whose + (f", run by process {place.pid}" if place.pid else ""), why)
 
 
 def existing_parent(path: str) -> str:
-    """`path` if it exists, else its nearest parent that does."""
+    """Return `path` if it exists, and otherwise its nearest existing ancestor."""
     path = os.path.abspath(path)
     while not os.path.lexists(path):
         path = os.path.dirname(path)
@@ -161,19 +164,19 @@ def existing_parent(path: str) -> str:
 
 
 def check_room(place: Place) -> Finding:
-    """How much the disk has left."""
-    why = "a member whose disk is full acknowledges nothing, and does not lead, until there is room"
+    """Check the free disk space."""
+    why = "A member with a full disk cannot acknowledge writes or lead until space is freed."
     disk = os.statvfs(existing_parent(place.data_dir))
     free = disk.f_bavail * disk.f_frsize
     options = place.options
-    # Three log segments: the one being written, the one made in advance, and one more while a snapshot is made. There
-    # can be two snapshots at a time, each with the quota of the application and that of jobs.
+    # Three log segments: the active one, the preallocated one, and one more while a snapshot is taken. Two snapshots
+    # can exist at a time, each as large as the application's quota plus the quota for jobs.
     least = 3 * options.wal_segment_bytes
     most = least + 2 * (1 + JOB_QUOTA_FACTOR) * options.max_state_bytes
-    found = f"{mib(free)} are free; log and snapshots take up to {mib(most)}"
+    found = f"{mib(free)} free; the log and snapshots take up to {mib(most)}"
     if free >= most:
         return Finding("room", FINE, found, why)
-    return Finding("room", DOUBTFUL if free >= least else WRONG, found, why, "make room, or lower max_state_bytes")
+    return Finding("room", DOUBTFUL if free >= least else WRONG, found, why, "Free up space, or lower max_state_bytes.")
 
 
 _VOLATILE = ("tmpfs", "ramfs", "rootfs")
@@ -182,54 +185,54 @@ _REMOTE = re.compile(r"nfs|cifs|smb|9p$|ceph|gluster|lustre|fuse\.(sshfs|s3fs|gc
 
 
 def check_file_system(place: Place, mounts: Sequence[str] | None = None) -> Finding | None:
-    """None if the system does not say which file system it is."""
+    """Check the type of the file system. Returns None if the type is unknown."""
     kind = file_system_of(existing_parent(place.data_dir), mounts)
     if not kind:
         return None
     found = f"{place.data_dir} is on {kind}"
     if place.wanted_voters and kind in (*_VOLATILE, *_LAYERS):
-        return Finding("file system", FINE, found, "with voters set, the group replaces a member that loses its data")
+        return Finding("file system", FINE, found, "With voters set, the group replaces a member that loses its data.")
     if kind in _VOLATILE:
         return Finding(
             "file system",
             WRONG,
-            f"{found}, which is memory",
-            "after a restart of the machine the member has forgotten whom it voted for, and is refused",
-            "give a --data-dir on a disk",
+            f"{found}, an in-memory file system",
+            "A reboot erases the member's votes, so the group will reject the member afterwards.",
+            "Put --data-dir on a disk.",
         )
     if _REMOTE.match(kind):
         return Finding(
             "file system",
             WRONG,
-            f"{found}, which is another machine's",
-            "its locks do not keep a second process out for sure, and the member stops when the network does",
-            "give a --data-dir on a disk of this machine",
+            f"{found}, a network file system",
+            "Its file locks may not exclude a second process, and a network outage stalls the member.",
+            "Put --data-dir on a local disk.",
         )
     if kind in _LAYERS:
         return Finding(
             "file system",
             DOUBTFUL,
-            f"{found}, which is a container's own layer",
-            "it goes with the container, and the member with it",
-            "mount a volume there",
+            f"{found}, the container's writable layer",
+            "The member's data is lost when the container is removed.",
+            "Mount a volume at this path.",
         )
-    return Finding("file system", FINE, found, "it has to outlive the machine's restart, and to keep others out")
+    return Finding("file system", FINE, found, "The file system must survive a reboot and support file locks.")
 
 
 def check_disk(place: Place, seconds: float) -> tuple[Finding, float]:
-    """Returns the finding, and the time within which 99 % of the writes were durable."""
-    why = "every write waits until a majority of the disks has it"
+    """Measure the fsync latency. Returns the finding and the p99 latency in seconds."""
+    why = "Every write waits until it is durable on a majority of the members."
     try:
         times = sorted(sync_times(existing_parent(place.data_dir), seconds))
     except OSError as error:
         problem = f"{place.data_dir} cannot be written: {error.strerror}"
-        return Finding("disk", WRONG, problem, why, "fix its mode, its mount or its space"), 0.0
+        return Finding("disk", WRONG, problem, why, "Check the permissions, the mount options and the free space."), 0.0
     most = times[math.ceil(0.99 * len(times)) - 1]
-    found = f"99 % of {len(times)} writes were durable within {ms(most)}, the slowest after {ms(times[-1])}"
+    found = f"fsync latency over {len(times)} writes: p99 {ms(most)}, max {ms(times[-1])}"
     stall = place.options.disk_stall_timeout
-    fix = "use a quicker disk, or one that nobody else keeps busy"
+    fix = "Use a faster disk, or one that is not shared with other busy processes."
     if most >= stall:
-        why = f"a leader whose disk has not answered for disk_stall_timeout={stall:g} s hands over"
+        why = f"A leader whose disk stalls for disk_stall_timeout={stall:g} s transfers leadership."
         return Finding("disk", WRONG, found, why, fix), most
     # The answer to one heartbeat would come after the next heartbeat is due.
     if most > place.options.heartbeat:
@@ -242,48 +245,49 @@ def check_disk(place: Place, seconds: float) -> tuple[Finding, float]:
 
 
 def check_lag(place: Place, lag: float) -> Finding:
-    """lag: by how much a wake-up was late, at worst."""
+    """Check the scheduling delay. `lag` is the worst delay of a wake-up, in seconds."""
     running = place.says is not None
-    found = f"{'the member' if running else 'a thread of this machine'} woke up to {ms(lag)} late"
-    why = "who wakes late sends and answers late: others stand for election, leases end"
+    found = f"{'the member' if running else 'a test thread'} had a scheduling delay of up to {ms(lag)}"
+    why = "Scheduling delays hold up heartbeats and responses, which causes elections and expired leases."
     shortest = place.options.election_timeout[0]
     if lag <= shortest / 4:
         return Finding("lag", FINE, found, why)
-    fix = "give the process more processor time" + (
-        ', or the member a process of its own: mode="process", or coord node' if running else ""
+    fix = "Give the process more CPU time." + (
+        ' Alternatively, run the member in its own process with mode="process" or coord node.' if running else ""
     )
     return Finding("lag", WRONG if lag >= shortest else DOUBTFUL, found, why, fix)
 
 
 def check_clock(place: Place, error: float, seconds: float) -> Finding:
-    """error: the fraction by which the clock's rate was wrong, measured over `seconds`."""
+    """Check the clock rate. `error` is the relative error of the rate, measured over `seconds`."""
     drift = place.options.clock_drift
     found = f"the clock's rate was corrected by {100 * abs(error):.4f} % over {seconds:.1f} s"
-    why = f"leases trust two clocks to differ by clock_drift={100 * drift:g} % in rate; what time they show is all one"
+    why = f"Leases assume that clock rates differ by at most clock_drift={100 * drift:g} %. Offsets do not matter."
     if abs(error) <= drift:
         return Finding("clock", FINE, found, why)
-    fix = (
-        "have the time service correct the clock more slowly (chrony: maxslewrate), or raise clock_drift on all members"
-    )
+    fix = "Make the time service slew the clock more slowly (chrony: maxslewrate), or raise clock_drift on all members."
     return Finding("clock", WRONG, found, why, fix)
 
 
 def check_timeouts(place: Place, disk: float, lag: float, round_trip: float) -> Finding:
-    """disk: the time within which 99 % of the writes are durable. lag, round_trip: the longest delay of a wake-up, and
-    of a member's answer."""
+    """Compare the election timeout with the measured delays.
+
+    `disk` is the p99 fsync latency, `lag` the worst scheduling delay, and `round_trip` the slowest response of a
+    member.
+    """
     shortest, longest = place.options.election_timeout
     answer = disk + lag + round_trip
     found = (
-        f"election_timeout=({shortest:g}, {longest:g}), and to answer a leader takes up to {ms(answer)}: "
+        f"election_timeout=({shortest:g}, {longest:g}), and responding to the leader takes up to {ms(answer)}: "
         f"disk {ms(disk)}, lag {ms(lag)}, round trip {ms(round_trip)}"
     )
-    why = "followers that hear of their leader too late depose it, though it is well"
+    why = "If heartbeats arrive too late, followers replace a healthy leader."
     if shortest >= 10 * answer:
         return Finding("timeouts", FINE, found, why)
     wanted = math.ceil(100 * answer) / 10
     fix = (
-        f"on all members: --option election_timeout=[{wanted:g},{2 * wanted:g}] --option "
-        f"session_ttl={max(place.options.session_ttl, math.ceil(4 * wanted + 2)):g}; or find out what is slow"
+        f"Find the cause of the delay, or set on all members: --option election_timeout=[{wanted:g},{2 * wanted:g}] "
+        f"--option session_ttl={max(place.options.session_ttl, math.ceil(4 * wanted + 2)):g}"
     )
     return Finding("timeouts", WRONG if shortest < 2 * answer else DOUBTFUL, found, why, fix)
 
@@ -293,106 +297,108 @@ def check_timeouts(place: Place, disk: float, lag: float, round_trip: float) -> 
 
 
 def check_port(place: Place) -> Finding:
-    why = "the other members, and clients, reach it there"
+    why = "Other members and clients connect to this address."
     if place.bind is None:
-        return Finding("port", FINE, "it listens nowhere: a group of one, for this process or machine alone", why)
+        return Finding("port", FINE, "no listen address: a single-member group for this process or machine only", why)
     try:
         address = parse_bind(place.bind)
         if place.pid is not None and listens(place.pid, address):
-            return Finding("port", FINE, f"{place.bind} is this member's, process {place.pid}", why)
+            return Finding("port", FINE, f"{place.bind} is in use by this member, process {place.pid}", why)
         target = look_up(parse_bind(place.bind.replace("//*", "//0.0.0.0")))[0]
         if address.path:
             taken = somebody_listens(target)
             parent = os.path.dirname(address.path)
             if not taken and not address.path.startswith("@") and not os.access(parent, os.W_OK | os.X_OK):
-                found = f"{place.bind} cannot be made: {parent} is no directory that user {os.geteuid()} can write"
-                return Finding("port", WRONG, found, why, "make it, or choose another path for --bind")
+                found = f"{place.bind} cannot be created: {parent} is not a directory writable by user {os.geteuid()}"
+                return Finding("port", WRONG, found, why, "Create the directory, or choose another path for --bind.")
         else:
             taken = False
             with socket.socket(target.family, socket.SOCK_STREAM) as listener:
-                # As libzmq does: remains of old connections do not make the port look taken.
+                # Set SO_REUSEADDR as libzmq does, so that connections in TIME_WAIT do not make the port look busy.
                 listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 listener.bind(target.sockaddr)
                 listener.listen(1)
     except ConfigurationError as error:
-        return Finding("port", WRONG, str(error), why, "correct --bind")
+        return Finding("port", WRONG, str(error), why, "Correct --bind.")
     except OSError as error:
         found, _, fix = explain_bind(address, "bind", error.errno, str(error)).partition("; ")
         return Finding("port", WRONG, found.removeprefix("bind: "), why, fix or "see --bind")
     if taken:
         return Finding(
-            "port", WRONG, f"another process listens on {place.bind}", why, "stop it, or choose another path"
+            "port", WRONG, f"another process listens on {place.bind}", why, "Stop that process, or choose another path."
         )
     if is_lent(address.port):
-        found = f"{place.bind} is free now, but the system also gives that port to outgoing connections"
-        fix = f"choose a lower one, or: sysctl net.ipv4.ip_local_reserved_ports={address.port}"
+        found = f"{place.bind} is free now, but the port is in the ephemeral range used for outgoing connections"
+        fix = f"Choose a lower port, or reserve this one: sysctl net.ipv4.ip_local_reserved_ports={address.port}"
         return Finding("port", DOUBTFUL, found, why, fix)
     return Finding("port", FINE, f"{place.bind} is free", why)
 
 
 def check_addresses(place: Place, hosts: Mapping[str, Sequence[str]]) -> Finding | None:
-    """hosts: by member, the IP addresses behind its address, as this machine resolves them. None for fewer than two
-    members."""
+    """Check that the members' addresses resolve correctly. Returns None for fewer than two members.
+
+    `hosts` maps each member to the IP addresses that its address resolves to on this machine.
+    """
     if len(hosts) < 2:
         return None
-    why = "each member dials all others at these addresses, from its own machine"
+    why = "Each member connects to all other members at these addresses, from its own machine."
     unknown = [name for name, found in hosts.items() if not found]
     if unknown:
         found = ", ".join(f"{place.peers[name]} of {name}" for name in unknown)
-        fix = "correct --peers, or the name service, or write numbers"
-        return Finding("addresses", WRONG, f"no host is known by the name: {found}", why, fix)
+        fix = "Correct --peers or the DNS records, or use IP addresses."
+        return Finding("addresses", WRONG, f"cannot resolve the host name: {found}", why, fix)
     near = [name for name, found in hosts.items() if all(ipaddress.ip_address(host).is_loopback for host in found)]
     if near and len(near) < len(hosts):
         # Debian's /etc/hosts gives a machine's own name the address 127.0.1.1.
-        found = ", ".join(f"{name} is {place.peers[name]}, which is {hosts[name][0]} here" for name in near)
-        fix = "give the address that the other machines know it by; see /etc/hosts"
-        return Finding("addresses", WRONG, f"{found}: that is each machine itself", why, fix)
+        found = ", ".join(f"{name} is {place.peers[name]}, which resolves to {hosts[name][0]} here" for name in near)
+        fix = "Use an address that the other machines can reach, and check /etc/hosts."
+        return Finding("addresses", WRONG, f"{found}. Other machines cannot reach a loopback address", why, fix)
     told = ", ".join(f"{name} {found[0]}" for name, found in hosts.items())
     return Finding("addresses", FINE, told, why)
 
 
 def check_dialled(place: Place) -> Finding | None:
-    """None unless the others dial another port, or path, than the member listens on."""
+    """Warn if the peers connect to a different port or path than the member listens on. Otherwise return None."""
     dialled = place.peers.get(place.name or "")
     try:
         if place.bind is None or not dialled or leads_to(dialled, place.bind):
             return None
     except ConfigurationError:
-        return None  # the check of the settings, or of the port, says what is wrong
-    found = f"the others dial {dialled}, and it listens on {place.bind}"
-    why = "they reach it only if something forwards the one to the other"
-    return Finding("dialled", DOUBTFUL, found, why, "correct --bind, or its address in --peers, unless that is so")
+        return None  # the settings check or the port check reports it
+    found = f"the other members connect to {dialled}, but this member listens on {place.bind}"
+    why = "The member is reachable only if connections are forwarded to its listen address."
+    return Finding("dialled", DOUBTFUL, found, why, "Unless you use forwarding, correct --bind or --peers.")
 
 
 def check_members(place: Place, answers: Mapping[str, Answer]) -> Finding:
-    """answers: what asking each of the other members gave."""
-    why = "a majority has to agree to every write"
+    """Check that the other members are reachable. `answers` holds the result of querying each of them."""
+    why = "Every write needs a majority of the voters."
     if not answers:
-        return Finding("members", FINE, "there are no others to be reached", why)
+        return Finding("members", FINE, "there are no other members", why)
     silent = {name: answer.problem for name, answer in answers.items() if answer.round_trip is None}
     trips = [f"{name} {ms(each.round_trip)}" for name, each in answers.items() if each.round_trip is not None]
     if not silent:
-        return Finding("members", FINE, f"the slowest of some answers: {', '.join(trips)}", why)
-    found = "; ".join([*(f"{name} does not serve: {problem}" for name, problem in silent.items()), *trips])
+        return Finding("members", FINE, f"slowest round trips: {', '.join(trips)}", why)
+    found = "; ".join([*(f"{name} is unavailable: {problem}" for name, problem in silent.items()), *trips])
     if place.encrypted and place.keys is None:
         return Finding(
             "members",
             DOUBTFUL,
-            "the group is encrypted, so they were not asked",
+            "the other members cannot be checked without a key, because the group is encrypted",
             why,
-            "give --key, and --allowed if any",
+            "Pass --key, and --allowed if the group uses a key list.",
         )
-    fix = "start them, and see that this machine reaches their addresses: routes, firewalls, keys, the group's name"
+    fix = "Start the members. If they are running, check routes, firewalls, keys and the group name."
     if not trips and place.says is None:
-        return Finding("members", DOUBTFUL, f"none serves, as before a group's first start: {found}", why, fix)
+        return Finding("members", DOUBTFUL, f"no member responds, which is normal for a new group: {found}", why, fix)
     return Finding("members", WRONG, found, why, fix)
 
 
 def check_group(place: Place, answers: Mapping[str, Answer]) -> Finding | None:
     """Check for a second group of this name. Returns None if there is no sign of one."""
-    why = "two groups of one name grant the same lock twice, and run the same job twice"
+    why = "Two groups with the same name can grant the same lock twice and run the same job twice."
     if conflict := read_conflict(OsFiles(), place.data_dir):
-        return Finding("group", WRONG, conflict, why, "keep one group; this check passes once the member starts")
+        return Finding("group", WRONG, conflict, why, "Keep only one group. This check passes once the member starts.")
     try:
         identity = read_identity(OsFiles(), place.data_dir)
     except (DamagedIdentity, OSError, CoordError):
@@ -401,76 +407,80 @@ def check_group(place: Place, answers: Mapping[str, Answer]) -> Finding | None:
     others = [name for name, answer in answers.items() if own and answer.group_number not in (0, own)]
     if not others:
         return None
-    found = f"another group named {place.group!r} answers at the address of {', '.join(others)}"
-    return Finding("group", WRONG, found, why, 'keep one group: see "Two groups of one name" in docs/operations/members.md')
+    found = f"another group named {place.group!r} responds at the address of {', '.join(others)}"
+    return Finding("group", WRONG, found, why, "Keep only one group. See docs/operations/members.md.")
 
 
 def check_software(place: Place) -> Finding:
-    """The software installed here, and the release that the member runs."""
-    why = "a member goes on with the software it was started with"
+    """Compare the installed software with the release that the member is running."""
+    why = "A member keeps running the release it was started with until it is restarted."
     names = "pyzmq", "msgpack", "prometheus-client", "cronsim"
     libraries = ", ".join(f"{name} {metadata.version(name)}" for name in names)
     found = f"coord {__version__}, Python {platform.python_version()}, {libraries}"
     runs = __version__ if place.says is None else place.says["release"]
     if runs != __version__:
         found = f"the member runs coord {runs}; installed here: {found}"
-        return Finding("software", DOUBTFUL, found, why, "start the member again, one at a time: docs/operations/upgrade.md")
+        return Finding("software", DOUBTFUL, found, why, "Restart the members one by one: docs/operations/upgrade.md")
     if msgpack.Packer.__module__ == "msgpack.fallback":
-        why = "every message and every command passes through it, and without its compiled part it is far slower"
+        why = "msgpack encodes every message and command, and is much slower without its C extension."
         return Finding(
-            "software", DOUBTFUL, f"{found}; msgpack is interpreted", why, "install a wheel of msgpack for this Python"
+            "software", DOUBTFUL, f"{found}; msgpack has no C extension", why, "Install a binary wheel of msgpack."
         )
     return Finding("software", FINE, found, why)
 
 
 def check_versions(place: Place) -> Finding | None:
-    """None unless a running member here reports the versions."""
+    """Check the protocol versions. Returns None unless a running member reports them."""
     if place.says is None or "speaks" not in place.says:
         return None
     force, speaks = place.says["protocol"], {name: number for name, number in place.says["speaks"].items() if number}
     told = ", ".join(f"{name} {number}" for name, number in speaks.items())
-    found = f"protocol version {force} is in force; the newest that each speaks: {told or 'not yet known'}"
-    why = "nothing new is used before the last member's software knows it"
+    found = f"the cluster protocol version is {force}; highest version supported by each: {told or 'not yet known'}"
+    why = "New protocol features are enabled only when every member supports them."
     if problem := version.objection(force, version.NEWEST):
         return Finding(
-            "protocol", WRONG, f"{found}; the software of this command is another: {problem}", why, "upgrade"
+            "protocol",
+            WRONG,
+            f"{found}; this command is from an incompatible release: {problem}",
+            why,
+            "Upgrade coord.",
         )
     if len(set(speaks.values())) > 1:
-        return Finding("protocol", DOUBTFUL, found, why, "finish the upgrade: docs/operations/upgrade.md")
+        return Finding("protocol", DOUBTFUL, found, why, "Finish the upgrade. See docs/operations/upgrade.md.")
     return Finding("protocol", FINE, found, why)
 
 
 def check_voters(place: Place) -> Finding:
     count, wanted = place.voters, place.wanted_voters
     if not count:
-        why = "a process that is a spare, or still waits for its group, has no list of members"
-        return Finding("voters", DOUBTFUL, "this process is not a member", why, "check its log, /readyz or a member")
+        why = "A spare, or a process that is still waiting for its group, has no member list."
+        return Finding("voters", DOUBTFUL, "this process is not a member", why, "Check its log, /readyz or a member.")
     spare = count - majority(count)
-    found = f"{count} voter{'s' * (count != 1)}: the group survives the loss of {spare or 'none'}"
+    found = f"{count} voter{'s' * (count != 1)}; failures tolerated: {spare or 'none'}"
     if count < wanted:
-        why = f"voters={wanted} needs that many running replicas, which DNS seeds must list"
-        return Finding("voters", DOUBTFUL, found, why, "start more replicas, unless this size is intended")
-    why = "an even number survives no more failures than one less, and has one more that can fail"
+        why = f"voters={wanted} needs that many running replicas, and DNS seeds must list them."
+        return Finding("voters", DOUBTFUL, found, why, "Start more replicas, unless this size is intended.")
+    why = "An even number of voters tolerates no more failures than one voter fewer, and adds a member that can fail."
     if count % 2:
         return Finding("voters", FINE, found, why)
-    fix = f"take in one more, or make it {count - 1}: coord member add, coord member remove"
+    fix = f"Add a voter with coord member add, or shrink the group to {count - 1} with coord member remove."
     return Finding("voters", DOUBTFUL, found, why, fix)
 
 
 def check_encryption(place: Place) -> Finding:
-    why = "whoever can connect without a key can read and write everything"
+    why = "Without keys, anyone who can connect can read and write all data."
     if place.key_problem:
-        return Finding("keys", WRONG, place.key_problem, why, "correct the file of --key or --allowed, or its mode")
+        return Finding("keys", WRONG, place.key_problem, why, "Correct the --key or --allowed file or its permissions.")
     if place.encrypted or place.keys is not None:
         try:
             generated = place.name is None and place.wanted_voters > 0
             check_keys(place.keys, generate_name() if generated else place.name, generated=generated)
         except ConfigurationError as error:
-            return Finding("keys", WRONG, str(error), why, "correct the file of --allowed")
-        return Finding("keys", FINE, "connections are encrypted, and strangers are refused", why)
+            return Finding("keys", WRONG, str(error), why, "Correct the --allowed file.")
+        return Finding("keys", FINE, "connections are encrypted, and unknown peers are rejected", why)
     if place.bind is None or is_local(place.bind):
         return Finding("keys", FINE, "no keys, and only this machine can connect", why)
-    fix = "make a key with coord keygen, and give it to all members and clients: docs/operations/security.md"
+    fix = "Create a key with coord keygen, and give it to all members and clients. See docs/operations/security.md."
     if place.insecure or place.says is not None:
         return Finding("keys", DOUBTFUL, f"no keys, and other machines can reach {place.bind}", why, fix)
     return Finding("keys", WRONG, f"no keys, and other machines could reach {place.bind}: it will not start", why, fix)
@@ -481,58 +491,62 @@ def check_encryption(place: Place) -> Finding:
 
 
 def check_descriptors(place: Place) -> Finding:
-    """Checks how many descriptors the member's process may have. If that is unknown, this process's own limit counts,
-    as a member started from here would inherit it."""
+    """Check the file descriptor limit of the member's process.
+
+    If that limit is unknown, use this process's limit, which a member started from here would inherit.
+    """
     own = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     found = descriptors_of(place.pid) if place.pid is not None else None
     allowed = own if found is None else found
     clients = place.options.max_clients
     needed = clients + DESCRIPTORS if place.bind is not None else DESCRIPTORS
     whose = f"process {place.pid}" if found is not None else "a process started here"
-    text = f"{whose} may have {allowed} files and connections open; max_clients={clients} needs {needed}"
-    why = "without one left it can neither take a client in nor open its own log"
+    text = f"{whose} has a limit of {allowed} file descriptors; max_clients={clients} needs {needed}"
+    why = "A member that runs out of file descriptors cannot accept clients or open its log."
     if allowed == resource.RLIM_INFINITY or allowed >= needed:
         return Finding("ulimit", FINE, text, why)
-    fix = f"ulimit -n {needed}, or LimitNOFILE={needed} in a systemd unit; or --option max_clients=N with fewer"
+    fix = f"Run ulimit -n {needed}, set LimitNOFILE={needed} in the systemd unit, or lower the max_clients option."
     return Finding("ulimit", WRONG, text, why, fix)
 
 
 def check_metrics(place: Place, environment: Mapping[str, str]) -> Finding | None:
-    """None unless prometheus_client shares metrics between processes. environment: this process's own, used if the
-    member's process is unknown."""
+    """Check the multiprocess directory of prometheus_client. Returns None if multiprocess mode is off.
+
+    `environment` is this process's environment, which is used if the member's process is unknown.
+    """
     told = environment_of(place.pid) if place.pid is not None else environment
     path = told.get("PROMETHEUS_MULTIPROC_DIR")
     if not path:
         return None
-    why = "there prometheus_client keeps the figures of each process, and adds up all that it finds"
+    why = "prometheus_client stores each process's metrics in this directory, and aggregates all files in it."
     if not os.path.isdir(path) or not os.access(path, os.R_OK | os.W_OK | os.X_OK):
-        found = f"PROMETHEUS_MULTIPROC_DIR={path} is no directory that user {os.geteuid()} can write"
-        return Finding("metrics", WRONG, found, why, "make it before the first process starts")
+        found = f"PROMETHEUS_MULTIPROC_DIR={path} is not a directory writable by user {os.geteuid()}"
+        return Finding("metrics", WRONG, found, why, "Create the directory before the first process starts.")
     owners = {int(match[1]) for name in os.listdir(path) if (match := re.fullmatch(r".*_(\d+)\.db", name))}
     gone = sorted(pid for pid in owners if not os.path.exists(f"/proc/{pid}")) if os.path.exists("/proc/self") else []
-    found = f"{path} holds figures of {len(owners)} processes, {len(gone)} of them gone"
+    found = f"{path} holds metrics of {len(owners)} processes, of which {len(gone)} have exited"
     if not gone:
         return Finding("metrics", FINE, found, why)
-    fix = "empty it whenever the whole service starts; call multiprocess.mark_process_dead(pid) when a worker ends"
+    fix = "Empty the directory when the service starts. Call multiprocess.mark_process_dead(pid) when a worker exits."
     return Finding("metrics", DOUBTFUL, found, why, fix)
 
 
 def check_host(place: Place) -> Finding | None:
-    """Looks for uWSGI or gevent in the process that runs the member. None if there is neither, or no such process."""
+    """Check for uWSGI or gevent in the member's process. Returns None if it uses neither or is not running."""
     if place.pid is None:
         return None
     arguments = arguments_of(place.pid)
     if arguments and os.path.basename(arguments[0]).startswith("uwsgi"):
         found = f"process {place.pid} is uWSGI"
-        why = "without threads of their own its workers run the member only while they answer a request"
+        why = "Without thread support, uWSGI workers run the member only while they handle a request."
         given = {argument.partition("=")[0] for argument in arguments}
         if "--enable-threads" in given:
             return Finding("host", FINE, f"{found}, with threads", why)
-        fix = "give it --enable-threads, and --py-call-uwsgi-fork-hooks or --lazy-apps"
+        fix = "Start uWSGI with --enable-threads, and with --py-call-uwsgi-fork-hooks or --lazy-apps."
         return Finding("host", DOUBTFUL, f"{found}, and its arguments do not enable threads", why, fix)
     if has_loaded(place.pid, "gevent"):
         found = f"process {place.pid} has loaded gevent, and runs the member itself"
-        why = "if gevent takes the place of threads there, the member waits for every greenlet that computes"
-        fix = "call gevent.monkey.patch_all() before coord is started: the member gets a process of its own then"
+        why = "If gevent replaces threads with greenlets, every CPU-bound greenlet blocks the member."
+        fix = "Call gevent.monkey.patch_all() before starting coord, so that the member runs in its own process."
         return Finding("host", DOUBTFUL, found, why, fix)
     return None

@@ -1,10 +1,11 @@
-"""Runs a command that depends on a lock or a leadership: starts it, signals it, and kills it in time even if we die.
+"""Starts and signals a command that runs under a lock or leadership, and kills it in time even if this process dies.
 
-The command has a Unix session, and so a process group, of its own: our signals reach everything it has started, and the
-terminal's signals reach only us. Two things outlive us. A guard, a second process, kills the group when its time is up
-or we are gone. On Linux the kernel also kills the command itself as soon as we end, but not what the command started.
+The command runs in its own Unix session and process group. Our signals therefore reach all of its descendants, and
+signals from the terminal reach only this process. Two mechanisms work even after this process dies. A watchdog process
+(`_Guard`) kills the process group at the deadline, or when this process exits. On Linux, the kernel also kills the
+command, but not its descendants, as soon as this process exits.
 
-What must not live here: when a command may run (`coord.cli.supervisor`).
+`coord.cli.supervisor` decides when a command may run.
 """
 
 from __future__ import annotations
@@ -27,20 +28,18 @@ from coord.transports.poller import wait_readable
 
 #: Exit codes that shells use for a command that does not exist, and for one that cannot be run.
 NOT_FOUND, NOT_RUNNABLE = 127, 126
-#: Signals that ask us to end. If one is already ignored when we start, as under nohup or in a shell's background, it
-#: stays ignored.
+#: Termination signals. A signal that is ignored at startup, as under nohup or in a background job, stays ignored.
 _ENDING = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
-#: An order to the guard: the time to kill, and the process group.
+#: A message to the watchdog: the deadline, and the process group to kill.
 _ORDER = struct.Struct("<dq")
 _PR_SET_PDEATHSIG = 1
 
 
 class Signals:
-    """Catches the signals that matter while a command runs, and can be polled for them. Use it by a `with` statement in
-    the main thread."""
+    """Catches signals while a command runs, and makes them pollable. Use it as a context manager in the main thread."""
 
     def __init__(self) -> None:
-        #: How many times we were asked to end, and by which signal last.
+        #: The number of termination signals received, and the most recent signal.
         self.asked = 0
         self.number = 0
         self._before: dict[int, Callable[[int, FrameType | None], object] | int | None] = {}
@@ -53,7 +52,8 @@ class Signals:
         for number in _ENDING:
             if signal.getsignal(number) is not signal.SIG_IGN:
                 self._before[number] = signal.signal(number, self._ask)
-        # SIGCHLD only has to wake us. SIGTSTP must not stop us: the command and its lease would go on.
+        # SIGCHLD only needs to wake this process. SIGTSTP must not suspend it, because the command would keep running
+        # while its lease runs out.
         for number in (signal.SIGCHLD, signal.SIGTSTP):
             self._before[number] = signal.signal(number, _do_nothing)
         return self
@@ -68,7 +68,7 @@ class Signals:
         os.close(self._write)
 
     def fileno(self) -> int:
-        """Readable once a signal has come."""
+        """Return a file descriptor that becomes readable when a signal arrives."""
         return self._read
 
     def drain(self) -> None:
@@ -77,7 +77,7 @@ class Signals:
                 pass
 
     def wait(self, seconds: float) -> bool:
-        """Wait until we are asked to end, for `seconds` at most. Returns whether we were asked."""
+        """Wait up to `seconds` for a termination signal, and return whether one was received."""
         deadline = clock() + seconds
         while not self.asked and (left := deadline - clock()) > 0:
             wait_readable([self._read], left)
@@ -90,19 +90,19 @@ class Signals:
 
 
 def _do_nothing(number: int, frame: object) -> None:
-    """Python writes to the wakeup pipe only for signals that have a handler."""
+    """Ignore a signal. Python writes to the wakeup pipe only for signals that have a handler."""
 
 
 def find(command: str) -> None:
-    """CommandError if the command does not exist or cannot be run, so that the user learns it before any waiting."""
+    """Raise CommandError if the command is missing or not executable, so that this is reported before any waiting."""
     if shutil.which(command) is None:
         if os.path.dirname(command) and os.path.exists(command):
-            raise CommandError(f"{command}: cannot be run: no execute permission, or a directory", NOT_RUNNABLE)
+            raise CommandError(f"{command}: cannot be run: it is a directory or is not executable", NOT_RUNNABLE)
         raise CommandError(f"{command}: command not found", NOT_FOUND)
 
 
 class Child:
-    """A command that runs. CommandError when it cannot be started."""
+    """A running command. The constructor raises CommandError if the command cannot be started."""
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         self.started_at = clock()
@@ -127,8 +127,8 @@ class Child:
         self._group = self._process.pid
 
     def must_end_by(self, at: float) -> None:
-        """Have the command killed at this time of `coord.system.clock`, even if we are stopped. A later call changes
-        the time."""
+        """Set or move the time (`coord.system.clock`) at which the command is killed, even if this process is
+        paused."""
         if at != self._told:
             self._guard.order(at, self._group)
             self._told = at
@@ -140,10 +140,12 @@ class Child:
         self._signal(signal.SIGKILL)
 
     def ended(self) -> int | None:
-        """The command's exit code, or 128 plus the number of the signal that killed it; None while it runs. Once it has
-        ended, everything left in its process group is killed."""
+        """Return the command's exit code, 128 plus the signal number if it was killed, or None while it is running.
+
+        Once the command has exited, this kills any processes that remain in its process group.
+        """
         if self._code is None and _has_ended(self._process):
-            # Until the command is waited for, no other process group can get its number.
+            # The process group id cannot be reused until the command is reaped.
             self.kill()
             self._guard.dismiss()
             code = self._process.wait()
@@ -158,15 +160,17 @@ class Child:
 
 
 def _has_ended(process: subprocess.Popen[bytes]) -> bool:
-    """Does not reap the process, so its number cannot be reused yet; except on macOS with Python before 3.13, where no
-    call can look at it and leave it."""
+    """Return whether the process has exited, without reaping it, so that its PID cannot be reused yet.
+
+    On macOS with Python before 3.13, `os.waitid` is unavailable and the process is reaped.
+    """
     if not hasattr(os, "waitid"):
         return process.poll() is not None
     return os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
 
 
 def _dying_with(parent: int) -> Callable[[], None] | None:
-    """What the child runs before it becomes the command, on Linux: it has the kernel kill it when we end."""
+    """Return a `preexec_fn` that makes Linux kill the child when `parent` exits. Returns None on other platforms."""
     if not sys.platform.startswith("linux"):
         return None
     prctl = ctypes.CDLL(None).prctl
@@ -174,14 +178,14 @@ def _dying_with(parent: int) -> Callable[[], None] | None:
     def arrange() -> None:
         prctl(_PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
         if os.getppid() != parent:
-            # The parent ended before the kernel was asked.
+            # The parent exited before the prctl call.
             os.kill(os.getpid(), signal.SIGKILL)
 
     return arrange
 
 
 class _Guard:
-    """A process that does nothing but kill a group when its time has come, or when we are gone."""
+    """A watchdog process that kills a process group at a deadline, or when this process exits."""
 
     def __init__(self) -> None:
         read, self._write = os.pipe()
@@ -195,20 +199,20 @@ class _Guard:
         os.close(read)
 
     def order(self, at: float, group: int) -> None:
-        # The guard may have been killed, or stopped for so long that its pipe is full. It is needed only if we fail as
-        # well.
+        # The watchdog may have been killed, or paused for so long that its pipe is full. That is tolerable, because it
+        # is needed only if this process fails too.
         with contextlib.suppress(BrokenPipeError, BlockingIOError):
             os.write(self._write, _ORDER.pack(at, group))
 
     def dismiss(self) -> None:
-        """End the guard. It kills nothing after this has returned."""
+        """Stop the watchdog. It kills no process after this method returns."""
         os.kill(self._pid, signal.SIGKILL)
         os.waitpid(self._pid, 0)
         os.close(self._write)
 
 
 def _watch_over(orders: int) -> None:
-    """The guard's main loop."""
+    """Run the watchdog's main loop."""
     signal.set_wakeup_fd(-1)
     for number in (*_ENDING, signal.SIGQUIT, signal.SIGTSTP, signal.SIGCHLD):
         signal.signal(number, signal.SIG_IGN)

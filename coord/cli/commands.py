@@ -66,8 +66,8 @@ def build_parser() -> Parser:
     """Return the parser of the whole command line."""
     parser = Parser(
         prog="coord",
-        description="Locks, elections and a config map, replicated inside Python processes: try it, run a member, "
-        "ask one.",
+        description="Run, inspect and manage a coord group: locks, elections and a config map, "
+        "replicated in Python processes.",
         epilog=EXIT_CODES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

@@ -1,7 +1,6 @@
-"""`coord completion`: prints a script with which a shell completes the words of the `coord` command.
+"""`coord completion`: prints a shell completion script for the `coord` command.
 
-The possible words are read from the commands' own parsers when the script is printed. What must not live here: any
-command's name or option.
+The script is generated from the argument parsers, so this module hard-codes no command or option names.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from typing import NamedTuple
 from coord.control.errors import OK
 
 _DESCRIPTION = """\
-Print a script that has the shell complete commands, options and file names. In ~/.bashrc:
+Print a script that completes commands, options and file names in your shell. Add this line to ~/.bashrc:
 
   eval "$(coord completion bash)"
 
@@ -26,7 +25,7 @@ or in ~/.zshrc, after compinit:
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = subparsers.add_parser(
         "completion",
-        help="print a script with which bash or zsh complete this command",
+        help="print a completion script for bash or zsh",
         description=_DESCRIPTION,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -41,7 +40,7 @@ def completion(args: argparse.Namespace) -> int:
 
 
 class Next(NamedTuple):
-    """The possible words at one place of the command line."""
+    """The completions for one position on the command line."""
 
     #: Each word with its help text.
     words: Mapping[str, str]
@@ -55,8 +54,11 @@ _PROGRAM = "COMMAND"
 
 
 def places(parser: argparse.ArgumentParser, place: str = "") -> Iterator[tuple[str, Next]]:
-    """Yield each place with what can stand there: after a command, as `lock run`; after its option that takes a value,
-    as `lock run --timeout`; as one of its options, `lock run -`; and as the program that it runs, `lock run --`."""
+    """Yield each position on the command line with its completions.
+
+    The positions are: after a command (`lock run`), after an option that takes a value (`lock run --timeout`), an
+    option name (`lock run -`), and the program to run (`lock run --`).
+    """
     options, words, names = {}, {}, ""
     for action in parser._actions:
         about = argparse.HelpFormatter("coord")._expand_help(action) if action.help else ""
@@ -81,13 +83,13 @@ def places(parser: argparse.ArgumentParser, place: str = "") -> Iterator[tuple[s
 
 
 def _groups(parser: argparse.ArgumentParser) -> list[str]:
-    """Commands that have subcommands."""
+    """Return the commands that have subcommands."""
     (commands,) = (action for action in parser._actions if isinstance(action, argparse._SubParsersAction))
     return [name for name, command in commands.choices.items() if command._subparsers is not None]
 
 
 def _cases(parser: argparse.ArgumentParser) -> str:
-    """The arms of the script's `case`. Places with the same possible words share one arm."""
+    """Return the branches of the script's `case` statement. Positions with the same completions share a branch."""
     arms: dict[str, list[str]] = {}
     for place, (words, names) in places(parser):
         listed = " ".join(shlex.quote(f"{word}:{about}" if about else word) for word, about in words.items())

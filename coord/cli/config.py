@@ -1,7 +1,4 @@
-"""`coord get`, `put`, `delete`, `ls` and `watch`: the config map of a running node.
-
-What must not live here: how the node is asked (`coord.control.protocol`), what the map does (`coord.api.config_map`).
-"""
+"""`coord get`, `put`, `delete`, `ls` and `watch`: read and write the config map through a node."""
 
 from __future__ import annotations
 
@@ -22,22 +19,24 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     parser = subparsers.add_parser(
         "get",
         help="print a key's value; exit code 1 if it is absent",
-        description="Print a key's value: text and bytes as they are, the rest as JSON.",
+        description="Print a key's value. Strings and bytes are printed unchanged, and other types as JSON.",
     )
     parser.add_argument("key", metavar="KEY")
-    parser.add_argument("--linearizable", action="store_true", help="ask the quorum rather than this node's own copy")
-    parser.add_argument("--json", action="store_true", help='print the value as JSON, which tells "false" from false')
+    parser.add_argument("--linearizable", action="store_true", help="confirm with a quorum that the value is current")
+    parser.add_argument(
+        "--json", action="store_true", help='print the value as JSON, to distinguish "false" from false'
+    )
     add_timeout(parser)
     add_node_arguments(parser)
     parser.set_defaults(func=get)
 
-    parser = subparsers.add_parser("put", help="set a key; prints the revision")
+    parser = subparsers.add_parser("put", help="set a key and print its new revision")
     parser.add_argument("key", metavar="KEY")
-    parser.add_argument("value", metavar="VALUE", help="text; with --json, JSON; - reads it from stdin")
-    parser.add_argument("--json", action="store_true", help="the value is JSON: a number, a list, an object, null ...")
-    parser.add_argument("--if-revision", type=int, metavar="N", help="only if the key is at revision N; 0: if absent")
+    parser.add_argument("value", metavar="VALUE", help="a string, or JSON with --json; use - to read from stdin")
+    parser.add_argument("--json", action="store_true", help="parse the value as JSON")
+    parser.add_argument("--if-revision", type=int, metavar="N", help="require revision N; 0 requires an absent key")
     parser.add_argument(
-        "--ttl", type=seconds, metavar="SECONDS", help="delete the key some time after this many seconds"
+        "--ttl", type=seconds, metavar="SECONDS", help="expire the key after at least this many seconds"
     )
     add_timeout(parser)
     add_node_arguments(parser)
@@ -50,19 +49,19 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     add_node_arguments(parser)
     parser.set_defaults(func=delete)
 
-    parser = subparsers.add_parser("ls", help="list the keys, and with --values what they hold")
+    parser = subparsers.add_parser("ls", help="list keys, optionally with their values")
     parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
-    parser.add_argument("--values", action="store_true", help="print values, too; with -o json, an object")
+    parser.add_argument("--values", action="store_true", help="include the values; with -o json, print an object")
     add_node_arguments(parser)
     parser.set_defaults(func=ls)
 
-    parser = subparsers.add_parser("watch", help="print what is there, then every change, until Ctrl-C")
+    parser = subparsers.add_parser("watch", help="print the current keys, then every change, until Ctrl-C")
     parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     parser.add_argument(
-        "--from-revision", type=int, metavar="N", help="print the changes since revision N, not the present state"
+        "--from-revision", type=int, metavar="N", help="print the changes since revision N instead of the current state"
     )
-    parser.add_argument("--exact", action="store_true", help="watch this one key, and none that only begin like it")
-    parser.add_argument("--changes-only", action="store_true", help="print changes only, not the present state")
+    parser.add_argument("--exact", action="store_true", help="treat PREFIX as an exact key")
+    parser.add_argument("--changes-only", action="store_true", help="print only changes, not the current state")
     parser.add_argument("--timeout", type=seconds, metavar="SECONDS", help="stop after this many seconds")
     add_node_arguments(parser)
     parser.set_defaults(func=watch)
@@ -98,13 +97,13 @@ def put(args: argparse.Namespace) -> int:
 
 
 def value_of(args: argparse.Namespace) -> Any:
-    """The value to put, from the command line or from stdin."""
+    """Return the value to write, from the command line or from stdin."""
     data = _read_stdin() if args.value == "-" else args.value.encode()
     if args.json:
         try:
             value = from_json(decode(data))
         except ValueError as error:
-            raise CommandError(f"VALUE is not JSON: {error}; leave --json out to put it as text", USAGE) from error
+            raise CommandError(f"VALUE is not JSON: {error}. Omit --json to store it as a string.", USAGE) from error
         encode_value(value)  # names the part that cannot be stored
         return value
     try:
@@ -112,18 +111,18 @@ def value_of(args: argparse.Namespace) -> Any:
     except UnicodeDecodeError:
         return data
     if _looks_like_json(text):
-        complain(f"{args.key!r} is the text {text!r} now, not what it looks like; for that, use --json")
+        complain(f"{args.key!r} will be set to the string {text!r}. To parse the value as JSON, use --json.")
     return text
 
 
 def _read_stdin() -> bytes:
     if sys.stdin is None or sys.stdin.isatty():
-        raise CommandError("VALUE is -, so the value has to be piped into stdin", USAGE)
+        raise CommandError("VALUE is '-', but stdin is closed or is a terminal. Pipe the value into stdin.", USAGE)
     return sys.stdin.buffer.read()
 
 
 def _looks_like_json(text: str) -> bool:
-    """Whether a program would rather expect a number, a flag, null, a list or an object: `false` as a text is true."""
+    """Return whether `text` is JSON for a non-string value. This catches mistakes such as "false", which is truthy."""
     try:
         return not isinstance(from_json(text), str)
     except ValueError:
@@ -177,7 +176,7 @@ def watch(args: argparse.Namespace) -> int:
     except KeyboardInterrupt:
         return OK
     except CommandError as error:
-        # The node never ends a watch for being slow, so this is our own --timeout.
+        # The node never times out a watch, so this timeout comes from --timeout.
         if error.code != TIMEOUT or args.timeout is None:
             raise
     return OK

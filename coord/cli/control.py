@@ -1,4 +1,4 @@
-"""Finds the member that a command asks, by the command line and the environment."""
+"""Finds the member that a command connects to, from the command line and the environment."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from coord.system.paths import expand_path
 from coord.system.texts import variable
 from coord.transports.address import Address
 
-#: What has to be known of a group on other hosts, besides its addresses.
+#: The settings needed to reach a remote group, in addition to its addresses.
 REMOTE = {
-    "group": ("NAME", "its name, if that is not coord"),
-    "key": ("FILE", "this client's key, if it uses keys"),
-    "allowed": ("FILE", "the keys that are believed"),
+    "group": ("NAME", "the group name; default: coord"),
+    "key": ("FILE", "this client's secret key file, if the group uses keys"),
+    "allowed": ("FILE", "the list of trusted public keys"),
 }
 
 
 def add_node_arguments(parser: argparse.ArgumentParser, *, several: bool = False) -> None:
-    """Add the flags that say which node to ask, and how to print its answer."""
+    """Add the flags that select the node and the output format."""
     action = "append" if several else "store"
     more = "; may be repeated" if several else ""
     parser.add_argument(
@@ -30,18 +30,18 @@ def add_node_arguments(parser: argparse.ArgumentParser, *, several: bool = False
         "--control",
         metavar="ADDRESS",
         action=action,
-        help=f"where the node takes commands, ipc:// or loopback tcp:// (COORD_CONTROL){more}",
+        help=f"the node's control socket, ipc:// or loopback tcp:// (COORD_CONTROL){more}",
     )
     parser.add_argument("-o", "--output", choices=("table", "json"), default="table", help="default: table")
     if not several:
-        remote = parser.add_argument_group("to ask a group from a host that has no member")
+        remote = parser.add_argument_group("connecting from a machine without a member")
         remote.add_argument(
             "--endpoints",
             metavar="LIST",
-            help="its members: tcp://HOST:PORT,... or dns+tcp://HOST:PORT (COORD_ENDPOINTS)",
+            help="member addresses: tcp://HOST:PORT,... or dns+tcp://HOST:PORT (COORD_ENDPOINTS)",
         )
         for name, (metavar, text) in REMOTE.items():
-            # Commands have arguments of these names, too.
+            # Use a prefixed `dest`, because some commands have arguments with the same names.
             remote.add_argument(
                 f"--{name}", dest=f"remote_{name}", metavar=metavar, help=f"{text} (COORD_{name.upper()})"
             )
@@ -68,7 +68,7 @@ def data_dir_variable() -> str | None:
 
 
 def data_dir_of(args: argparse.Namespace) -> str | None:
-    """Return the data directory that names the member, or None if an address names it."""
+    """Return the data directory of the selected member, or None if the member was selected by address."""
     if args.control or getattr(args, "endpoints", None):
         return None
     path: str | None = args.data_dir or (None if variable("COORD_CONTROL") else data_dir_variable())
@@ -76,17 +76,17 @@ def data_dir_of(args: argparse.Namespace) -> str | None:
 
 
 def addresses_of(data_dirs: list[str], controls: list[str]) -> list[Address]:
-    """The nodes named by flags, or else the one named by the environment."""
+    """Return the control addresses from the flags, or from the environment if no flag was passed."""
     if not data_dirs and not controls:
         return [control_address(variable("COORD_CONTROL"), data_dir_variable())]
     return [control_address(None, data_dir) for data_dir in data_dirs] + [control_address(c, None) for c in controls]
 
 
 def client_of(args: argparse.Namespace) -> ControlClient:
-    """A connection to the one node named, or to one that this process makes for a group on other hosts."""
+    """Connect to the selected node. For a remote group, start a client in this process and connect to that client."""
     endpoints, member = args.endpoints, args.data_dir or args.control
     if endpoints and member:
-        raise CommandError("give --endpoints, or --data-dir or --control, not both", USAGE)
+        raise CommandError("--endpoints cannot be combined with --data-dir or --control.", USAGE)
     if not (endpoints or member or variable("COORD_CONTROL") or variable("COORD_DATA_DIR")):
         endpoints = variable("COORD_ENDPOINTS")
     if endpoints:
@@ -94,5 +94,5 @@ def client_of(args: argparse.Namespace) -> ControlClient:
         return attach(endpoints, **given)
     addresses = addresses_of([args.data_dir] if args.data_dir else [], [args.control] if args.control else [])
     if len(addresses) > 1:
-        raise CommandError("give --data-dir or --control, not both", USAGE)
+        raise CommandError("Pass either --data-dir or --control, not both.", USAGE)
     return ControlClient(addresses[0])

@@ -1,7 +1,4 @@
-"""`coord demo`: kills the leader of three members on this machine while all write, shows what happens, and checks it.
-
-What must not live here: processes (`coord.cli.demo_processes`), drawing (`coord.cli.demo_screen`).
-"""
+"""`coord demo`: runs three local members under write load, kills the leader, and verifies that no write is lost."""
 
 from __future__ import annotations
 
@@ -26,24 +23,24 @@ NAMES = ("a", "b", "c")
 LIMIT_SECONDS = 60.0
 #: How long all members write undisturbed before the kill, before the restart, and after the restart.
 _BEFORE_KILL, _BEFORE_RESTART, _AFTER_RESTART = 2.0, 1.5, 1.0
-#: A socket's path has at most 107 bytes. A folder's path of this length leaves room for the socket's name.
+#: A socket path is limited to 107 bytes. A directory path of this length leaves room for the socket's name.
 _FOLDER_BYTES_MAX = 90
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = subparsers.add_parser(
         "demo",
-        help="three members on this machine; the leader is killed while you watch",
-        description="Start three members on this machine, each in a process of its own, all writing. Kill the leader, "
-        "see another take over, start the dead one again, and check that no acknowledged write is missing and that all "
-        "three hold the same. Takes some 10 seconds and leaves nothing behind.",
+        help="run three local members and watch a leader failover",
+        description="Start three members on this machine, each in its own process and writing continuously. The demo "
+        "kills the leader, waits for the failover, restarts the killed member, and verifies that no acknowledged write "
+        "is lost and that all replicas match. It takes about 10 seconds and removes its files afterwards.",
     )
-    parser.add_argument("--keep", action="store_true", help="go on working until Ctrl-C, then check again")
+    parser.add_argument("--keep", action="store_true", help="keep writing until Ctrl-C, then verify again")
     parser.set_defaults(func=demo)
 
 
 def demo(args: argparse.Namespace) -> int:
-    # SIGTERM has to end the members too, so it takes the same way out as Ctrl-C.
+    # SIGTERM must also stop the members, so handle it like Ctrl-C.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     folder = _make_folder()
     screen, group = Screen(), Group(folder, NAMES)
@@ -68,7 +65,7 @@ class Demo:
         self._applied_at_kill = 0
 
     def play(self, *, keep: bool) -> list[str]:
-        """Returns the problems found, if any. CommandError if the demo could not be finished."""
+        """Run the demo and return the problems found. Raises CommandError if the demo cannot finish."""
         screen = self._screen
         screen.say(f"{style('coord demo', BOLD)}: three members, three processes, data in {self._folder}")
         screen.say()
@@ -89,14 +86,14 @@ class Demo:
         group, screen = self._group, self._screen
         for name in NAMES:
             group.start(name)
-        screen.tell("three members started; none leads yet")
+        screen.tell("three members started; no leader yet")
         group.order("work")
         self._until(lambda: group.leader() is not None and all(group.counts.values()), "no leader was elected")
         screen.tell(f"{self._leads()}; the worker in each process writes every 20 ms", GREEN)
         self._go_on(_BEFORE_KILL)
 
     def _lose(self, old: str) -> float:
-        """Kill the leader; returns for how many seconds writes stood still."""
+        """Kill the leader, and return for how many seconds writes were paused."""
         group, screen = self._group, self._screen
         others = [name for name in NAMES if name != old]
         self._applied_at_kill = self._applied(old)
@@ -109,7 +106,7 @@ class Demo:
             return group.leader() in others and all(self._wrote_since(name, at) for name in others)
 
         self._until(recovered, "the others did not recover")
-        screen.tell(f"{self._leads()}; nobody told it to", GREEN)
+        screen.tell(f"{self._leads()}; the failover was automatic", GREEN)
         # Several heartbeats, so that every pause caused by the kill has ended.
         self._go_on(_BEFORE_RESTART)
         pauses = {name: _longest_pause(group.times[name], at) for name in others}
@@ -123,14 +120,15 @@ class Demo:
         group.start(old)
         group.members[old].order("work")
         self._killed.discard(old)
-        screen.tell(f"{old} is started again, with the data it had on disk", YELLOW)
+        screen.tell(f"{old} is restarted with its existing data directory", YELLOW)
         self._until(lambda: group.status(old) is not None, f"{old} did not start")
         target = self._commit()
         self._until(lambda: self._applied(old) >= target, f"{old} did not catch up")
         self._until(lambda: self._wrote_since(old, at), f"{old} did not write again")
         missed = target - self._applied_at_kill
         screen.tell(
-            f"{old} has caught up on {missed} entries and writes again, {clock() - at:.1f} s after its start", GREEN
+            f"{old} has caught up on {missed} entries and is writing again, {clock() - at:.1f} s after restarting",
+            GREEN,
         )
         self._go_on(_AFTER_RESTART)
 
@@ -139,24 +137,24 @@ class Demo:
         group, screen = self._group, self._screen
         group.resting.clear()
         group.order("rest")
-        self._until(lambda: len(group.resting) == len(NAMES), "the workers did not come to rest")
+        self._until(lambda: len(group.resting) == len(NAMES), "the workers did not stop writing")
         group.held.clear()
         group.order("tell")
-        self._until(self._all_hold_the_newest, "the members did not come to the same index")
+        self._until(self._all_hold_the_newest, "the members did not reach the same index")
         held = group.held
         index, hashes = held[NAMES[0]]["applied"], {name: held[name]["hash"] for name in NAMES}
         problems = missing_writes(group.written, {name: held[name]["values"] for name in NAMES})
         if len(set(hashes.values())) > 1:
             problems.append(f"the state hashes differ at index {index}: {hashes}")
         if not problems:
-            screen.tell(f"all three hold the same at index {index}: state hash {hashes[NAMES[0]]}", GREEN)
-            screen.tell(f"all {sum(group.counts.values())} acknowledged writes are there, on all three", GREEN)
+            screen.tell(f"all three replicas match at index {index}: state hash {hashes[NAMES[0]]}", GREEN)
+            screen.tell(f"all {sum(group.counts.values())} acknowledged writes are on all three members", GREEN)
         return problems
 
     def _keep(self) -> list[str]:
         screen = self._screen
         try:
-            screen.tell("going on until Ctrl-C", BOLD)
+            screen.tell("running until Ctrl-C", BOLD)
             self._group.order("work")
             self._go_on(math.inf)
         except KeyboardInterrupt:
@@ -177,7 +175,7 @@ class Demo:
             unknown = f"; {group.unknown} of unknown outcome" if group.unknown else ""
             print(
                 f"  {style('ok', GREEN)}  {sum(group.counts.values())} writes acknowledged, none lost{unknown}; "
-                f"the leader's death held writes up for {pause * 1000:.0f} ms"
+                f"the failover paused writes for {pause * 1000:.0f} ms"
             )
         sys.stdout.flush()
 
@@ -190,7 +188,7 @@ class Demo:
             self._screen.show(*self._view())
 
     def _until(self, condition: Callable[[], bool], failure: str) -> None:
-        """Listen and draw until `condition` holds."""
+        """Process reports and redraw the screen until `condition` is true."""
         deadline = clock() + LIMIT_SECONDS
         while not condition():
             if clock() >= deadline:
@@ -199,7 +197,7 @@ class Demo:
             self._screen.show(*self._view())
 
     def _view(self) -> tuple[list[list[str]], str]:
-        """The table's rows, and the line below it."""
+        """Return the table's rows and its footer."""
         group, rows = self._group, []
         for name in NAMES:
             status, writes = group.status(name), str(group.counts[name])
@@ -216,11 +214,11 @@ class Demo:
     def _leads(self) -> str:
         name = self._group.leader()
         status = self._group.status(name) if name is not None else None
-        assert status is not None, "asked only while somebody leads"
-        return f"{name} leads, in term {status['term']}"
+        assert status is not None, "must be called only while there is a leader"
+        return f"{name} is the leader in term {status['term']}"
 
     def _commit(self) -> int:
-        """The highest commit index that any member has reported."""
+        """Return the highest commit index that any member has reported."""
         return max((status["commit"] for name in NAMES if (status := self._group.status(name)) is not None), default=0)
 
     def _applied(self, name: str) -> int:
@@ -232,8 +230,11 @@ class Demo:
         return bool(times) and times[-1] > at
 
     def _all_hold_the_newest(self) -> bool:
-        """Whether all members have reported the same index; else ask them again. The workers have stopped, and each
-        member has applied the writes acknowledged to its own worker, so that index covers every acknowledged write."""
+        """Return whether all members have reported the same index, and query them again if the indexes differ.
+
+        The workers have stopped, and each member has applied the writes that were acknowledged to its own worker. A
+        common index therefore covers every acknowledged write.
+        """
         held = self._group.held
         if len(held) < len(NAMES):
             return False
@@ -249,23 +250,25 @@ _ORDINARY_LAG = 50
 
 
 def missing_writes(written: dict[str, dict[str, int]], held: dict[str, dict[str, int]]) -> list[str]:
-    """The acknowledged writes that are missing, in one line for each member that lacks any. A key may hold a higher
-    number than the last acknowledged one: then a write of unknown outcome did happen."""
+    """Return one line for each member that is missing acknowledged writes.
+
+    A key may hold a higher number than the last acknowledged one, if a write with an unknown outcome was applied.
+    """
     problems = []
     for name, values in sorted(held.items()):
         lost = [key for keys in written.values() for key, number in keys.items() if values.get(key, -1) < number]
         if lost:
-            problems.append(f"{name} lacks {len(lost)} acknowledged writes, among them {min(lost)}")
+            problems.append(f"{name} lacks {len(lost)} acknowledged writes, including {min(lost)}")
     return problems
 
 
 def _longest_pause(times: list[float], at: float) -> float:
-    """The longest time between two writes of which the later came after `at`."""
+    """Return the longest gap between consecutive writes, among the gaps that end after `at`."""
     return max((later - earlier for earlier, later in pairwise(times) if later > at), default=0.0)
 
 
 def _make_folder() -> str:
-    """Make a folder whose path is short enough for sockets in it."""
+    """Create a temporary directory whose path is short enough for Unix sockets."""
     folder = tempfile.mkdtemp(prefix="coord-demo-")
     if len(os.fsencode(folder)) <= _FOLDER_BYTES_MAX:
         return folder

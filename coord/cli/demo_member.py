@@ -1,7 +1,7 @@
-"""One member of `coord demo`, in a process of its own: a node, and a worker that writes at a steady pace.
+"""One member process of `coord demo`: a node, and a worker that writes at a steady rate.
 
-It reports to its parent in lines of JSON on stdout, and takes orders as lines on stdin. When stdin ends, the parent is
-gone, and the member ends too. What must not live here: what the demo does with members (`coord.cli.demo`).
+It reports to its parent in JSON lines on stdout, and reads commands from stdin. End of file on stdin means that the
+parent has exited, so the member exits too.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ from coord.errors import CoordError, OutcomeUnknown
 from coord.node import Node
 from coord.system.clock import clock
 
-#: Seconds between two writes of one worker, and between two reports of what the member knows.
+#: Seconds between a worker's writes, and between status reports.
 PACE_SECONDS, REPORT_SECONDS = 0.02, 0.1
-#: Keys of one worker. After this many writes it overwrites them, so that the demo can run for ever.
+#: Number of keys per worker. The worker then overwrites them, so that the demo can run forever.
 SLOTS = 1000
 WRITE_TIMEOUT_SECONDS = 10.0
 
 
 def key_of(name: str, number: int) -> str:
-    """The key at which worker `name` puts its write number `number`."""
+    """Return the key that worker `name` uses for its write number `number`."""
     return f"demo/{name}/{number % SLOTS:04d}"
 
 
 def log_path(directory: str) -> str:
-    """The file for the stderr of the member with this data directory."""
+    """Return the path of the stderr log for the member with this data directory."""
     return f"{directory}.stderr"
 
 
@@ -42,7 +42,7 @@ class DemoMember:
         self._directory = directory
         self._number = first_number
         self._write_lock = threading.Lock()
-        #: `_working` is set while the worker writes, `_ending` once everything has to end.
+        #: `_working` is set while the worker should write, and `_ending` on shutdown.
         self._working = threading.Event()
         self._ending = threading.Event()
         #: Held during each write.
@@ -65,7 +65,7 @@ class DemoMember:
         return OK
 
     def _obey(self) -> bool:
-        """Obey the parent's orders until it says stop. False if the parent has gone without saying so."""
+        """Run the parent's commands until "stop". Returns False if the parent exited without sending "stop"."""
         for line in sys.stdin:
             order = line.strip()
             if order == "work":
@@ -86,7 +86,7 @@ class DemoMember:
         while self._working.wait() and not self._ending.is_set():
             began = clock()
             with self._turn:
-                # Checked again inside the lock: an order to rest waits only for the write that holds it.
+                # Check again under the lock, because a pause command waits only for the write that holds the lock.
                 if self._working.is_set():
                     self._write()
             self._ending.wait(max(0.0, began + PACE_SECONDS - clock()))
@@ -121,23 +121,23 @@ class DemoMember:
             )
 
     def _say(self, **message: Any) -> None:
-        """One line for the parent; lines of different threads never mix."""
+        """Send one JSON line to the parent. Lines from different threads are never interleaved."""
         try:
             with self._write_lock:
                 sys.stdout.write(json.dumps(message) + "\n")
                 sys.stdout.flush()
         except OSError:
-            # The parent has gone; the end of stdin says so too, and ends this process.
+            # The parent has exited. The main thread will read end of file on stdin and exit.
             self._ending.set()
 
     def _clean_up(self) -> None:
-        """The parent was killed, so nobody else removes what is on disk."""
+        """Remove this member's files, because the parent was killed and cannot remove them."""
         shutil.rmtree(self._directory, ignore_errors=True)
         try:
             os.unlink(log_path(self._directory))
             os.rmdir(os.path.dirname(self._directory))
         except OSError:
-            return  # another member's directory is still there; the last member removes the folder
+            return  # another member's directory still exists; the last member removes the parent directory
 
 
 def main(arguments: list[str]) -> int:

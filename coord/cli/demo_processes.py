@@ -1,7 +1,4 @@
-"""The three member processes of `coord demo`: starts them, gives them orders, takes their reports, ends them by pid.
-
-What must not live here: when each of this happens (`coord.cli.demo`), how it is shown (`coord.cli.demo_screen`).
-"""
+"""Starts and stops the three member processes of `coord demo`, sends them commands, and collects their reports."""
 
 from __future__ import annotations
 
@@ -17,14 +14,14 @@ from coord.cli.demo_member import key_of, log_path
 from coord.control.errors import CommandError
 from coord.system.clock import clock
 
-#: Seconds a member has to end when told to, before it is killed.
+#: Seconds to wait for a member to exit before killing it.
 _END_SECONDS = 5.0
 #: Write times kept for each worker: enough to measure the pause after the kill.
 _TIMES_KEPT = 1000
 
 
 class DemoProcess:
-    """One member's process, and the last status it reported. `life` tells it from earlier ones of the same member."""
+    """One member's process and its latest status. `life` distinguishes it from earlier processes of that member."""
 
     def __init__(self, name: str, directory: str, peers: dict[str, str], first_number: int, life: int) -> None:
         self.name = name
@@ -38,13 +35,13 @@ class DemoProcess:
                 stdout=subprocess.PIPE,
                 stderr=log,
                 text=True,
-                # Ctrl-C is for the parent: it ends its members itself.
+                # Only the parent should receive Ctrl-C. It then stops the members.
                 start_new_session=True,
                 env=_environment(),
             )
 
     def listen(self, heard: queue.SimpleQueue[tuple[DemoProcess, dict[str, Any]]]) -> None:
-        """Put every report of the process into `heard`, until it ends."""
+        """Put each report from the process into the queue `heard`, until the process exits."""
         assert self.process.stdout is not None
         for line in self.process.stdout:
             try:
@@ -55,21 +52,21 @@ class DemoProcess:
         heard.put((self, {"kind": "ended"}))
 
     def order(self, text: str) -> None:
-        """Send the process an order. Does nothing if it has ended."""
+        """Send a command to the process. Does nothing if the process has exited."""
         assert self.process.stdin is not None
         try:
             self.process.stdin.write(text + "\n")
             self.process.stdin.flush()
         except OSError:
-            return  # it has ended, and `listen` says so
+            return  # the process has exited, which `listen` reports
 
     def kill(self) -> None:
-        """SIGKILL: the process gets no chance to say or write anything more."""
+        """Send SIGKILL, so that the process cannot send or write anything more."""
         self.process.kill()
         self.process.wait()
 
     def last_words(self) -> str:
-        """The last line on its stderr."""
+        """Return the last line of the process's stderr."""
         try:
             with open(self._log_path, encoding="utf-8", errors="replace") as log:
                 lines = log.read().splitlines()
@@ -113,7 +110,7 @@ class Group:
         member.kill()
 
     def order(self, text: str) -> None:
-        """Send an order to all members."""
+        """Send a command to all members."""
         for member in self.members.values():
             member.order(text)
 
@@ -127,12 +124,12 @@ class Group:
                 return
 
     def status(self, name: str) -> dict[str, Any] | None:
-        """The last status that `name` reported; None if it is down, or has not reported yet."""
+        """Return the latest status of `name`, or None if it is down or has not reported yet."""
         member = self.members.get(name)
         return None if member is None else member.status
 
     def leader(self) -> str | None:
-        """The member that a majority follows in the newest reported term; None if there is none."""
+        """Return the member that a majority follows in the highest reported term, or None."""
         statuses = [status for name in self.members if (status := self.status(name)) is not None]
         newest = max((status["term"] for status in statuses), default=0)
         followed = [status["leader"] for status in statuses if status["term"] == newest]
@@ -142,7 +139,7 @@ class Group:
         return None
 
     def end(self) -> None:
-        """End every process, by its pid, and wait for it. Idempotent."""
+        """Stop every member process and wait for it to exit. Idempotent."""
         for member in self.members.values():
             self._expected_ends.add(member.life)
             member.order("stop")
@@ -167,7 +164,7 @@ class Group:
         elif kind == "unknown":
             self.unknown += 1
         elif kind == "ended" and member.life not in self._expected_ends:
-            raise CommandError(f"member {member.name} has ended by itself: {member.last_words() or 'without a word'}")
+            raise CommandError(f"Member {member.name} exited unexpectedly: {member.last_words() or 'no error output'}")
 
     def _take_write(self, name: str, message: dict[str, Any]) -> None:
         self.written[name][key_of(name, message["number"])] = message["number"]
@@ -178,7 +175,7 @@ class Group:
 
 
 def _environment() -> dict[str, str]:
-    """Has the members import the same `coord` as this process, wherever it is installed."""
+    """Return an environment in which the members import the same `coord` package as this process."""
     root = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
     path = os.environ.get("PYTHONPATH")
     return {**os.environ, "PYTHONPATH": f"{root}{os.pathsep}{path}" if path else root, "PYTHONUNBUFFERED": "1"}

@@ -1,7 +1,4 @@
-"""The output of `coord demo`: a line for each event, and on a terminal a table below them that is redrawn in place.
-
-What must not live here: the events themselves (`coord.cli.demo`), how a terminal is drawn on (`coord.cli.output`).
-"""
+"""The output of `coord demo`: one line per event and, on a terminal, a live table below the events."""
 
 from __future__ import annotations
 
@@ -11,14 +8,14 @@ from collections.abc import Sequence
 from coord.cli.output import BOLD, DIM, GREEN, RED, YELLOW, Canvas, style, table
 from coord.system.clock import clock
 
-#: Seconds between two drawings.
+#: Seconds between redraws.
 DRAW_SECONDS = 0.1
 _HEADER = ("member", "role", "term", "commit", "applied", "writes", "state hash", "")
 _RIGHT = frozenset(("term", "commit", "applied", "writes"))
 
 
 class Screen:
-    """Prints the events. `live`: stdout is a terminal that can be drawn on; else only lines are printed."""
+    """Prints the events. The table is drawn only if `live` is true, which requires a capable terminal on stdout."""
 
     def __init__(self) -> None:
         self._began = clock()
@@ -43,7 +40,7 @@ class Screen:
         self._draw()
 
     def table_lines(self, rows: Sequence[Sequence[str]]) -> list[str]:
-        """The table with its colours."""
+        """Return the lines of the table, with colours."""
         return [f"  {line}" for line in table(_HEADER, rows, _RIGHT, lambda row: _ROLE_COLOURS.get(row[1], ""))]
 
     def finish(self, *, erase: bool = False) -> None:

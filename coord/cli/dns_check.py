@@ -12,10 +12,10 @@ from coord.transports.address import endpoint_of
 
 #: A finding names at most this many addresses.
 _SHOWN_MAX = 8
-_WHY = "there is only one group for as long as DNS lists every running member"
+_WHY = "DNS must list every running member, or a second group can form."
 _LIST_ALL = (
-    "list every process, even one that is not ready (Kubernetes: a headless Service with publishNotReadyAddresses: "
-    "true). A new pod may be missing for 30 s"
+    "List every process in DNS, even if it is not ready (Kubernetes: a headless Service with publishNotReadyAddresses: "
+    "true). A new pod may be missing for 30 s."
 )
 
 
@@ -32,16 +32,16 @@ def check_dns(place: Place, running: Mapping[str, str], timeout: float) -> Findi
     listed = answer.addresses
     if not listed:
         found = answer.error or f"the name server did not respond for {seeds.host}"
-        return Finding("dns", WRONG, found, _WHY, f"check the name in --seeds, and {_LIST_ALL}")
+        return Finding("dns", WRONG, found, _WHY, f"Check the name in --seeds. {_LIST_ALL}")
     shown = ", ".join(listed[:_SHOWN_MAX]) + (", ..." if len(listed) > _SHOWN_MAX else "")
     found = f"{seeds.host} has {len(listed)} address{'es' * (len(listed) > 1)}: {shown}"
     if missing := [f"{name} at {address}" for name, address in running.items() if address not in listed]:
         return Finding("dns", WRONG, f"{found}. It omits running members: {', '.join(missing)}", _WHY, _LIST_ALL)
     host = own_address(given) or local_address(listed)
     if host is None or endpoint_of(host, seeds.port) not in listed:
-        why = "a process that DNS does not list can join a group, but cannot bootstrap one or become a voter"
+        why = "A process that DNS does not list can join a group, but cannot bootstrap one or become a voter."
         return Finding("dns", DOUBTFUL, f"{found}. It omits this machine{f' ({host})' * bool(host)}", why, _LIST_ALL)
     if len(listed) < place.expect and not place.peers:
-        why = f"a new group bootstraps only when DNS lists expect={place.expect} addresses"
-        return Finding("dns", DOUBTFUL, found, why, "start more replicas, or pass --expect 1 for one or two replicas")
+        why = f"A new group bootstraps only when DNS lists expect={place.expect} addresses."
+        return Finding("dns", DOUBTFUL, found, why, "Start more replicas, or pass --expect 1 for one or two replicas.")
     return Finding("dns", FINE, found, _WHY)

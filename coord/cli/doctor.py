@@ -1,7 +1,4 @@
-"""`coord doctor`: checks the place where a member runs, or will run.
-
-What must not live here: the checks themselves (`coord.cli.checks`), how things are measured (`coord.cli.measure`).
-"""
+"""`coord doctor`: checks a member's machine and settings, before or after the member is started."""
 
 from __future__ import annotations
 
@@ -37,7 +34,7 @@ from coord.system.clock import clock
 from coord.transports.address import Address
 
 _MARKS = {FINE: "✓", DOUBTFUL: "!", WRONG: "✗"}
-#: For terminals and files whose encoding has no such signs.
+#: Fallback for terminals and files whose encoding lacks these symbols.
 _PLAIN_MARKS = {FINE: "ok", DOUBTFUL: "!", WRONG: "X"}
 _COLOURS = {FINE: GREEN, DOUBTFUL: YELLOW, WRONG: RED}
 _NAME_WIDTH = 12
@@ -49,22 +46,22 @@ _ANSWER_SECONDS = 5.0
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = subparsers.add_parser(
         "doctor",
-        help="check the place where a member runs, or is to run",
-        description="Give it what the member is given: the same flags, environment or --config. Of one that runs, and "
-        "takes commands, --data-dir is enough. It measures disk, clocks, network and processor for some seconds, and "
-        "changes nothing.",
-        epilog="exit code: 0 nothing is wrong, though there may be warnings; 1 something is",
+        help="check a member's machine and settings",
+        description="Check a member's machine and settings. Pass the same flags, environment or --config as for the "
+        "member. If the member is running and accepts commands, --data-dir is enough. The command measures the disk, "
+        "clock, network and CPU for a few seconds, and changes nothing.",
+        epilog="exit codes: 0 all checks passed, possibly with warnings; 1 a check failed",
     )
     add_arguments(parser)
     parser.add_argument(
-        "--seconds", type=seconds, default=5.0, metavar="SECONDS", help="how long to look at the clocks; default: 5"
+        "--seconds", type=seconds, default=5.0, metavar="SECONDS", help="how long to measure the clock; default: 5"
     )
     parser.add_argument("-o", "--output", choices=("table", "json"), default="table", help="default: table")
     parser.set_defaults(func=doctor)
 
 
 def doctor(args: argparse.Namespace) -> int:
-    # Problems with asking members are reported as findings, so they are not logged as well.
+    # Errors from querying members are reported as findings, so do not log them as well.
     logging.getLogger("coord").addHandler(logging.NullHandler())
     settings = settings_of(args, os.environ)
     control = control_address(settings.control, settings.data_dir)
@@ -79,12 +76,12 @@ def doctor(args: argparse.Namespace) -> int:
         verdict = next(mark for mark in (WRONG, DOUBTFUL, FINE) if counts[mark])
         print_json({"verdict": verdict, "findings": [asdict(finding) for finding in findings]})
     else:
-        print(f"\n{counts[FINE]} fine, {counts[DOUBTFUL]} doubtful, {counts[WRONG]} wrong")
+        print(f"\npassed: {counts[FINE]}, warnings: {counts[DOUBTFUL]}, failed: {counts[WRONG]}")
     return FAILED if counts[WRONG] else OK
 
 
 def _findings(settings: NodeSettings, place: Place, control: Address, duration: float) -> Iterator[Finding]:
-    """Yield each finding as soon as it is made."""
+    """Run the checks, and yield each finding as soon as it is available."""
     yield from _some(_check_settings(settings, place))
     yield checks.check_directory(place)
     yield from _some(checks.check_file_system(place))
@@ -125,20 +122,20 @@ def _some(finding: Finding | None) -> list[Finding]:
 
 
 def _check_settings(settings: NodeSettings, place: Place) -> Finding | None:
-    """Whether `coord node` would accept the settings. None if a member runs here: it has its own."""
+    """Check that `coord node` would accept the settings. Returns None if the member is already running."""
     if place.says is not None:
         return None
-    why = "a member does not start with settings that contradict each other"
+    why = "A member does not start with conflicting settings."
     try:
-        # Keys, and access without keys, have a check of their own.
+        # A separate check covers keys and unencrypted access.
         make(replace(settings, insecure=True), None)
     except ConfigurationError as error:
-        return Finding("settings", WRONG, str(error), why, "correct it; see coord node --help")
-    return Finding("settings", FINE, "they go together", why)
+        return Finding("settings", WRONG, str(error), why, "Correct the setting. See coord node --help.")
+    return Finding("settings", FINE, "the settings are consistent", why)
 
 
 def _look_around(settings: NodeSettings, control: Address) -> Place:
-    """What a running member reports takes precedence over the settings given to this command."""
+    """Collect the member's settings. Those that a running member reports override those passed to this command."""
     keys, key_problem = None, ""
     try:
         keys = Keys.load(settings.key, settings.allowed) if settings.key else None
@@ -156,7 +153,7 @@ def _look_around(settings: NodeSettings, control: Address) -> Place:
         with ControlClient(control) as client:
             status, says = client.call("status"), client.call("settings")
     except CommandError:
-        # No member runs here, or it takes its commands at another address.
+        # No member is running here, or its control socket is at another address.
         peers = _addresses(settings)
         seeds = split_seeds(settings.seeds or ())
         described = replace(
@@ -229,7 +226,7 @@ def _show(finding: Finding) -> None:
         print(room + line)
     for line in _wrap(finding.why, width):
         print(room + style(line, DIM))
-    for line in _wrap(f"to do: {finding.fix}", width) if finding.fix else ():
+    for line in _wrap(f"Fix: {finding.fix}", width) if finding.fix else ():
         print(room + style(line, colour))
     sys.stdout.flush()
 

@@ -1,7 +1,4 @@
-"""`coord members`, `leader`, `history` and `transfer`: ask a running node about its group.
-
-What must not live here: how it is asked (`coord.control.protocol`), the whole picture (`coord.cli.status`).
-"""
+"""`coord members`, `leader`, `history` and `transfer`: query a group's members and leader, or transfer leadership."""
 
 from __future__ import annotations
 
@@ -16,25 +13,25 @@ from coord.control.errors import NO_QUORUM, OK, CommandError
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = subparsers.add_parser("members", help="names and addresses of all members")
+    parser = subparsers.add_parser("members", help="list the names and addresses of all members")
     add_node_arguments(parser)
     parser.set_defaults(func=members)
 
-    parser = subparsers.add_parser("leader", help="the leader's name; exit code 3 while none is known")
+    parser = subparsers.add_parser("leader", help="print the leader's name; exit code 3 if no leader is known")
     add_node_arguments(parser)
     parser.set_defaults(func=leader)
 
     parser = subparsers.add_parser(
         "history",
-        help="who has led the group, since when and why",
-        description="Everyone who has led the group, oldest first, as far back as this node remembers. Since when it "
-        "does not know of those who began before it was started.",
+        help="list the leader changes with their times and reasons",
+        description="List the leaders that this node has a record of, oldest first. The start time is unknown for "
+        "leaders that were elected before this node started.",
     )
     add_node_arguments(parser)
     parser.set_defaults(func=history)
 
-    parser = subparsers.add_parser("transfer", help="have the leader hand leadership over; ask the leader")
-    parser.add_argument("to", metavar="NAME", nargs="?", help="the member to lead; default: the most up to date")
+    parser = subparsers.add_parser("transfer", help="transfer leadership to another member; run it on the leader")
+    parser.add_argument("to", metavar="NAME", nargs="?", help="the new leader; default: the most up-to-date member")
     add_node_arguments(parser)
     add_timeout(parser)
     parser.set_defaults(func=transfer)
@@ -61,7 +58,7 @@ def leader(args: argparse.Namespace) -> int:
     name = reply["leader"]
     if name is None:
         raise CommandError(
-            f"no leader is known to {reply['name']!r}: its group has no quorum, or is electing; see coord status",
+            f"no leader is known to {reply['name']!r}. The group has no quorum or is in an election. See coord status.",
             NO_QUORUM,
         )
     if args.output == "json":
@@ -96,5 +93,5 @@ def transfer(args: argparse.Namespace) -> int:
     if args.output == "json":
         print_json({"leader": name})
     else:
-        print(f"{name} leads" if name else "handed over")
+        print(f"{name} is the leader" if name else "leadership was transferred")
     return OK

@@ -1,10 +1,9 @@
-"""`coord hash`: do all members hold the same state?
+"""`coord hash`: checks that all replicas have the same state.
 
-Each member reports the hash of its state through the log, at the indexes where all members cut snapshots, so one
-running member knows the hashes of all. Members that are asked also report the hash of their present state.
+Each member reports its state hash through the log, at the indexes where all members take snapshots, so any running
+member knows the hashes of all members. A member that is queried directly also reports the hash of its current state.
 
-What must not live here: how hashes are made (`coord.machine.digests`), or what a member does when its own state differs
-(`coord.member.divergence`).
+`coord.machine.digests` computes the hashes, and `coord.member.divergence` handles a member whose state has diverged.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from coord.system.clock import clock
 from coord.transports.address import Address
 
 DIVERGED, NOT_COMPARABLE = FAILED, NO_QUORUM
-#: The pause before members are asked again, while their indexes differ.
+#: Seconds between queries while the members' indexes differ.
 _PAUSE_SECONDS = 0.1
 
 #: By index, the state hash of each member that reported one.
@@ -34,10 +33,10 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     parser = subparsers.add_parser(
         "hash",
         help="compare the members' states by their hashes",
-        description="Compare the states of all members at equal indexes. One member knows what the others told at the "
-        "last indexes where all cut snapshots; of members that are named, each by its own --data-dir or --control, the "
-        "present states are compared as well.",
-        epilog="exit code: 0 all members are equal, 1 they have diverged, 3 not all of them can be compared",
+        description="Compare the members' state hashes at the same log index. Any member knows the hashes that all "
+        "members reported at recent snapshots. If you select several members by repeating --data-dir or --control, "
+        "their current states are compared too.",
+        epilog="exit codes: 0 all members match, 1 members have diverged, 3 some members cannot be compared",
     )
     add_node_arguments(parser, several=True)
     add_timeout(parser)
@@ -59,8 +58,8 @@ def compare(args: argparse.Namespace) -> int:
         missing = [] if odd else not_compared(hashes, members)
         if odd or not missing or len(addresses) == 1 or clock() >= deadline:
             break
-        # States can be compared only at equal indexes, so ask until all members report the same one. While nothing is
-        # written, that is soon.
+        # States are comparable only at the same index, so poll until all members report the same index. In an idle
+        # group that happens quickly.
         time.sleep(min(_PAUSE_SECONDS, max(0.0, deadline - clock())))
     code = DIVERGED if odd else NOT_COMPARABLE if missing else OK
     _show(args, best, hashes, odd, missing, code)
@@ -68,8 +67,10 @@ def compare(args: argparse.Namespace) -> int:
 
 
 def _ask(addresses: Sequence[Address], timeout: float, complained: set[str]) -> list[dict[str, Any]]:
-    """The answers of all members that can be reached. CommandError if there are none, or if they are of different
-    groups."""
+    """Return the replies of all reachable members.
+
+    Raises CommandError if no member is reachable, or if the members belong to different groups.
+    """
     replies, problem = [], None
     for address in addresses:
         try:
@@ -86,7 +87,7 @@ def _ask(addresses: Sequence[Address], timeout: float, complained: set[str]) -> 
     groups = {(reply["group"], reply["cluster_id"]) for reply in replies}
     if len(groups) > 1:
         raise CommandError(
-            f"these members are not of one group: {', '.join(sorted(name for name, _ in groups))}", USAGE
+            f"These members belong to different groups: {', '.join(sorted(name for name, _ in groups))}", USAGE
         )
     return replies
 
@@ -98,8 +99,10 @@ def _gather(hashes: Hashes, reply: Mapping[str, Any]) -> None:
 
 
 def odd_ones(hashes: Hashes, voters: Sequence[str]) -> dict[str, int]:
-    """The members that differ from a majority of `voters`, each with the last index at which it does. Where no hash has
-    a majority, all members that reported one count as different."""
+    """Return the members whose hash differs from a majority of `voters`, each with the last index where it differs.
+
+    If no hash has a majority at an index, all members that reported a hash there count as diverged.
+    """
     odd: dict[str, int] = {}
     for index, told in sorted(hashes.items()):
         values = set(told.values())
@@ -112,8 +115,10 @@ def odd_ones(hashes: Hashes, voters: Sequence[str]) -> dict[str, int]:
 
 
 def not_compared(hashes: Hashes, members: Sequence[str]) -> list[str]:
-    """The members outside the largest set that can be compared. Two members are in one set if both reported a hash at
-    the same index, or if a chain of such pairs links them."""
+    """Return the members outside the largest comparable set.
+
+    Two members are comparable if both reported a hash at the same index, or if a chain of such pairs links them.
+    """
     if len(members) == 1:
         return []
     together: list[set[str]] = []
@@ -167,10 +172,10 @@ def _show(
 
 def _advice(odd: Mapping[str, int], missing: Iterable[str]) -> str:
     if odd:
-        return f"; replace {', '.join(sorted(odd))}: what it answers is not what was written"
+        return f"; replace {', '.join(sorted(odd))}, because reads from a diverged member may return wrong data"
     if missing:
         return (
-            f": {', '.join(missing)}; name these members as well, or wait until all have cut a snapshot "
-            "(the option snapshot_entries)"
+            f": {', '.join(missing)}. Select these members too, or wait until all members have taken a snapshot "
+            "(see the snapshot_entries option)."
         )
     return ""

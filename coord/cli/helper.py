@@ -16,7 +16,7 @@ from coord.engine.counters import Durations
 from coord.runtime.helper_main import Sender, serve
 from coord.runtime.metric_readers import MemberReader
 
-#: The counters that workers with protocol 1 know, and those with protocol 2. Both fail on any other name.
+#: The counters known to protocol 1 and protocol 2 workers. Both kinds of worker fail on an unknown name.
 _COUNTERS_1 = frozenset(
     """elections leader_changes step_downs frames_sent frames_unsent frames_received frames_dropped transport_dropped
     clients_shed insecure proposals_answered proposals_given_up entries_applied persists bytes_written snapshots_taken

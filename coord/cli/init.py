@@ -1,7 +1,7 @@
-"""What the system expects of process 1, which a command is in a container that runs nothing else.
+"""Acts as an init process when a command runs as PID 1 in a container.
 
-Processes whose parent has ended become its children, and stay in the table of processes until it waits for them. A
-program that runs another one cannot do that for all: it would take away the exit code that it waits for itself.
+Orphaned processes become children of PID 1, and remain zombies until it reaps them. A program that supervises a command
+cannot reap all children, because that would consume the exit status that it is waiting for.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import os
 import signal
 import sys
 
-#: Signals that are for the program, not for process 1.
+#: Signals that PID 1 forwards to the program.
 _FORWARDED = {
     *(signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2),
     *(signal.SIGALRM, signal.SIGCONT, signal.SIGWINCH),
@@ -18,13 +18,15 @@ _FORWARDED = {
 
 
 def leave_process_1() -> None:
-    """If this is process 1, go on in a child. Process 1 stays behind, hands it all signals, waits for orphans, and ends
-    with it. Call this before there are threads."""
+    """Continue in a forked child if this process is PID 1. Call this before starting any thread.
+
+    PID 1 then forwards signals to the child, reaps orphans, and exits when the child does.
+    """
     if os.getpid() != 1:
         return
     sys.stdout.flush()
     sys.stderr.flush()
-    # None may come before there is a handler: process 1 would never hear of it.
+    # Block the signals until the handlers are installed, because the kernel discards unhandled signals to PID 1.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, _FORWARDED)
     child = os.fork()
     if child:

@@ -28,7 +28,7 @@ def from_json(text: str) -> Any:
     try:
         return json.loads(text, object_hook=_unmark)
     except RecursionError:
-        raise ValueError("it is nested too deeply") from None
+        raise ValueError("the value is nested too deeply") from None
 
 
 def _mark(value: object) -> object:

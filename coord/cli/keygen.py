@@ -1,7 +1,4 @@
-"""`coord keygen`: a key for one process, or for a whole group.
-
-What must not live here: what keys are (`coord.security.keys`).
-"""
+"""`coord keygen`: generates a CURVE key for one process or for a whole group."""
 
 from __future__ import annotations
 
@@ -15,10 +12,10 @@ from coord.security.keys import generate
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = subparsers.add_parser(
         "keygen",
-        help="make a key, with which members and clients encrypt, and recognise each other",
-        description="Write a new secret key to a file that only you can read, and print the public key that goes with "
-        "it. Copy the file to all processes of a group, or give each its own and list all public keys in a file for "
-        "--allowed: 'member NAME KEY' or 'client NAME KEY' on a line.",
+        help="generate a key for encryption and authentication",
+        description="Write a new secret key to a file that only you can read, and print its public key. Either copy "
+        "the file to all processes of a group, or give each process its own key and list the public keys in the "
+        "--allowed file, one per line: 'member NAME KEY' or 'client NAME KEY'.",
     )
     parser.add_argument("path", metavar="FILE", help="file for the secret key; it must not exist yet")
     parser.set_defaults(func=keygen)
@@ -28,7 +25,7 @@ def keygen(args: argparse.Namespace) -> int:
     try:
         public = generate(args.path)
     except FileExistsError:
-        complain(f"{args.path} exists already, and may be somebody's only key; choose another name")
+        complain(f"{args.path} already exists and may be the only copy of a key. Choose another file name.")
         return FAILED
     except OSError as error:
         complain(f"{args.path} cannot be written: {error.strerror}")

@@ -1,10 +1,10 @@
-"""Puts load on a group, from threads of this process, and measures it.
+"""Generates load on a group from threads of this process, and measures it.
 
-Three ways to call: each caller waits for its answer and calls again (`closed_loop`); one thread keeps many writes under
-way (`pipelined`); calls begin at a steady rate, whether or not earlier ones were answered (`open_loop`), like those of
-a service's users. Only the last measures a stall as users notice it.
+There are three load models. In `closed_loop`, each caller waits for its response before it calls again. In `pipelined`,
+one thread keeps many writes in flight. In `open_loop`, calls start at a fixed rate regardless of earlier responses, as
+requests to a service do. Only `open_loop` measures a stall as users experience it.
 
-What must not live here: processes, ports, other systems, output. `benchmarks/` has those, and measures with this code.
+The scripts in `benchmarks/` also use this module, and add the processes, ports, other systems and output.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from coord.api.coordinator import Coordinator
 from coord.engine.watches import Event
 
 VALUE_BYTES = 256
-#: Number of keys, of 8 bytes each, written and read in turn.
+#: Number of keys, 8 bytes each, that are written and read in round-robin order.
 KEYS = 1000
-#: Writes under way at a time, when pipelined.
+#: Number of writes in flight when pipelining.
 WINDOW = 512
-#: Number of watchers in `fan_out`, which waits until each was told of a write.
+#: Number of watchers in `fan_out`, which waits until each has received a write.
 WATCHERS = 100
-#: Seconds after which `fan_out` gives up on a watcher that was not told.
+#: Seconds that `fan_out` waits for a watcher to be notified.
 TOLD_SECONDS = 30.0
 
 #: A caller that waits for its next call checks at this interval whether another caller has failed.
@@ -40,12 +40,11 @@ _clock = time.perf_counter
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What was measured.
+# Results.
 
 
 class Histogram:
-    """Counts calls by their duration, to within 1 %, in little memory however many there are. The longest duration is
-    exact."""
+    """A latency histogram with 1 % precision and a small memory footprint. The maximum is exact."""
 
     _WIDTH = math.log(1.02)
 
@@ -69,12 +68,12 @@ class Histogram:
         return self._buckets.total()
 
     def within(self, seconds: float) -> int:
-        """The number of calls that took no longer than this."""
+        """Return the number of calls that took at most `seconds`."""
         last = math.log(max(seconds, 1e-9)) / self._WIDTH - 0.5
         return sum(count for bucket, count in self._buckets.items() if bucket <= last)
 
     def quantile(self, fraction: float) -> float:
-        """The shortest time within which at least this fraction of the calls was answered; 0 if there were no calls."""
+        """Return the latency at the quantile `fraction`, or 0 if there were no calls."""
         rank, seen = max(1, math.ceil(fraction * len(self))), 0
         if rank >= len(self):
             return self.longest
@@ -97,20 +96,20 @@ class Histogram:
 
 @dataclass
 class Result:
-    """What was measured under one load."""
+    """The measurements of one load run."""
 
     #: Time from the first call to the last answer.
     seconds: float
     #: Durations of the calls that were answered.
     took: Histogram
-    #: Calls that failed, by the name of the error. Only from `open_loop`: the other ways raise the first failure.
+    #: Failed calls by error name. Only `open_loop` counts them; the other load models raise the first error.
     failed: Counter[str] = field(default_factory=Counter)
     #: The longest time in which no call was answered; only from `open_loop`, else 0.
     gap: float = 0.0
 
     @property
     def rate(self) -> float:
-        """Answers a second."""
+        """The throughput, in responses per second."""
         return len(self.took) / self.seconds
 
     @classmethod
@@ -131,21 +130,23 @@ class Result:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Ways to call.
+# Load models.
 
 #: The call that a caller repeats. Its argument is a number that is new each time.
 Call = Callable[[int], object]
 
 
 def closed_loop(make: Callable[[], Call], callers: int, seconds: float) -> Result:
-    """Have `callers` threads call, each again as soon as its last call is answered. Each thread first makes its own
-    `Call`."""
+    """Run `callers` threads, each of which calls again as soon as its previous call returns.
+
+    Each thread first creates its own `Call` with `make`.
+    """
     took = [array("d") for _ in range(callers)]
 
     def work(caller: int, call: Call, begun: float, problems: Sized) -> None:
         mine, number, end = took[caller], caller, begun + seconds
         before = _clock()
-        # On a crowded machine a thread may first run after the end.
+        # On an overloaded machine, a thread may first be scheduled after the end time.
         while (before < end or not mine) and not problems:
             call(number)
             now = _clock()
@@ -157,15 +158,15 @@ def closed_loop(make: Callable[[], Call], callers: int, seconds: float) -> Resul
 
 
 def open_loop(make: Callable[[], Call], rate: float, callers: int, seconds: float) -> Result:
-    """Begin `rate` calls a second, at even intervals, from `callers` threads: enough for all calls under way at a time.
+    """Start `rate` evenly spaced calls per second from `callers` threads, which must cover all calls in flight.
 
-    A call's duration counts from the moment when it should have begun, so it includes the wait for a free thread.
-    Otherwise a stall of a second would show in a few calls only, instead of in all that were due during it.
+    Latency is measured from each call's scheduled start, so it includes the wait for a free thread. This avoids
+    coordinated omission, where a stall shows in only a few calls instead of all calls that were due during it.
     """
     took = [array("d") for _ in range(callers)]
     answered = [array("d") for _ in range(callers)]
     failed = [Counter[str]() for _ in range(callers)]
-    # The interpreter takes the next number in one step, so no two callers get the same.
+    # `next` on a counter is atomic, so no two callers get the same number.
     numbers = itertools.count()
 
     def work(caller: int, call: Call, begun: float, problems: Sized) -> None:
@@ -187,7 +188,7 @@ def open_loop(make: Callable[[], Call], rate: float, callers: int, seconds: floa
                 answered[caller].append(now)
 
     begun, ended = _in_threads(make, callers, work)
-    # No call begins after `seconds`. Silence after that moment counts only if a late answer ends it.
+    # No call starts after `seconds`. A gap after that time counts only if a late response ends it.
     moments = sorted([begun, begun + seconds, *itertools.chain.from_iterable(answered)])
     gap = max(later - earlier for earlier, later in itertools.pairwise(moments))
     return Result(ended - begun, _histogram(took), sum(failed, Counter()), gap)
@@ -196,11 +197,10 @@ def open_loop(make: Callable[[], Call], rate: float, callers: int, seconds: floa
 def pipelined(
     begin: Callable[[int], Callable[[], object]], window: int, seconds: float = math.inf, calls: float = math.inf
 ) -> Result:
-    """Begin calls from one thread without waiting for answers, except for the oldest one while `window` calls are under
-    way. Ends after `seconds`, or when `calls` were begun.
+    """Start calls from one thread, and wait for the oldest call only when `window` calls are in flight.
 
-    `begin` returns a function that waits for the answer. Answers are picked up in order, and a call lasts until its
-    answer was picked up.
+    Stops after `seconds`, or after starting `calls` calls. `begin` starts a call and returns a function that waits for
+    its response. Responses are collected in order, and a call's latency lasts until its response is collected.
     """
     took = array("d")
     under_way: deque[tuple[float, Callable[[], object]]] = deque()
@@ -224,9 +224,11 @@ def pipelined(
 def _in_threads(
     make: Callable[[], Call], callers: int, work: Callable[[int, Call, float, Sized], None]
 ) -> tuple[float, float]:
-    """Run `work(caller, call, begun, problems)` in threads that begin together. Returns when they began, and when the
-    last one ended. Raises the first of their problems, or Ctrl-C; `work` has to return as soon as `problems` holds
-    any."""
+    """Run `work(caller, call, begun, problems)` in threads that start together, and return the start and end times.
+
+    Re-raises the first exception from any thread, or KeyboardInterrupt. `work` must return as soon as `problems` is not
+    empty.
+    """
     problems: list[BaseException] = []
     begun = 0.0
 
@@ -243,8 +245,8 @@ def _in_threads(
             work(caller, call, begun, problems)
         except BaseException as problem:
             problems.append(problem)
-            # Otherwise the threads that wait at the barrier would wait for ever. Their own errors come after this one,
-            # so this one is raised.
+            # Release the threads at the barrier, which would otherwise wait forever. Their errors are appended later,
+            # so this error is the one that is raised.
             ready.abort()
 
     threads = [threading.Thread(target=run, args=(caller,), name=f"caller-{caller}") for caller in range(callers)]
@@ -274,26 +276,26 @@ def _histogram(took: Iterable[Iterable[float]]) -> Histogram:
 
 
 class Target:
-    """The operations that are measured. A system that does not support one leaves it as it is here."""
+    """The operations to measure. A subclass overrides only those that its system supports."""
 
     def put(self, key: str, value: bytes) -> object:
-        """Returns once the write is committed."""
+        """Write a key, and return once the write is committed."""
         raise NotImplementedError
 
     def put_async(self, key: str, value: bytes) -> Callable[[], object]:
-        """Begin a write; returns a function that waits for it."""
+        """Start a write, and return a function that waits for it."""
         raise NotImplementedError
 
     def read(self, key: str) -> object:
-        """Linearizable."""
+        """Read a key linearizably."""
         raise NotImplementedError
 
     def read_local(self, key: str) -> object:
-        """From the nearest copy; may be old."""
+        """Read a key from the nearest replica, which may be stale."""
         raise NotImplementedError
 
     def lock(self, name: str) -> contextlib.AbstractContextManager[object]:
-        """A new handle, which can be entered again and again."""
+        """Return a new, reusable lock handle."""
         raise NotImplementedError
 
     def watch(self, key: str, told: Callable[[bytes], object]) -> Callable[[], object]:
@@ -302,10 +304,10 @@ class Target:
 
 
 class CoordTarget(Target):
-    """A group of coord, through a node or a client."""
+    """A coord group, accessed through a node or a client."""
 
     def __init__(self, coordinator: Coordinator, prefix: str = "") -> None:
-        """prefix: before the names of all keys and locks."""
+        """Create a target that prepends `prefix` to all key and lock names."""
         self._coordinator = coordinator
         self._config = coordinator.config
         self._prefix = prefix
@@ -357,19 +359,19 @@ def local_reads(target: Target) -> Call:
 
 
 def mixed(target: Target) -> Call:
-    """Nine linearizable reads to one write."""
+    """Return a workload with nine linearizable reads per write."""
     put, read = puts(target), reads(target)
     turns = itertools.count()
     return lambda number: read(number) if next(turns) % 10 else put(number)
 
 
 def own_lock(target: Target) -> Call:
-    """Acquire and release a lock that nobody else wants."""
+    """Return a call that acquires and releases an uncontended lock."""
     return _lock(target.lock(f"own/{threading.get_ident()}"))
 
 
 def shared_lock(target: Target) -> Call:
-    """Acquire and release the one lock that all callers want: each call is a hand-over."""
+    """Return a call that acquires and releases a lock that all callers contend for, so each call is a handoff."""
     return _lock(target.lock("shared"))
 
 
@@ -383,7 +385,7 @@ def _lock(lock: contextlib.AbstractContextManager[object]) -> Call:
 
 @contextlib.contextmanager
 def fan_out(target: Target, watchers: int = WATCHERS) -> Iterator[Call]:
-    """Write, and wait until all watchers were told. For one caller."""
+    """Yield a call that writes a key and waits until all watchers are notified. It supports only one caller."""
     told = threading.Semaphore(0)
     closes = [target.watch("watched", lambda _: told.release()) for _ in range(watchers)]
 
@@ -391,7 +393,7 @@ def fan_out(target: Target, watchers: int = WATCHERS) -> Iterator[Call]:
         target.put("watched", value_of(number))
         for missing in range(watchers, 0, -1):
             if not told.acquire(timeout=TOLD_SECONDS):
-                raise TimeoutError(f"{missing} of {watchers} watchers were not told of a write in {TOLD_SECONDS:g} s")
+                raise TimeoutError(f"{missing} of {watchers} watchers were not notified within {TOLD_SECONDS:g} s")
 
     try:
         yield call

@@ -1,9 +1,4 @@
-"""`coord lock ls`, `run` and `release`: list the locks with their holders, run a command while holding one, take one
-from a program that hangs.
-
-What must not live here: how the node is asked (`coord.control.protocol`), how a command is run
-(`coord.cli.supervisor`).
-"""
+"""`coord lock ls`, `run` and `release`: list locks, run a command under a lock, or take a lock from a hung program."""
 
 from __future__ import annotations
 
@@ -28,19 +23,19 @@ _MARGIN_SECONDS = 5.0
 _ANSWER_SECONDS = 10.0
 
 _DESCRIPTION = """\
-Wait for the lock, run the command, release the lock; like flock(1), but for a group of hosts. The command finds
-COORD_LOCK_NAME, COORD_LOCK_TOKEN (a number that grows from hold to hold: give it to what the lock protects, to refuse
-whoever comes late) and COORD_SEQUENCER in its environment."""
+Wait for the lock, run the command, and release the lock. This works like flock(1), but across machines. The command's
+environment has COORD_LOCK_NAME, COORD_SEQUENCER and COORD_LOCK_TOKEN. The fencing token increases with each grant.
+Pass it to the protected resource, so that the resource can reject stale holders."""
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = subparsers.add_parser("lock", help="list locks, or run a command that holds one")
+    parser = subparsers.add_parser("lock", help="list locks, run a command under a lock, or release a lock")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 
     parser = commands.add_parser(
         "ls",
-        help="list the locks that somebody holds or waits for, or that are delayed after a loss",
-        description="List the locks as this node knows them, elections too: theirs are named election:NAME.",
+        help="list the locks that are held, have waiters, or are in their lock-delay",
+        description="List the locks that this node knows about. Elections are listed as election:NAME.",
     )
     parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     add_node_arguments(parser)
@@ -48,26 +43,26 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 
     parser = commands.add_parser(
         "run",
-        help="wait for a lock, run a command, release",
+        help="run a command while holding a lock",
         usage="coord lock run [options] NAME -- COMMAND [ARGUMENT ...]",
         description=_DESCRIPTION,
-        epilog=f"{HOW_IT_ENDS}\n\nexit code: the command's, or 128 and the number of the signal that ended it; 1 if "
-        "the lock was lost; 2 wrong\nusage; 3 no quorum; 5 not granted in time; 126, 127 the command cannot be run",
+        epilog=f"{HOW_IT_ENDS}\n\nexit codes: the command's exit code, or 128 plus the signal number if it was killed; "
+        "1 the lock was lost;\n2 usage error; 3 no quorum; 5 not granted in time; 126 or 127 the command cannot be run",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("name", metavar="NAME")
     parser.add_argument("command", metavar="COMMAND", nargs="+")
-    parser.add_argument("--shared", action="store_true", help="together with other shared holders")
-    parser.add_argument("--permits", type=int, default=1, metavar="N", help="up to N hold it at a time; default: 1")
+    parser.add_argument("--shared", action="store_true", help="acquire the lock in shared mode")
+    parser.add_argument("--permits", type=int, default=1, metavar="N", help="allow up to N holders; default: 1")
     parser.add_argument("--priority", type=int, default=0, metavar="N", help="higher is granted first; default: 0")
     waiting = parser.add_mutually_exclusive_group()
-    waiting.add_argument("--timeout", type=seconds, metavar="SECONDS", help="how long to wait; default: for ever")
-    waiting.add_argument("--no-wait", action="store_true", help="do not wait at all")
+    waiting.add_argument("--timeout", type=seconds, metavar="SECONDS", help="how long to wait; default: forever")
+    waiting.add_argument("--no-wait", action="store_true", help="fail if the lock is not available immediately")
     parser.add_argument(
         "--lock-delay",
         type=seconds,
         metavar="SECONDS",
-        help="how long nobody else gets the lock after its holder was lost, 0 to 60; default: the session's ttl",
+        help="how long the lock stays unavailable after its holder is lost, 0 to 60; default: the session TTL",
     )
     add_grace(parser)
     add_node_arguments(parser)
@@ -75,8 +70,8 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 
     parser = commands.add_parser(
         "release",
-        help="take a lock from a program that hangs",
-        description="End the sessions of those that hold the lock.",
+        help="take a lock away from a hung program",
+        description="End the sessions of the lock's holders.",
         epilog=HOW_A_SESSION_ENDS,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -91,7 +86,7 @@ def release(args: argparse.Namespace) -> int:
         locks = [lock for page in client.stream("locks", patience=60.0, prefix=args.name) for lock in page]
         holders = {holder["session"] for lock in locks if lock["name"] == args.name for holder in lock["holders"]}
         if not holders:
-            raise CommandError(f"nobody holds lock {args.name!r}; see coord lock ls", FAILED)
+            raise CommandError(f"Lock {args.name!r} is not held. `coord lock ls` lists the locks.", FAILED)
         end_all(args, client, [row for row in sessions(client) if row["session"] in holders])
     return OK
 
@@ -111,7 +106,7 @@ def ls(args: argparse.Namespace) -> int:
 
 
 def _rows(lock: dict[str, Any]) -> list[list[str]]:
-    """A row for each holder. Only the first row shows what concerns the lock as a whole."""
+    """Return one row per holder. Only the first row has the columns that describe the lock as a whole."""
     delayed = f"{lock['delayed_s']:.1f}s" if lock["delayed_s"] else "-"
     rest = [[str(lock["waiting"]), delayed]]
     holders = [
@@ -159,12 +154,12 @@ def run(args: argparse.Namespace) -> int:
         except Lost as error:
             raise CommandError(f"lock {args.name!r} was lost before the command was run: {error}", FAILED) from error
     if outcome.lost:
-        complain(f"lock {args.name!r} was at risk, so the command was told to end: {outcome.why}")
+        complain(f"lock {args.name!r} was at risk of being lost, so the command was terminated: {outcome.why}")
     return outcome.exit_code(signals)
 
 
 def _show_holder(name: str) -> Any:
-    """Returns a function that says on a terminal, but not in a log, who holds the lock that we wait for."""
+    """Return a callback that prints the lock's current holder, but only if stderr is a terminal."""
 
     def show(holder: str) -> None:
         if sys.stderr.isatty():

@@ -14,9 +14,9 @@ from coord.system.platforms import check_platform
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command line; returns the exit code. Wrong usage and `--help` end in SystemExit, as argparse has it."""
+    """Run the command line and return the exit code. Usage errors and `--help` raise SystemExit, as in argparse."""
     arguments = sys.argv[1:] if arguments is None else arguments
-    # Our parent may have closed stdout or stderr. Then the output is dropped, and no other file can get their
+    # The parent may have closed stdout or stderr. Redirect them to /dev/null, so that no other file gets their file
     # descriptors.
     sys.stdout = sys.stdout or os.fdopen(os.open(os.devnull, os.O_WRONLY), "w")
     sys.stderr = sys.stderr or os.fdopen(os.open(os.devnull, os.O_WRONLY), "w")
@@ -39,7 +39,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except OSError as error:  # last, as some of the errors above are OSErrors too
         # Python flushes stdout once more at exit, which must not fail again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        # A reader that stops early, as in `coord ls | head`, is no reason to complain.
+        # Do not report a reader that stops early, as in `coord ls | head`.
         if not isinstance(error, BrokenPipeError):
             complain(error)
         return FAILED
@@ -60,7 +60,7 @@ def _run(arguments: Sequence[str]) -> int:
         code: int = args.func(args)
         return code
     finally:
-        # Flush here, not at exit: only here can we handle a reader that has gone, or a full disk.
+        # Flush here rather than at exit, where a broken pipe or a full disk could not be handled.
         sys.stdout.flush()
 
 

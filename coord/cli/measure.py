@@ -1,8 +1,6 @@
-"""The measurements of `coord doctor`: how long disks, wake-ups and answers take, which process has a port or a
-directory, and which file system a directory is on.
+"""Measurements for `coord doctor`: fsync latency, scheduling delay, round trips, and facts about processes and mounts.
 
-All of them are bounded in time, and leave nothing behind. What must not live here: which results are good or bad
-(`coord.cli.checks`).
+Every measurement has a time limit and cleans up after itself. `coord.cli.checks` evaluates the results.
 """
 
 from __future__ import annotations
@@ -27,17 +25,19 @@ from coord.transports.address import Address, look_up, parse_bind
 
 #: Size and number of the test writes. Like a member's log writes they go to a file that already has its full size.
 _SYNCED_BYTES, _SYNCS = 512, 300
-#: Pauses between two looks at the clock, and at a member.
+#: Polling intervals, in seconds, for the clock and for a member.
 _WAKE_SECONDS, _LOOK_SECONDS = 0.01, 0.05
 _QUESTIONS = 10
 
 
 def sync_times(directory: str, seconds: float) -> list[float]:
-    """How long each of some writes to `directory` took to become durable. Stops after `seconds`, but makes at least one
-    write. May raise OSError."""
+    """Return the fsync latencies of a series of test writes in `directory`.
+
+    Stops after `seconds`, but makes at least one write. May raise OSError.
+    """
     files = OsFiles()
-    # The file needs a name, as some file systems do not sync files without one. Should this process be killed and leave
-    # the file behind, a member ignores it, because its name begins like that of the identity file.
+    # The file needs a name, because some file systems do not sync unlinked files. If this process is killed and leaves
+    # the file behind, a member ignores it, because its name starts with the name of the identity file.
     path = f"{directory}/{IDENTITY}.doctor-{os.getpid()}"
     handle = files.create(path, _SYNCED_BYTES * _SYNCS)
     try:
@@ -55,7 +55,7 @@ def sync_times(directory: str, seconds: float) -> list[float]:
 
 
 def host_lag(seconds: float) -> float:
-    """The longest delay with which this machine woke a thread."""
+    """Return the longest scheduling delay of a sleeping thread on this machine."""
     worst, end = 0.0, clock() + seconds
     while (now := clock()) < end:
         time.sleep(_WAKE_SECONDS)
@@ -64,7 +64,7 @@ def host_lag(seconds: float) -> float:
 
 
 def member_lag(control: Address, seconds: float) -> float:
-    """The longest delay of a running member's background thread. CommandError if the member does not answer."""
+    """Return the highest loop lag of a running member. Raises CommandError if the member does not respond."""
     worst, end = 0.0, clock() + seconds
     with ControlClient(control) as client:
         while clock() < end:
@@ -74,22 +74,22 @@ def member_lag(control: Address, seconds: float) -> float:
 
 
 class ClockRate:
-    """The rate of the clock that measures leases, compared with the machine's raw clock, which no time service
-    corrects."""
+    """Compares the rate of the lease clock with the machine's raw clock, which NTP does not adjust."""
 
     def __init__(self) -> None:
         self._began = self._look()
 
     def error(self) -> float:
-        """The fraction by which the leases' clock ran too fast since this object was made; negative if it ran too
-        slow."""
+        """Return the lease clock's relative rate error since this object was created. Positive means too fast."""
         corrected, raw = (now - before for now, before in zip(self._look(), self._began, strict=True))
         return corrected / raw - 1
 
     @staticmethod
     def _look() -> tuple[float, float]:
-        """Read both clocks at one moment. This thread may be interrupted between the readings, so the quickest of some
-        attempts counts."""
+        """Read both clocks at the same moment.
+
+        The thread may be preempted between the readings, so this uses the fastest of several attempts.
+        """
         raw = getattr(time, "CLOCK_MONOTONIC_RAW", time.CLOCK_MONOTONIC)
         pairs = []
         for _ in range(10):
@@ -103,8 +103,10 @@ class ClockRate:
 
 
 def hosts_of(addresses: Mapping[str, str], timeout: float) -> dict[str, list[str]]:
-    """The IP addresses behind each member's address, as this machine resolves them; none if a name is unknown, or not
-    resolved in time. Members at a Unix socket are left out."""
+    """Resolve each member's address to IP addresses, omitting members that use a Unix socket.
+
+    A member's list is empty if its host name is unknown or is not resolved in time.
+    """
     parsed = {name: parse_bind(address) for name, address in addresses.items()}
     found: dict[str, list[str]] = {name: [] for name, address in parsed.items() if not address.path}
 
@@ -112,7 +114,7 @@ def hosts_of(addresses: Mapping[str, str], timeout: float) -> dict[str, list[str
         with contextlib.suppress(OSError, UnicodeError):
             found[name] = [str(target.sockaddr[0]).partition("%")[0] for target in look_up(parsed[name])]
 
-    # A name server that does not answer can block these threads for minutes, so nothing waits for their end.
+    # An unresponsive name server can block these threads for minutes, so they are joined only until the deadline.
     threads = [threading.Thread(target=work, args=(name,), name="coord-look-up", daemon=True) for name in found]
     for thread in threads:
         thread.start()
@@ -124,9 +126,9 @@ def hosts_of(addresses: Mapping[str, str], timeout: float) -> dict[str, list[str
 
 @dataclass(frozen=True)
 class Answer:
-    """The result of asking a member."""
+    """The result of querying a member."""
 
-    #: Seconds until the slowest of some answers; None if the member did not answer.
+    #: The slowest of several round trips, in seconds; None if the member did not respond.
     round_trip: float | None
     problem: str = ""
     #: The number of the member's group; 0 if it has none yet, or did not answer.
@@ -134,7 +136,7 @@ class Answer:
 
 
 def ask_members(addresses: Mapping[str, str], group: str, keys: Keys | None, timeout: float) -> dict[str, Answer]:
-    """Ask all members at the same time, each as a client of the group does."""
+    """Query all members concurrently, each through its own client."""
     if not addresses:
         return {}
     with ThreadPoolExecutor(len(addresses)) as pool:
@@ -149,10 +151,10 @@ def _ask_member(name: str, address: str, group: str, keys: Keys | None, timeout:
         times = []
         for _ in range(_QUESTIONS):
             before = clock()
-            client.config.revision  # noqa: B018  # reading it asks the member
+            client.config.revision  # noqa: B018  # reading the property queries the member
             times.append(clock() - before)
         if client.home != name:
-            return Answer(None, f"at {address} is {client.home!r}, or it sent us there as it does not serve")
+            return Answer(None, f"{address} belongs to {client.home!r}, or redirected the client to that member")
         return Answer(max(times), group_number=int(client.status().cluster_id[16:], 16))
     except CoordError as error:
         return Answer(None, str(error))
@@ -161,12 +163,11 @@ def _ask_member(name: str, address: str, group: str, keys: Keys | None, timeout:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Files and processes, as far as Linux shows them.
+# Files and processes, from /proc on Linux.
 
 
 def holder_of(directory: str) -> int | None:
-    """Id of the process that has locked a member's data directory; None if there is none, or it cannot be seen from
-    here."""
+    """Return the PID that has locked a data directory, or None if there is no such process or it is not visible."""
     if not is_locked(directory):
         return None
     path = f"{directory}/{LOCK}"
@@ -176,7 +177,7 @@ def holder_of(directory: str) -> int | None:
         place = os.stat(path)
     except (OSError, ValueError):
         return None
-    # In a container this number may belong to another process.
+    # In a container, this PID may belong to another process.
     return pid if any(os.path.samestat(place, found) for found in _open_files(pid)) else None
 
 
@@ -190,7 +191,7 @@ def _open_files(pid: int) -> list[os.stat_result]:
 
 
 def listens(pid: int, address: Address) -> bool:
-    """Whether that process listens there, by port or by path."""
+    """Return whether process `pid` listens on the port or path of `address`."""
     inodes = set()
     for table in ("unix",) if address.path else ("tcp", "tcp6"):
         for row in read_lines(f"/proc/net/{table}")[1:]:
@@ -203,7 +204,7 @@ def listens(pid: int, address: Address) -> bool:
 
 
 def descriptors_of(pid: int) -> int | None:
-    """How many files that process may have open; None if the system does not say."""
+    """Return the file descriptor limit of process `pid`, or None if it is unknown."""
     for line in read_lines(f"/proc/{pid}/limits"):
         if found := re.match(r"Max open files +(\d+)", line):
             return int(found[1])
@@ -211,7 +212,7 @@ def descriptors_of(pid: int) -> int | None:
 
 
 def environment_of(pid: int) -> Mapping[str, str]:
-    """The environment that process was started with."""
+    """Return the environment that process `pid` was started with."""
     try:
         with open(f"/proc/{pid}/environ", "rb") as file:
             pairs = [os.fsdecode(part).partition("=") for part in file.read().split(b"\0") if part]
@@ -229,12 +230,12 @@ def arguments_of(pid: int) -> Sequence[str]:
 
 
 def has_loaded(pid: int, library: str) -> bool:
-    """Whether that process has loaded a compiled module of the Python package `library`."""
+    """Return whether process `pid` has loaded an extension module of the Python package `library`."""
     return any(f"/{library}/" in line for line in read_lines(f"/proc/{pid}/maps"))
 
 
 def file_system_of(path: str, mounts: Sequence[str] | None = None) -> str:
-    """The type of the file system that `path` is on, as "ext4"; "" if the system does not say.
+    """Return the type of the file system that contains `path`, such as "ext4", or "" if it is unknown.
 
     mounts: the lines of /proc/self/mountinfo.
     """
@@ -242,14 +243,14 @@ def file_system_of(path: str, mounts: Sequence[str] | None = None) -> str:
     for line in read_lines("/proc/self/mountinfo") if mounts is None else mounts:
         before, _, after = line.partition(" - ")
         place = re.sub(r"\\([0-7]{3})", lambda octal: chr(int(octal[1], 8)), before.split()[4])
-        # If several are mounted at one place, the last one hides the others.
+        # If several file systems share a mount point, the last one hides the others.
         if len(place) >= len(best) and f"{path}/".startswith(f"{place.rstrip('/')}/"):
             best, found = place, after.split()[0]
     return found
 
 
 def read_lines(path: str) -> list[str]:
-    """The lines of a file in /proc; none if there is no such file."""
+    """Return the lines of a file in /proc, or an empty list if it cannot be read."""
     try:
         with open(path, encoding="utf-8", errors="surrogateescape") as file:
             return file.read().splitlines()

@@ -1,8 +1,4 @@
-"""`coord member add`, `promote`, `demote`, `remove` and `replace`: change who the members of a running group are.
-
-What must not live here: which changes are refused (`coord.raft.membership_changes`), how a node is asked
-(`coord.control.protocol`).
-"""
+"""`coord member add`, `promote`, `demote`, `remove` and `replace`: change the membership of a running group."""
 
 from __future__ import annotations
 
@@ -12,34 +8,34 @@ from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json
 from coord.control.errors import OK
 
-_ADD = """Any node of the group may be asked. Then, or before, start the new member with an empty data directory:
+_ADD = """You can run this on any node of the group. Before or afterwards, start the new member with an empty directory:
 
   coord node --name NAME --bind ADDRESS --data-dir DIR --join --peers LIST
 
-where the list names the present members and itself. It votes as soon as it has caught up."""
-_REMOVE = """A leader first hands over. The removed member stops by itself when it hears of it; its data
-directory cannot be used again."""
-_REPLACE = """For a member whose disk is lost, or was emptied: it comes back under its name with an empty data
-directory, gets the group's data, and votes as soon as it has caught up. Until then the group needs as
-many of the others as before."""
-_FORCE = "even if too few voters that answer would be left; a majority has to agree all the same (see coord recover)"
+LIST contains the current members and the new member. The new member becomes a voter once it has caught up."""
+_REMOVE = """A leader transfers leadership before it is removed. The member stops when it learns of its removal,
+and its data directory cannot be reused."""
+_REPLACE = """Use this if a member's disk was lost or erased. The member rejoins under the same name with an empty data
+directory, receives the group's data, and becomes a voter once it has caught up. Until then, a quorum needs as many
+of the other members as before."""
+_FORCE = "proceed even if too few responsive voters would remain; a majority must still agree (see coord recover)"
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = subparsers.add_parser("member", help="add, promote, demote, remove or replace a member of a running group")
     changes = parser.add_subparsers(title="changes", metavar="CHANGE", required=True)
 
-    add = _parser(changes, "add", "take in a new member", _ADD)
-    add.add_argument("address", metavar="ADDRESS", help="what the others dial: tcp://ADDRESS:PORT or ipc://PATH")
+    add = _parser(changes, "add", "add a new member", _ADD)
+    add.add_argument("address", metavar="ADDRESS", help="the member's address: tcp://ADDRESS:PORT or ipc://PATH")
     add.add_argument(
-        "--learner", action="store_true", help="add it without a vote, for reading only, until you promote it"
+        "--learner", action="store_true", help="add the member as a non-voting replica until you promote it"
     )
-    _parser(changes, "promote", "let a learner vote, as soon as it has caught up")
-    _parser(changes, "demote", "make a voter a learner, if three voters are left")
-    remove = _parser(changes, "remove", "let a member go", _REMOVE)
+    _parser(changes, "promote", "make a learner a voter once it has caught up")
+    _parser(changes, "demote", "make a voter a learner, provided that three voters remain")
+    remove = _parser(changes, "remove", "remove a member", _REMOVE)
     remove.add_argument("--force", action="store_true", help=_FORCE)
-    replace = _parser(changes, "replace", "give the place of a member whose disk is lost to a new one", _REPLACE)
-    replace.add_argument("address", metavar="ADDRESS", help="what the others dial from now on")
+    replace = _parser(changes, "replace", "replace a member whose disk was lost", _REPLACE)
+    replace.add_argument("address", metavar="ADDRESS", help="the address of the replacement")
     replace.add_argument("--force", action="store_true", help=_FORCE)
 
 

@@ -1,7 +1,4 @@
-"""`coord monitoring`: prints the files with which Prometheus and Grafana watch a group.
-
-What must not live here: what is in the files (`coord.metrics`).
-"""
+"""`coord monitoring`: prints configuration files for Prometheus and Grafana."""
 
 from __future__ import annotations
 
@@ -15,16 +12,16 @@ from coord.metrics import alerts, dashboard
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = subparsers.add_parser(
         "monitoring",
-        help="alert rules and a scrape configuration for Prometheus, a dashboard for Grafana",
-        description="Print a file for Prometheus or Grafana; docs/operations/monitoring.md says where it goes.",
+        help="print Prometheus alert rules, a scrape configuration, or a Grafana dashboard",
+        description="Print a file for Prometheus or Grafana. See docs/operations/monitoring.md for how to install it.",
     )
     kinds = parser.add_subparsers(metavar="WHAT", required=True)
-    rules = kinds.add_parser("rules", help="alert rules, for rule_files in prometheus.yml")
+    rules = kinds.add_parser("rules", help="print alert rules for rule_files in prometheus.yml")
     rules.set_defaults(func=lambda args: _print(alerts.render()))
-    grafana = kinds.add_parser("dashboard", help="a dashboard, to import in Grafana")
+    grafana = kinds.add_parser("dashboard", help="print a dashboard to import into Grafana")
     grafana.set_defaults(func=lambda args: _print(dashboard.render()))
-    scrape = kinds.add_parser("scrape-config", help="for scrape_configs in prometheus.yml")
-    scrape.add_argument("targets", nargs="+", metavar="HOST:PORT", help="where a process shows its metrics")
+    scrape = kinds.add_parser("scrape-config", help="print the scrape_configs section for prometheus.yml")
+    scrape.add_argument("targets", nargs="+", metavar="HOST:PORT", help="the metrics endpoint of a process")
     scrape.set_defaults(func=lambda args: _print(_scrape_config(args.targets)))
 
 

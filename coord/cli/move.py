@@ -1,10 +1,11 @@
-"""`coord move`: takes a group to etcd, or undoes a move that is not complete.
+"""`coord move`: migrates a group to etcd, or undoes an incomplete move.
 
-The steps: claim the place in etcd, close the group, wait, copy, raise the epoch, hand over, open the place. A mover
-keeps nothing of its own, and each step requires the attempt in which it began. Between a move and its undo the group's
-log decides until the hand-over, so that no etcd is needed to go back; from then on the claim in etcd decides.
+The steps are: claim the namespace in etcd, close the group, wait for its holds to end, copy the keys, raise the epoch,
+hand over, and open the namespace. The command keeps no state, and each step is conditional on the attempt in which it
+started. Before the handover, the group's log arbitrates between a move and an undo, so an undo does not need etcd.
+After the handover, the claim in etcd arbitrates.
 
-What must not live here: what a closed group does (`coord.machine.move`), requests to etcd (`coord.cli.move_target`).
+`coord.machine.move` implements the closed group, and `coord.cli.move_target` sends the requests to etcd.
 """
 
 from __future__ import annotations
@@ -26,24 +27,24 @@ from coord.system.clock import clock
 if TYPE_CHECKING:
     from coord.cli.move_target import Claim, Key, Target
 
-#: Between two looks at the holds that are left.
+#: Seconds between checks for remaining holds.
 _LOOK_SECONDS = 0.5
-#: For all keys to come from the member, which has them in memory by then.
+#: Seconds allowed for receiving all keys from the member, which already has them in memory.
 _KEYS_SECONDS = 600.0
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = subparsers.add_parser(
         "move",
-        help="close the group and take its keys to an etcd cluster",
-        description="Close the group to writes and grants, wait until its holds have ended, and copy its keys to etcd. "
-        "A move that was cut off can be repeated, or undone.",
+        help="close the group and migrate its keys to an etcd cluster",
+        description="Close the group to writes and lock grants, wait until all locks are released, and copy the keys "
+        "to etcd. An interrupted move can be repeated or undone.",
     )
-    parser.add_argument("--to", metavar="ADDRESS", help="etcd://HOST:PORT,...; callers are told it, without the login")
-    parser.add_argument("--undo", action="store_true", help="open the group again, unless the move is complete")
+    parser.add_argument("--to", metavar="ADDRESS", help="etcd://HOST:PORT,...; shown to callers without credentials")
+    parser.add_argument("--undo", action="store_true", help="reopen the group, unless the move is complete")
     parser.add_argument("--without-registers", action="store_true", help="leave registers and decisions behind")
     parser.add_argument(
-        "--wait", type=seconds, default=300.0, metavar="SECONDS", help="how long holds may take to end; default: 300"
+        "--wait", type=seconds, default=300.0, metavar="SECONDS", help="how long to wait for held locks; default: 300"
     )
     add_timeout(parser)
     add_node_arguments(parser)
@@ -52,7 +53,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 
 def run(args: argparse.Namespace) -> int:
     if not (args.to or args.undo):
-        raise CommandError("give --to etcd://HOST:PORT,... or --undo", USAGE)
+        raise CommandError("Pass either --to etcd://HOST:PORT,... or --undo.", USAGE)
     mover = _Mover(args)
     to = None
     if args.undo:
@@ -67,7 +68,7 @@ def run(args: argparse.Namespace) -> int:
 
 
 class _Mover:
-    """Connects anew for each step, as a member ends a connection that is silent during a long copy."""
+    """Runs a move or an undo. Each step reconnects, because the member closes idle connections during a long copy."""
 
     def __init__(self, args: argparse.Namespace) -> None:
         self._args = args
@@ -79,7 +80,7 @@ class _Mover:
         self._source: str = status["cluster_id"]
 
     def move(self) -> str:
-        """Returns the address that callers are told."""
+        """Run the move, and return the etcd address that is reported to callers."""
         with closing(self._target()) as target:
             if self._seen.stage == OPEN:
                 self._close(target)
@@ -92,16 +93,16 @@ class _Mover:
             claim = target.find(claim.id)
             self._check_attempt(claim)
             if not claim.opened:
-                raise CommandError("somebody has written the claim in etcd; the move is not complete; repeat it")
+                raise CommandError("The move is incomplete because the claim in etcd was modified. Repeat the move.")
         return self._seen.to
 
     def _close(self, target: Target) -> None:
         self._check_registers()
-        # Before the close: from then on callers come to etcd, while others still hold locks here.
+        # Claim before closing: callers switch to etcd once the group is closed, while others may still hold locks here.
         claim = target.claim(self._source, self._attempt)
         self._check_attempt(claim)
         if claim.opened and self._ask().stage == OPEN:
-            raise CommandError(f"{target.address} has data from a copy of this group; nothing was changed")
+            raise CommandError(f"{target.address} has data from a copy of this group. Nothing was changed.")
         self._step(CLOSED, target.address, claim.id)
         self._check_attempt(claim)
 
@@ -116,20 +117,20 @@ class _Mover:
                 self._step(HANDED_OVER, self._seen.to, claim.id)
         except (CommandError, CoordError) as error:
             code = error.code if isinstance(error, CommandError) else exit_code(error)
-            raise CommandError(f"{error}. The group stays closed: repeat the move, or --undo it", code) from error
+            raise CommandError(f"{error}. The group stays closed. Repeat the move, or pass --undo.", code) from error
 
     def _await_holds(self) -> None:
         deadline, said = clock() + self._args.wait, ""
         while self._seen.attempt == self._attempt and (awaited := _awaited(self._seen)):
             if clock() >= deadline:
-                raise CommandError(f"left after {self._args.wait:g} s: {awaited}", TIMEOUT)
+                raise CommandError(f"Timed out after {self._args.wait:g} s waiting for {awaited}", TIMEOUT)
             if awaited != said:
                 complain(f"the group is closed; waiting for {(said := awaited)}")
             time.sleep(_LOOK_SECONDS)
             self._seen = self._ask()
 
     def _keys(self) -> list[Key]:
-        # The group's time was read before this clock, so no key ends early.
+        # The cluster time was read before this clock, so no key expires early.
         now, then, timeout = clock(), self._seen.time, self._args.timeout
         with client_of(self._args) as client:
             rows = client.stream("move_keys", patience=timeout + _KEYS_SECONDS, timeout=timeout)
@@ -140,11 +141,11 @@ class _Mover:
             if self._seen.stage == HANDED_OVER:
                 with closing(self._target()) as target:
                     if target.begin_anew(target.find(self._seen.claim), self._source, self._attempt + 1).opened:
-                        raise CommandError(f"the move is complete, and cannot be undone; use {target.address}")
-            # Also if it is open: a mover may be about to close it.
+                        raise CommandError(f"The move is complete and cannot be undone. Use {target.address}.")
+            # Do this even if the group is open, because another `coord move` may be about to close it.
             self._step(OPEN)
         if self._seen.stage != OPEN:
-            raise CommandError("the move was undone, but another one has closed the group since; look who runs it")
+            raise CommandError("The move was undone, but another move has since closed the group. Find out who ran it.")
         if self._args.to or self._seen.to:
             self._delete_copy()
 
@@ -155,22 +156,23 @@ class _Mover:
                 if claim is not None and (claim.id == self._seen.claim or claim.source == self._source):
                     target.begin_anew(claim, self._source, self._attempt + 1)
         except (CommandError, CoordError) as error:
-            complain(f"copied keys may be left in etcd, until the next move or --undo with --to: {error}")
+            complain(f"Copied keys may be left in etcd until the next move, or an --undo with --to: {error}")
 
     def _check_attempt(self, claim: Claim) -> None:
         if self._seen.attempt != self._attempt:
-            raise CommandError("the move was undone meanwhile; repeat it if it is still wanted")
+            raise CommandError("The move was undone while this command was running. Repeat it if you still want it.")
         if claim.attempt != self._attempt:
-            raise CommandError("the move was undone in etcd; run coord move --undo, then move again if that is wanted")
+            raise CommandError("The move was undone in etcd. Run coord move --undo before you move the group again.")
 
     def _check_registers(self) -> None:
         if self._seen.roster_epoch and not self._args.without_registers:
             raise CommandError(
-                "the group has used registers or decisions, which do not move; --without-registers leaves them behind"
+                "The group has used registers or decisions, which cannot be moved. "
+                "Pass --without-registers to leave them behind."
             )
 
     def _step(self, after: str, to: str = "", claim: str = "") -> None:
-        """Go on from the stage that was last seen, unless somebody else has."""
+        """Advance from the last observed stage, unless another process has already done so."""
         self._seen = self._ask(self._attempt, self._seen.stage, after, to, claim)
 
     def _ask(self, *step: int | str) -> Progress:

@@ -1,7 +1,7 @@
-"""etcd's side of `coord move`: the claim that keeps sessions out, the copy, and the opening.
+"""The etcd side of `coord move`: claims the namespace to keep sessions out, copies the keys, and opens the namespace.
 
-Every write of a key of the map requires the claim as it was read. So it is harmless to repeat, and does nothing after
-the opening or in a later attempt. What must not live here: the order of the steps (`coord.cli.move`).
+Every write of a config key requires the claim to be unchanged. Writes are therefore idempotent, and have no effect once
+the namespace is open or a later attempt has started. `coord.cli.move` orders the steps.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from coord.etcd.gateway import Gateway, Json, NoLease
 from coord.etcd.layout import ONE_KEY, Layout, new_lease, to_etcd, to_json
 from coord.system.clock import clock
 
-#: The most keys, and about the most bytes, in one request.
+#: The maximum number of keys, and the approximate maximum size, of one request.
 _BATCH_KEYS, _BATCH_BYTES = 100, 256 << 10
 
-#: (key, encoded value, when it ends by `clock` or None)
+#: (key, encoded value, expiry time on `clock` or None)
 Key = tuple[str, bytes, float | None]
 
 
@@ -35,7 +35,7 @@ class Claim(NamedTuple):
     #: The cluster id of the old group.
     source: str
     attempt: int
-    #: Of its key.
+    #: The revision of the claim's key.
     revision: int = 0
     #: The move is complete.
     opened: bool = False
@@ -45,13 +45,13 @@ class Claim(NamedTuple):
 
 
 class Target:
-    """The place of one group in etcd. Each request blocks for up to `timeout` seconds; Unavailable then."""
+    """One group's namespace in etcd. Each request blocks for up to `timeout` seconds, then raises Unavailable."""
 
     def __init__(self, address: str, group: str, timeout: float) -> None:
         self._gateway, self._layout, self._timeout = Gateway(parse(address)), Layout(group), timeout
         self.address = self._gateway.address.shown
         self._moving = kv.one(self._layout.moving)
-        #: Keeps the claim after the opening: a complete move must not look like one to another etcd.
+        #: Stores the claim once the namespace is open, to distinguish a completed move from a move to another cluster.
         self._moved = self._layout.root + b"moved"
 
     def close(self) -> None:
@@ -66,10 +66,10 @@ class Target:
             claim = Claim(**json.loads(pair.value), revision=pair.revision, opened=bool(moved))
             if type(claim.id) is type(claim.source) is str and type(claim.attempt) is int:
                 return claim
-        raise CommandError(f"{pair.key.decode()} in {self.address} was not written by coord move; look who uses it")
+        raise CommandError(f"{pair.key.decode()} in {self.address} was not written by coord move. Check who uses it.")
 
     def claim(self, source: str, attempt: int) -> Claim:
-        """Keep sessions out of a place that has no data, or only what earlier attempts of `source` have copied."""
+        """Claim the namespace to keep sessions out. It must be empty, except for earlier copies from `source`."""
         layout = self._layout
         spans = [self._moving, kv.one(self._moved), *map(kv.under, (layout.config, layout.sessions, layout.locks))]
         put = kv.put(layout.moving, Claim(secrets.token_hex(16), source, attempt).encode())
@@ -77,14 +77,16 @@ class Target:
         claim = self.read_claim()
         if claim is None or claim.source != source:
             raise CommandError(
-                f"{self.address} has data, clients or another move of group {layout.group!r}; nothing was changed; "
-                f"use another etcd, or delete all under {layout.root.decode()} if nobody needs it"
+                f"{self.address} has data, clients or another move for group {layout.group!r}. Nothing was changed. "
+                f"Use another etcd cluster, or delete the keys under {layout.root.decode()} if they are not needed."
             )
         return self.begin_anew(claim, source, attempt)
 
     def begin_anew(self, claim: Claim, source: str, attempt: int) -> Claim:
-        """End the attempts before this one and delete their copy, unless one has opened the place. Returns the claim
-        as it is then. The claim stays: callers that were sent here must not find an empty group that grants locks."""
+        """Cancel earlier attempts and delete their copied keys, unless the namespace is open. Returns the new claim.
+
+        The claim is kept, because callers that were redirected here must not find an empty group that grants locks.
+        """
         retries = self._gateway.retries("replace the claim of an earlier move")
         while claim.attempt < attempt and not claim.opened:
             put = kv.put(self._layout.moving, Claim(claim.id, source, attempt).encode())
@@ -94,16 +96,16 @@ class Target:
         return claim
 
     def find(self, id: str) -> Claim:
-        """The claim, which must have this id."""
+        """Return the claim. Raises CommandError if it is missing or has a different id."""
         claim = self.read_claim()
         if claim is None or claim.id != id:
             raise CommandError(
-                f"{self.address} knows nothing of this group's move; give --to as it was when the move began, or --undo"
+                f"{self.address} has no record of this group's move. Pass the original --to address, or --undo."
             )
         return claim
 
     def copy(self, claim: Claim, keys: Sequence[Key]) -> bool:
-        """False: another mover has opened the place, or the move was undone."""
+        """Copy the keys. Returns False if another process has opened the namespace, or the move was undone."""
         return all(self._put(claim, keys[start : start + _BATCH_KEYS]) for start in range(0, len(keys), _BATCH_KEYS))
 
     def _put(self, claim: Claim, keys: Sequence[Key]) -> bool:
@@ -114,7 +116,7 @@ class Target:
             except (QuotaExceeded, NoLease) as error:
                 # Fewer keys may fit etcd's limits, and arrive before their shortest lease has ended.
                 if len(keys) == 1:
-                    raise CommandError(f"etcd does not take {keys[0][0]!r}: {error}") from error
+                    raise CommandError(f"etcd rejected the key {keys[0][0]!r}: {error}") from error
         half = len(keys) // 2
         return self._put(claim, keys[:half]) and self._put(claim, keys[half:])
 
@@ -127,7 +129,7 @@ class Target:
         raise_epoch(self._gateway, self._layout, above + 1, self._deadline())
 
     def open(self, claim: Claim) -> None:
-        """Let sessions in, unless the claim has changed."""
+        """Open the namespace to sessions, unless the claim has changed."""
         self._write(self._requiring(claim), [kv.delete(self._moving), kv.put(self._moved, claim.encode())])
 
     def _requiring(self, claim: Claim) -> list[Json]:

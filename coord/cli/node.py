@@ -1,7 +1,6 @@
-"""`coord node`: runs one member until SIGTERM or SIGINT, then hands leadership over and stops it cleanly.
+"""`coord node`: runs one member until SIGTERM or SIGINT, then transfers leadership and shuts down cleanly.
 
-The process is ours, so signal handlers and log handlers are set here, which a library must not do.
-What must not live here: settings (`coord.cli.settings`), what other commands may ask (`coord.control.server`).
+Unlike the library, this command owns its process, so it installs signal handlers and log handlers.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from coord.security.keys import Keys
 from coord.system.shutdown import LEAVE_SECONDS
 from coord.transports.address import Address
 
-#: Seconds for handing leadership over.
+#: Seconds allowed for transferring leadership.
 _STOP_SECONDS = 5.0
 
 
@@ -34,9 +33,9 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     parser = subparsers.add_parser(
         "node",
         help="run a member of a group until SIGTERM or Ctrl-C",
-        description="Run one member. A setting is taken from its flag, else from the environment, else from --config.",
-        epilog="Prints a line when it runs and one for each change of role. Exit code 0 after SIGTERM or Ctrl-C, 1 "
-        "when it had to stop, 2 when a setting is refused.",
+        description="Run one member. Flags override environment variables, which override the --config file.",
+        epilog="Prints one line at startup and one for each role change. Exit codes: 0 after SIGTERM or Ctrl-C, 1 "
+        "the member failed, 2 a setting is invalid.",
     )
     add_arguments(parser)
     parser.set_defaults(func=node)
@@ -54,7 +53,7 @@ def node(args: argparse.Namespace) -> int:
     with member.start():
         _say_hello(member, settings, address)
         problem = _wait(member, endings)
-        # Commands that run under a lock or a leadership held here have to end before it is released.
+        # Commands that run under this member's locks or leaderships must exit before those are released.
         timeout = settings.options.lease + _STOP_SECONDS
         member.stop(timeout if settings.voters is None else max(timeout, LEAVE_SECONDS))
     if problem is not None:
@@ -65,7 +64,7 @@ def node(args: argparse.Namespace) -> int:
 
 
 def make(settings: NodeSettings, keys: Keys | None) -> Node:
-    """The member, not started. ConfigurationError if it refuses a setting."""
+    """Create the member without starting it. Raises ConfigurationError for an invalid setting."""
     return Node(
         settings.name,
         bind=settings.bind,
@@ -92,7 +91,7 @@ _Endings = queue.SimpleQueue[CoordError | None]
 
 
 def _catch_signals() -> _Endings:
-    """From here on SIGTERM and SIGINT ask for an orderly end; a second one ends at once."""
+    """Install handlers so that SIGTERM and SIGINT request a clean shutdown. Repeating the signal exits immediately."""
     endings: _Endings = queue.SimpleQueue()
 
     def ask(number: int, frame: object) -> None:
@@ -106,7 +105,7 @@ def _catch_signals() -> _Endings:
 
 
 def _wait(member: Node, endings: _Endings) -> CoordError | None:
-    """Wait for a signal, or until the member stops by itself; returns the error that stopped it, or None."""
+    """Wait for a signal or for the member to fail. Returns the error that stopped the member, or None."""
 
     def report_end() -> None:
         try:
@@ -119,19 +118,19 @@ def _wait(member: Node, endings: _Endings) -> CoordError | None:
 
 
 def _say_hello(member: Node, settings: NodeSettings, control: Address) -> None:
-    listens = f"listens on {settings.bind}, " if settings.bind else ""
+    listens = f"listening on {settings.bind}, " if settings.bind else ""
     if settings.voters is None:
         count = len(member.status().members)
         size = f"{count} member{'s' if count > 1 else ''}"
     else:
         size = f"up to {settings.voters} voters"  # the group may not exist yet
-    line = f"{member.name} runs: group {member.group}, {size}, {listens}takes commands on {control.text}"
+    line = f"{member.name} is running: group {member.group}, {size}, {listens}control socket {control.text}"
     print(printable(line), flush=True)
 
 
 def _log_to_console() -> None:
     """Log changes of role to stdout, as part of the command's output, and warnings and errors to stderr."""
-    # Otherwise logging would write a traceback for every line once the reader has gone.
+    # Otherwise logging would print a traceback for every line once the pipe is broken.
     logging.raiseExceptions = False
     roles = logging.StreamHandler(sys.stdout)
     roles.addFilter(lambda record: record.levelno < logging.WARNING)

@@ -1,7 +1,7 @@
-"""`coord once ls` and `coord once run`: jobs that are done one time in each period, for cron and shell scripts.
+"""`coord once ls` and `coord once run`: jobs that run once per period, for cron and shell scripts.
 
-The node holds the job's lock. This command applies the library's rules (`coord.api.job_rules`), and has the node commit
-their transactions.
+The node holds the job's lock. This command applies the library's rules (`coord.api.job_rules`), and sends the resulting
+transactions to the node.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from coord.control.client import ControlClient, Unreachable
 from coord.control.errors import FAILED, NO_QUORUM, OK, TIMEOUT, USAGE, CommandError
 from coord.transports.address import Address
 
-#: Seconds for one answer of the group; for which the end of a run is tried to be noted; and between two tries.
+#: In seconds: the timeout of one request, how long to retry recording a run's result, and the retry delay.
 _ANSWER_SECONDS, _NOTE_SECONDS, _PAUSE_SECONDS = 10.0, 60.0, 0.5
 #: The start of a run conflicts only with calls that restore a finished record, which is rare.
 _CONFLICTS_MAX = 10
@@ -36,16 +36,16 @@ _CONFLICTS_MAX = 10
 _RUN_FIELDS = ("state", "tries", "by", "began")
 _CONFLICT = "another writer changes or owns its keys under coord/once"
 
-_WHY_NOT = {DONE: "it is done", RESTING: "it has failed a moment ago, and rests", GIVEN_UP: "it was given up"}
+_WHY_NOT = {DONE: "already done", RESTING: "waiting for the retry delay", GIVEN_UP: "no attempts are left"}
 
 _DESCRIPTION = """\
-Run the command if the job NAME has not been done yet under KEY, which names the present period. Call it more often than
-the job has to run, on all hosts, as from cron each minute:
+Run the command unless job NAME has already completed for KEY, which identifies the current period. Call this on every
+machine, more often than the job is due. For example, call it every minute from cron:
 
     * * * * *  coord once run report "$(date -u +\\%F)" -d DIR -- send-report
 
-The job counts as done when the command ends with exit code 0; after any other it is tried again. The command finds
-COORD_JOB_NAME, COORD_JOB_KEY and COORD_LOCK_TOKEN in its environment.
+The job is done when the command exits with 0. After any other exit code it is retried. The command's environment has
+COORD_JOB_NAME, COORD_JOB_KEY and COORD_LOCK_TOKEN.
 
 If the group has only one member and it is not running, this command runs it in DIR for as long as it needs it."""
 
@@ -56,24 +56,24 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 
     description = "List the runs of all jobs, and the next due time of each schedule."
     parser = commands.add_parser("ls", help="list runs and schedules", description=description)
-    parser.add_argument("name", metavar="NAME", nargs="?", help="only those of this job")
+    parser.add_argument("name", metavar="NAME", nargs="?", help="list only this job")
     add_node_arguments(parser)
     parser.set_defaults(func=ls)
 
     parser = commands.add_parser(
         "run",
-        help="run a command unless that was done in this period",
+        help="run a command unless it has already succeeded in this period",
         usage="coord once run [options] NAME KEY -- COMMAND [ARGUMENT ...]",
         description=_DESCRIPTION,
-        epilog=f"{HOW_IT_ENDS}\n\nexit code: 0 also if there was nothing to do; otherwise the command's, or 128 and "
-        "the number of the signal that\nended it; 1 if the lock was lost; 2 wrong usage; 3 no quorum; 126, 127 the "
+        epilog=f"{HOW_IT_ENDS}\n\nexit codes: 0 if there was nothing to do; otherwise the command's exit code, or 128 "
+        "plus the signal number if it\nwas killed; 1 the lock was lost; 2 usage error; 3 no quorum; 126 or 127 the "
         "command cannot be run",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("name", metavar="NAME")
     parser.add_argument("key", metavar="KEY")
     parser.add_argument("command", metavar="COMMAND", nargs="+")
-    parser.add_argument("--attempts", type=int, metavar="N", help="give up after so many; default: never")
+    parser.add_argument("--attempts", type=int, metavar="N", help="give up after N attempts; default: unlimited")
     parser.add_argument(
         "--retry",
         type=seconds,
@@ -93,7 +93,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 
 
 class _NothingToDo(CommandError):
-    """Another run has done it, or is to do it."""
+    """The job does not need to run now, for example because another run has completed it."""
 
 
 def _read(client: ControlClient, path: str, linearizable: bool) -> tuple[Any, int]:
@@ -116,7 +116,7 @@ class _Records:
     """
 
     def __init__(self, address: Address, *, is_local: bool) -> None:
-        """is_local: the node serves a data directory of this machine."""
+        """Connect through `address`. `is_local` means that the node serves a data directory on this machine."""
         self._address, self._is_local = address, is_local
 
     @cached_property
@@ -138,8 +138,10 @@ class _Records:
             return _read(client, path, linearizable)
 
     def commit(self, update: Update, sequencer: str | None) -> bool:
-        """Commit `update`, and require the hold that `sequencer` names. Returns False after a conflict. Through an
-        older member, the puts are separate and do not require the hold."""
+        """Commit `update`, conditional on the hold that `sequencer` identifies. Returns False after a conflict.
+
+        With a member of an older release, the puts are separate and are not conditional on the hold.
+        """
         if self.has_transactions:
             return bool(self._call("commit", revisions=update.revisions, puts=update.puts, sequencer=sequencer))
         for key, value, ttl in update.puts:
@@ -147,7 +149,7 @@ class _Records:
         return True
 
     def commit_start(self, period: Period, update: Update, sequencer: str) -> bool:
-        """As `commit`, and have the node delete old records of the job, unless it is too old for that."""
+        """Commit like `commit`, and also delete the job's old records if the node's release supports that."""
         if "job_start" not in self.status.get("operations", ()):
             return self.commit(update, sequencer)
         job = {"name": period.name, "key": period.key, "explicit": period.explicit, "attempts": period.attempts}
@@ -190,14 +192,15 @@ class _Run:
                 self._records.commit(check.renewal, None)
 
     def start(self, token: int, sequencer: str) -> Child:
-        """Record the start of the run and start the command, once the lock is held. _NothingToDo if it must not run."""
+        """Record the start of the run and start the command, with the lock held. Raises _NothingToDo to skip the
+        run."""
         period = self._period
         self._sequencer = sequencer
         try:
             start = self._begin()
         except CommandError as error:
             code = NO_QUORUM if error.code == TIMEOUT else error.code
-            raise CommandError(f"job {period.name!r} was not begun: {error}", code) from error
+            raise CommandError(f"job {period.name!r} was not started: {error}", code) from error
         if isinstance(start, str):
             raise _NothingToDo(_WHY_NOT[start])
         self._record, self._began_at = start.record, time.monotonic()
@@ -216,8 +219,10 @@ class _Run:
         raise CommandError(_CONFLICT)
 
     def end(self, code: int) -> None:
-        """Record the command's exit code. Retries while the group does not answer, until a signal arrives. CommandError
-        if the result cannot be recorded, for example because the lock was lost."""
+        """Record the command's exit code, retrying while the group is unavailable unless a signal arrives.
+
+        Raises CommandError if the result cannot be recorded, for example because the lock was lost.
+        """
         now, give_up_at = timestamp(), time.monotonic() + _NOTE_SECONDS
         self._records.count_run(self._period.name, time.monotonic() - self._began_at, failed=code != 0)
         while True:
@@ -228,7 +233,7 @@ class _Run:
                 may_pass = isinstance(error, Unreachable) or error.code in (NO_QUORUM, TIMEOUT)
                 if not may_pass or time.monotonic() >= give_up_at or self._signals.wait(_PAUSE_SECONDS):
                     raise CommandError(
-                        f"job {self._period.name!r} has run, but that could not be noted, so it runs again: {error}",
+                        f"job {self._period.name!r} ran, but could not be recorded, so it will run again: {error}",
                         FAILED,
                     ) from error
 
@@ -239,7 +244,7 @@ class _Run:
         if any((put.key, put.value) == (period.path, stored) for put in update.puts):
             return  # an earlier attempt succeeded, but its answer was lost
         if not records.has_transactions:
-            # The hold cannot be required, so require that the record is still the one of this run.
+            # The write cannot be conditional on the hold, so require that the record still belongs to this run.
             if not isinstance(stored, dict) or any(stored.get(field) != self._record[field] for field in _RUN_FIELDS):
                 raise CommandError("another run has started since")
             update.revisions[period.path] = revision
@@ -258,7 +263,7 @@ def run(args: argparse.Namespace) -> int:
     with Signals() as signals:
         client = connect(args, period, signals, partial(_is_settled, period))
         if client is None:
-            return _nothing(args, "it is done")
+            return _nothing(args, "already done")
         with client:
             return _run_job(args, period, client, signals)
 
@@ -266,7 +271,7 @@ def run(args: argparse.Namespace) -> int:
 def _run_job(args: argparse.Namespace, period: Period, client: ControlClient, signals: Signals) -> int:
     job = _Run(period, args.command, _Records(client.address, is_local=data_dir_of(args) is not None), signals)
     if job.is_done():
-        return _nothing(args, "it is done")
+        return _nothing(args, "already done")
     ask_for_hold(client, "lock", LOCK + args.name, wait=False, timeout=_ANSWER_SECONDS)
     supervisor = Supervisor(
         client, signals, job.start, grace=args.term_grace, patience=2 * _ANSWER_SECONDS, ended=job.end
@@ -276,18 +281,18 @@ def _run_job(args: argparse.Namespace, period: Period, client: ControlClient, si
     except _NothingToDo as error:
         return _nothing(args, str(error))
     except Lost as error:
-        raise CommandError(f"job {args.name!r} was not begun: its lock was lost: {error}", FAILED) from error
+        raise CommandError(f"job {args.name!r} was not started because its lock was lost: {error}", FAILED) from error
     except CommandError as error:
         if error.code == TIMEOUT and not isinstance(error, Unreachable):
             return _nothing(args, str(error))
         raise
     if outcome.lost:
-        complain(f"the lock of job {args.name!r} was at risk, so the command was told to end: {outcome.why}")
+        complain(f"the lock of job {args.name!r} was at risk, so the command was terminated: {outcome.why}")
     return outcome.exit_code(signals)
 
 
 def _nothing(args: argparse.Namespace, why: str) -> int:
-    """Said on a terminal only: cron would send a mail each minute."""
+    """Report a skipped run, but only on a terminal, because cron would send an email every minute."""
     if sys.stderr.isatty():
-        say(f"job {args.name!r}, {args.key!r}: nothing to do: {why}")
+        say(f"job {args.name!r} was skipped for {args.key!r}: {why}")
     return OK

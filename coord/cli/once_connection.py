@@ -41,8 +41,10 @@ IsDone = Callable[[ControlClient], bool]
 
 
 def connect(args: argparse.Namespace, period: Period, signals: Signals, is_done: IsDone) -> ControlClient | None:
-    """Return the connection through which to run the job. Returns None instead of starting a worker if `is_done`, which
-    is the result of most calls from cron."""
+    """Return the connection through which to run the job.
+
+    Returns None instead of starting a worker if `is_done` is true, as it is for most calls from cron.
+    """
     path = data_dir_of(args)
     if path is None:
         if args.create:
@@ -119,8 +121,11 @@ def _start_worker(
 
 
 def _await_dead_holder(worker: Client, path: str, lock: str, signals: Signals) -> None:
-    """Wait while `lock` is held by a dead process, or is in its lock-delay. Both end by cluster time, which passes
-    only while a member runs: under cron, a fraction of a second per call."""
+    """Wait while `lock` is held by a dead process or is in its lock-delay.
+
+    Both expire in cluster time, which advances only while a member runs. Under cron, that is normally a fraction of a
+    second per call.
+    """
     deadline = clock() + _EXPIRY_SECONDS
     while is_standby(path) and clock() < deadline:
         facts = caller_of(worker).view.lock(lock)

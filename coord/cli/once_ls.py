@@ -19,7 +19,7 @@ from coord.wire.job_summary import RECORDS, JobSummary, summarize
 from coord.wire.schedule_summary import ScheduleSummary, StoredSchedule, read_schedule, summarize_schedules
 from coord.wire.timetable import SCHEDULES, period_key
 
-#: Seconds. Every run starts a moment after its due time, which the table does not mark.
+#: A schedule is shown as overdue only after this many seconds, because every run starts slightly after its due time.
 _LATE = 5
 #: The fields of a record, for a schedule that has none. This state is never stored.
 _NO_RECORD = {
@@ -39,7 +39,7 @@ def ls(args: argparse.Namespace) -> int:
         records = _items(client, RECORDS, args.name)
         runs = [(run, record) for path, record in records if (run := summarize(path, record))]
         stored = _read_schedules(client, args.name)
-    # Of a job's runs, the last one in the list counts.
+    # Sort by start time, because the summary uses each job's last run in the list.
     jobs = sorted((run for run, _ in runs), key=attrgetter("began"))
     schedules = {one.name: one for one in summarize_schedules(stored, jobs, time.time())}
     if args.output == "json":

@@ -1,7 +1,4 @@
-"""The output of commands: tables, JSON, drawing on a terminal.
-
-What must not live here: what any one command prints.
-"""
+"""Output helpers for commands: tables, JSON and terminal drawing."""
 
 from __future__ import annotations
 
@@ -22,8 +19,8 @@ from coord.system.texts import printable_lines
 #: The exit code that shells use for a process ended by Ctrl-C.
 INTERRUPTED = 130
 
-EXIT_CODES = """exit codes: 0 done, 1 failed, 2 wrong usage, 3 no quorum, 4 not the leader, 5 not in time
-(a write may then have happened or not; the text on stderr says which)"""
+EXIT_CODES = """exit codes: 0 success, 1 failure, 2 usage error, 3 no quorum, 4 not the leader, 5 timeout
+(after a timeout, the message on stderr states whether a write may have been applied)"""
 
 
 def complain(text: object) -> None:
@@ -52,7 +49,7 @@ def print_value(value: object) -> None:
 
 
 def show_value(value: Any) -> str:
-    """A value for people, on one line: text as it is, the rest as JSON."""
+    """Format a value on one line for display: a string as plain text, and other types as JSON."""
     return printable(value) if isinstance(value, str) else to_json(value)
 
 
@@ -62,8 +59,11 @@ def table(
     right: frozenset[str] = frozenset(),
     colour_of: Callable[[Sequence[str]], str] = lambda row: "",
 ) -> list[str]:
-    """The lines of a table, for stdout. Columns named in `right` are aligned to the right. `colour_of` gives a row's
-    colour, which is used only if stdout shows colours. Control characters in cells are escaped."""
+    """Format a table for stdout and return its lines, with control characters escaped.
+
+    Columns named in `right` are right-aligned. `colour_of` returns a row's colour, which applies only if stdout
+    supports colour.
+    """
     header, *rows = [[printable(cell) for cell in line] for line in [header, *rows]]
     widths = [max(_width(line[i]) for line in [header, *rows]) for i in range(len(header))]
     lines = []
@@ -77,7 +77,7 @@ def table(
 
 
 def _width(text: str) -> int:
-    """How many columns `text` takes on a terminal."""
+    """Return the width of `text` in terminal columns."""
     if text.isascii():
         return len(text)
     return sum(
@@ -86,7 +86,7 @@ def _width(text: str) -> int:
 
 
 def can_show(text: str, stream: TextIO) -> bool:
-    """Whether the encoding of `stream` has all of these characters."""
+    """Return whether the encoding of `stream` can represent `text`."""
     try:
         text.encode(stream.encoding or "ascii")
     except UnicodeEncodeError:
@@ -95,7 +95,7 @@ def can_show(text: str, stream: TextIO) -> bool:
 
 
 def bar(fraction: float, width: int, stream: TextIO) -> str:
-    """A bar of `width` columns, filled to `fraction`. At least one column is filled unless `fraction` is 0."""
+    """Return a bar of `width` columns, filled to `fraction`. At least one column is filled unless `fraction` is 0."""
     filled = min(width, math.ceil(fraction * width))
     return ("█" if can_show("█", stream) else "#") * filled + " " * (width - filled)
 
@@ -108,12 +108,12 @@ _ESCAPE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
 
 def wants_colour(stream: TextIO) -> bool:
-    """Whether `stream` is a terminal whose user has not turned colours off (https://no-color.org)."""
+    """Return whether `stream` is a terminal and colours are not disabled (https://no-color.org)."""
     return stream.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 
 
 def style(text: str, colour: str, stream: TextIO | None = None) -> str:
-    """`text` in one of the colours above, or several joined by ";", if `stream` shows any; None: stdout."""
+    """Return `text` in `colour` if `stream` (default: stdout) supports colour. Join several styles with ";"."""
     return f"\x1b[{colour}m{text}\x1b[0m" if colour and wants_colour(stream or sys.stdout) else text
 
 
@@ -128,13 +128,13 @@ class Canvas:
         self._drawn = 0
 
     def draw(self, lines: Sequence[str]) -> None:
-        """Show `lines` in place of the last ones."""
+        """Replace the previously drawn lines with `lines`."""
         if not self.live:
             return
         size = shutil.get_terminal_size()
         # Lines that wrap, or more lines than the screen has, could not be erased again.
         lines = [cut(line, size.columns - 1) for line in lines][: max(0, size.lines - 2)]
-        # Written in one piece, as the screen would flicker otherwise.
+        # Use a single write to avoid flicker.
         self._stream.write("".join([self._up(), "\x1b[?25l", *(f"{line}\n" for line in lines)]))
         self._stream.flush()
         self._drawn = len(lines)
@@ -155,7 +155,7 @@ class Canvas:
 
 
 def cut(line: str, width: int) -> str:
-    """`line`, cut to at most `width` visible characters."""
+    """Truncate `line` to at most `width` visible characters."""
     if len(_ESCAPE.sub("", line)) <= width:
         return line
     shown, pieces = 0, []

@@ -20,7 +20,7 @@ class Parser(argparse.ArgumentParser):
     """Only the first `--` is a separator, and `~` is expanded in paths. Subparsers inherit this class."""
 
     def parse(self, arguments: Sequence[str]) -> argparse.Namespace:
-        """Parse a whole command line. Raises SystemExit for wrong usage, and ConfigurationError for a bad path."""
+        """Parse a whole command line. Raises SystemExit for a usage error, and ConfigurationError for a bad path."""
         split = arguments.index("--") if "--" in arguments else len(arguments)
         before, separator, after = arguments[:split], arguments[split : split + 1], list(arguments[split + 1 :])
         masked = [word[:-2] + _MASK if word.endswith("=--") else word for word in before]
@@ -54,7 +54,7 @@ class Parser(argparse.ArgumentParser):
         for action in self._actions:
             if action.metavar in _PATHS:
                 if action.required and getattr(parsed, action.dest) == "":
-                    self.error(f"{action.metavar} is empty. Give a path.")
+                    self.error(f"{action.metavar} is empty. Pass a path.")
                 _convert(parsed, action.dest, expand_path)
         return parsed, rest
 

@@ -1,7 +1,4 @@
-"""`coord recover --force-new-cluster`: makes a new group from one member that is left of another group.
-
-What must not live here: how the new group takes over the state (`coord.backup.new_group`).
-"""
+"""`coord recover --force-new-cluster`: creates a new group from a surviving member of an old one."""
 
 from __future__ import annotations
 
@@ -19,34 +16,35 @@ from coord.machine.commands import set_epoch
 from coord.storage.offline import Stopped, open_stopped
 
 _DESCRIPTION = """\
-For a group whose majority is lost for good, disks and all. Turns the data directory of a member that is left, and
-does not run, into that of a new group with this one member, which goes on with the data. What the lost members knew and
-this one did not is gone, and nobody can say what that was. If a majority can be started again, start it: nothing is
-lost then. If several members are left, take the one with the last entry of the highest term, and of these the one with
-the most entries: ask each with --dry-run."""
+Use this only if a majority of the members and their disks are permanently lost. It converts the data directory of a
+stopped, surviving member into a new single-member group with the same data. Writes that this member had not received
+are lost, and cannot be identified. If you can restart a majority, do that instead, because it loses nothing.
+
+If several members survive, run --dry-run on each. Choose the member whose last entry has the highest term, and break
+ties by the highest last index."""
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = subparsers.add_parser(
         "recover",
-        help="make a new group out of the one member that is left of another",
+        help="create a new group from a surviving member",
         description=_DESCRIPTION,
-        epilog="exit code: 0 done; 1 the data is damaged, or in use; 2 there is no member's data, or not confirmed",
+        epilog="exit codes: 0 success; 1 the data is damaged or in use; 2 no member data was found, or not confirmed",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument(
-        "--force-new-cluster", action="store_true", help="confirm that you want a new group, with this member alone"
+        "--force-new-cluster", action="store_true", help="confirm that you want a new group with only this member"
     )
     parser.add_argument(
         "-d", "--data-dir", metavar="DIR", help="the data directory of the stopped member (COORD_DATA_DIR)"
     )
     parser.add_argument(
-        "--yes-i-know", metavar="GROUP", help="the name of the group, where there is no terminal to type it in"
+        "--yes-i-know", metavar="GROUP", help="confirm with the group name instead of typing it at the prompt"
     )
-    parser.add_argument("--dry-run", action="store_true", help="only say what there is")
+    parser.add_argument("--dry-run", action="store_true", help="report the member's state without changing anything")
     backup = parser.add_mutually_exclusive_group()
-    backup.add_argument("--backup", metavar="DIR", help="where to keep a copy; default: beside it, named after it")
-    backup.add_argument("--no-backup", action="store_true", help="keep no copy of the directory as it was")
+    backup.add_argument("--backup", metavar="DIR", help="where to back up the data directory; default: next to it")
+    backup.add_argument("--no-backup", action="store_true", help="do not back up the data directory first")
     parser.add_argument("-o", "--output", choices=("table", "json"), default="table", help="default: table")
     parser.set_defaults(func=recover)
 
@@ -54,9 +52,9 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 def recover(args: argparse.Namespace) -> int:
     path = args.data_dir or data_dir_variable()
     if not path:
-        raise CommandError("which member? give --data-dir DIR, or set COORD_DATA_DIR", USAGE)
+        raise CommandError("No member was specified. Pass --data-dir DIR, or set COORD_DATA_DIR.", USAGE)
     if not (args.force_new_cluster or args.dry_run):
-        raise CommandError("say --force-new-cluster; or --dry-run, to see first what there is", USAGE)
+        raise CommandError("Pass --force-new-cluster to recover, or --dry-run to inspect the member first.", USAGE)
     stopped = open_stopped(path, mint=mint)
     try:
         found = survey(stopped)
@@ -79,17 +77,17 @@ def _say(args: argparse.Namespace, lines: Iterable[str], row: dict[str, object])
 
 
 def _confirm(group: str, given: str | None) -> None:
-    """Have the user type the group's name, so that nobody does this to the wrong group by mistake."""
+    """Require the user to type the group's name, to prevent recovering the wrong group by mistake."""
     if given is None:
         if not sys.stdin.isatty():
             raise CommandError(
-                f"nothing was changed: without a terminal, confirm with --yes-i-know and the group's name, {group!r}",
+                f"Cannot prompt without a terminal, so nothing was changed. Confirm with --yes-i-know {group!r}.",
                 USAGE,
             )
-        print(f"Type the name of the group, {printable(group)}, to go on: ", end="", flush=True)
+        print(f"Type the name of the group ({printable(group)}) to continue: ", end="", flush=True)
         given = sys.stdin.readline().rstrip("\n")
     if given != group:
-        raise CommandError(f"nothing was changed: the group is {group!r}, not {given!r}", USAGE)
+        raise CommandError(f"The group is named {group!r}, not {given!r}, so nothing was changed.", USAGE)
 
 
 def _keep_copy(stopped: Stopped, path: str | None) -> str:
@@ -110,17 +108,17 @@ def _survey_lines(found: Survey) -> list[str]:
     ]
     if found.commit < index:
         lines.append(
-            f"entries {found.commit + 1} to {index} it did not know to be committed: they are kept, as most likely "
-            "they were; a write whose caller was told that its outcome is unknown may turn out to have happened"
+            f"entries {found.commit + 1} to {index} are not known to be committed, but probably were, so they are "
+            "kept; a write that was reported with an unknown outcome may therefore take effect"
         )
     lines += [
-        f"whatever the lost members had beyond entry {index} is gone, acknowledged or not",
+        f"any entries that the lost members had after entry {index} are lost, even if they were acknowledged",
         f"it has {len(machine.store)} keys, {len(machine.sessions)} sessions, {len(machine.locks.copy().holds)} "
-        "holds of locks; sessions and holds are to end, and ephemeral keys with them",
+        "lock holds; recovery ends all sessions, releases their locks and deletes their ephemeral keys",
     ]
     if found.has_registers:
         lines.append(
-            "registers and decisions are kept as this member has them: writes that it missed are gone, "
+            "registers and decisions are kept as this member stored them: writes that it missed are lost, "
             "and a learner has none"
         )
     return lines
@@ -146,11 +144,11 @@ def _result_row(done: NewGroup) -> dict[str, object]:
 
 
 def _result_lines(done: NewGroup, copy: str) -> Iterator[str]:
-    yield f"done: {done.name} is a group of one, with a new group number; tokens begin with epoch {done.epoch}"
-    yield f"revisions go on above {done.meta.index}"
+    yield f"done: {done.name} is a single-member group with a new group number; tokens start at epoch {done.epoch}"
+    yield f"revisions continue above {done.meta.index}"
     if copy:
-        yield f"the directory as it was is in {printable(copy)}; remove it once all is well"
+        yield f"the original directory is backed up in {printable(copy)}; remove it once the new group works"
     yield (
-        "start the member as before; whatever comes back of the old group is refused: empty its directories, and "
-        "add its members anew"
+        "start the member as usual; members of the old group will be rejected, so empty their directories and "
+        "add them again"
     )

@@ -1,7 +1,4 @@
-"""Commands for a group on other hosts: this process attaches to it as a client, and answers them itself.
-
-What must not live here: the operations (`coord.control.server`).
-"""
+"""Runs commands against a remote group. This process connects as a client and executes the operations itself."""
 
 from __future__ import annotations
 
@@ -26,13 +23,16 @@ from coord.runtime.client import ClientBackend
 from coord.security.keys import Keys
 from coord.system.texts import split_list
 
-#: Seconds to find a member; and to answer what is still under way when the command ends.
+#: Seconds allowed for finding a member, and for finishing in-flight requests on exit.
 _START_SECONDS, _END_SECONDS = 10.0, 1.0
 
 
 class _UnwatchedBackend(ClientBackend):
-    """A client whose death no member can see: its locks end with its lease, and by then what it runs has been killed.
-    Seen dead, it would lose them at once, while its programs may still run."""
+    """A client whose process the member does not monitor.
+
+    Its locks last until its lease expires, and by then its programs have been killed. If the member detected its death,
+    the locks would be released immediately, while the programs might still be running.
+    """
 
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
         remote = super()._build(loop, rng)
@@ -78,7 +78,7 @@ def _options_within(ttl_max: int) -> Options:
 
 
 class Attached(ControlClient):
-    """A connection to a client of the group, which lasts as long as the connection."""
+    """A control connection to an in-process client of the group. Closing the connection stops the client."""
 
     def __init__(self, client: Client, timeout: float) -> None:
         """Start `client` within `timeout` seconds. Raises the errors of `Client.start`."""

@@ -1,7 +1,4 @@
-"""`coord run-if-leader`: runs a command only while this host leads an election, and again each time it is elected.
-
-What must not live here: how a command is kept within its lease (`coord.cli.supervisor`).
-"""
+"""`coord run-if-leader`: runs a command while this machine leads an election, and again each time it is elected."""
 
 from __future__ import annotations
 
@@ -14,13 +11,13 @@ from coord.cli.init import leave_process_1
 from coord.cli.supervisor import HOW_IT_ENDS, Lost, Outcome, Supervisor, add_grace, ask_for_hold, say
 from coord.control.errors import OK, USAGE, CommandError
 
-#: If a command ends sooner than this, something may be wrong with it, and the next pause is longer.
+#: A command that exits sooner than this may be failing, so the restart delay increases.
 _STEADY_SECONDS = 10.0
 
 
 @dataclass
 class Pauses:
-    """How long to wait before the next attempt: twice as long each time, until one went well."""
+    """Exponential backoff: the delay doubles after each attempt, and is reset by a success."""
 
     first: float
     longest: float
@@ -35,10 +32,11 @@ class Pauses:
 
 
 _DESCRIPTION = f"""\
-Stand for election, and run the command while elected: on one host of the group at a time. When it ends, or leadership
-is lost, stand again; after a command that ran for less than {_STEADY_SECONDS:g} s a pause comes first, which grows to a
-minute. The command finds COORD_ELECTION, COORD_TOKEN (a number that grows from leader to leader: give it to what the
-leader writes to, to refuse whoever comes late) and COORD_SEQUENCER in its environment."""
+Campaign in an election, and run the command while elected, so that it runs on one machine at a time. When the command
+exits or leadership is lost, campaign again. If the command ran for less than {_STEADY_SECONDS:g} s, the delay before
+the next campaign doubles, up to one minute. The command's environment has COORD_ELECTION, COORD_SEQUENCER and
+COORD_TOKEN. The fencing token increases with each leader. Pass it to the resources that the leader writes to, so that
+they can reject stale leaders."""
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -47,14 +45,14 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         help="run a command while this host leads an election",
         usage="coord run-if-leader [options] -- COMMAND [ARGUMENT ...]",
         description=_DESCRIPTION,
-        epilog=f"{HOW_IT_ENDS}\n\nexit code: 0 after SIGTERM or Ctrl-C; 1 no node; 2 wrong usage; 126, 127 the command "
-        "cannot be run; with --once\nthe command's, or 128 and the number of the signal that ended it, or 1 if "
-        "leadership was lost",
+        epilog=f"{HOW_IT_ENDS}\n\nexit codes: 0 after SIGTERM or Ctrl-C; 1 no node is reachable; 2 usage error; 126 or "
+        "127 the command cannot be run.\nWith --once: the command's exit code, 128 plus the signal number if it was "
+        "killed, or 1 if leadership was lost.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("command", metavar="COMMAND", nargs="+")
     parser.add_argument("--election", default="leader", metavar="NAME", help="default: leader")
-    parser.add_argument("--value", metavar="TEXT", help="published while it leads; see Election.leader()")
+    parser.add_argument("--value", metavar="TEXT", help="a value to publish while leading; see Election.leader()")
     parser.add_argument("--priority", type=int, default=0, metavar="N", help="higher is elected first; default: 0")
     parser.add_argument("--once", action="store_true", help="run the command once, and exit with its exit code")
     add_grace(parser)
@@ -65,7 +63,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 def run_if_leader(args: argparse.Namespace) -> int:
     leave_process_1()
     find(args.command[0])
-    # Connect once, to complain at once if there is no node. Later on the node may be away for a while.
+    # Fail immediately if no node is reachable at startup. Later outages are retried.
     with client_of(args):
         pass
     after_runs, after_failures = Pauses(1.0, 60.0), Pauses(0.2, 5.0)
@@ -110,10 +108,10 @@ def _stand(args: argparse.Namespace, signals: Signals) -> Outcome:
             start,
             grace=args.term_grace,
             waiting=lambda holder: say(f"{holder} leads {args.election!r}; waiting"),
-            holding=lambda token: say(f"leads {args.election!r} with token {token}: running {args.command[0]}"),
+            holding=lambda token: say(f"elected in {args.election!r} with token {token}: running {args.command[0]}"),
         ).run()
 
 
 def _describe(args: argparse.Namespace, outcome: Outcome) -> str:
-    why = f", told to end: {outcome.why}" if outcome.why else ""
-    return f"{args.command[0]} has ended after {outcome.seconds:.1f} s with exit code {outcome.code}{why}"
+    why = f" (terminated: {outcome.why})" if outcome.why else ""
+    return f"{args.command[0]} exited after {outcome.seconds:.1f} s with exit code {outcome.code}{why}"

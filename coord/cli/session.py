@@ -1,7 +1,4 @@
-"""`coord session ls` and `coord session end`: who has a session with what it holds, and how to end it from outside.
-
-What must not live here: how a session runs out (`coord.member.leader_tasks`).
-"""
+"""`coord session ls` and `coord session end`: list the sessions with their locks, or force a session to end."""
 
 from __future__ import annotations
 
@@ -15,31 +12,31 @@ from coord.control.client import ControlClient
 from coord.control.errors import FAILED, OK, CommandError
 
 HOW_IT_ENDS = """\
-The session is renewed no more. So its owner, if it lives, learns that nothing counts as held before anybody else is
-granted it: after the session's ttl, 10 seconds unless set otherwise, and the lock-delay. All that the session holds
-goes with it. Its owner then opens a new one."""
+The group stops renewing the session. Its locks can be granted again after the session TTL (10 seconds by default)
+plus the lock-delay, so an owner that is still alive learns of the loss first. Everything that the session holds is
+released. The owner then opens a new session."""
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = subparsers.add_parser("session", help="list the sessions with what they hold, or end one")
+    parser = subparsers.add_parser("session", help="list the sessions with their locks, or end a session")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 
     parser = commands.add_parser(
         "ls",
         help="list the sessions",
-        description="List the open sessions of members and clients, as this node knows them.",
+        description="List the open member and client sessions that this node knows about.",
     )
     add_node_arguments(parser)
     parser.set_defaults(func=ls)
 
     parser = commands.add_parser(
         "end",
-        help="end the session of a program that hangs",
-        description="End a session whose owner lives, but does not work any more.",
+        help="end the session of a hung program",
+        description="End the session of a process that is alive but no longer making progress.",
         epilog=HOW_IT_ENDS,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("who", metavar="OWNER|SESSION", help="as coord session ls shows them")
+    parser.add_argument("who", metavar="OWNER|SESSION", help="an owner or a session id from coord session ls")
     add_node_arguments(parser)
     add_timeout(parser)
     parser.set_defaults(func=end)
@@ -71,10 +68,10 @@ def end(args: argparse.Namespace) -> int:
     with client_of(args) as client:
         found = [row for row in sessions(client) if args.who in (row["owner"], row["session"])]
         if not found:
-            raise CommandError(f"nobody named {args.who!r} has a session; see coord session ls", FAILED)
+            raise CommandError(f"No session matches {args.who!r}. `coord session ls` lists the sessions.", FAILED)
         if len(found) > 1:
             which = ", ".join(row["session"] for row in found)
-            raise CommandError(f"{len(found)} sessions belong to {args.who!r}: say which, {which}", FAILED)
+            raise CommandError(f"{len(found)} sessions belong to {args.who!r}. Pass one of these ids: {which}", FAILED)
         end_all(args, client, found)
     return OK
 
@@ -84,7 +81,7 @@ def sessions(client: ControlClient) -> list[dict[str, Any]]:
 
 
 def end_all(args: argparse.Namespace, client: ControlClient, rows: list[dict[str, Any]]) -> None:
-    """End these sessions, and say what goes with each."""
+    """End these sessions, and print the locks that each one holds."""
     for row in rows:
         client.call("end_session", args.timeout, session=row["session"])
     if args.output == "json":

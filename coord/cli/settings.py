@@ -1,7 +1,4 @@
-"""The settings of `coord node`: from flags, from the environment, from a TOML file, in this order of precedence.
-
-What must not live here: what the settings mean and most of their checks (`coord.node`, `coord.options`).
-"""
+"""Reads the settings of `coord node` from flags, the environment and a TOML file, in that order of precedence."""
 
 from __future__ import annotations
 
@@ -20,29 +17,29 @@ from coord.peer_list import DnsName
 from coord.system.paths import expand_path
 from coord.system.texts import decode_settings, split_list, unquote, variable
 
-#: Settings whose value is a text, each with the help of its flag. In the environment they are COORD_NAME and so on.
+#: String settings and their help texts. The environment variables are COORD_NAME and so on.
 TEXTS = {
-    "name": "this member's name; default: a group of one, or with DNS seeds the host name and a suffix",
-    "bind": "where it listens for the others, tcp://ADDRESS:PORT or ipc://PATH",
-    "advertise": "what the others dial, when that differs from --bind",
-    "seeds": "in place of --peers: comma-separated addresses of some members, or dns+tcp://HOST:PORT with --voters; "
+    "name": "this member's name; omit it for a single-member group, or to derive it from the host name with DNS seeds",
+    "bind": "address to listen on, tcp://ADDRESS:PORT or ipc://PATH",
+    "advertise": "address that other members connect to, if it differs from --bind",
+    "seeds": "instead of --peers: comma-separated addresses of some members, or dns+tcp://HOST:PORT with --voters; "
     "join their group, or bootstrap it",
     "on_majority_lost": "wait, or recover: with DNS seeds, continue with the survivors, which may lose acknowledged "
     "writes; default: wait",
-    "data_dir": "directory for its log and snapshots, its alone",
+    "data_dir": "directory for this member's log and snapshots; it must not be shared",
     "group": "name of the group; default: coord",
-    "key": "file of this process's secret key, from coord keygen; default: no encryption",
-    "allowed": "file of the public keys that are believed; default: the one of --key",
-    "metrics": "port, or ADDRESS:PORT, at which to serve metrics, probes and a status page; default: nowhere",
-    "control": "where it takes commands, ipc://PATH or loopback tcp://; default: control.sock in the data directory",
+    "key": "this process's secret key file, from coord keygen; default: no encryption",
+    "allowed": "file that lists the trusted public keys; default: trust only the key from --key",
+    "metrics": "port or ADDRESS:PORT for serving metrics, probes and a status page; default: disabled",
+    "control": "control socket address, ipc://PATH or loopback tcp://; default: control.sock in the data directory",
 }
-#: Settings that are on or off, each with the help of its flag. In the environment they are COORD_JOIN=1 and so on.
+#: Boolean settings and their help texts. The environment variables are COORD_JOIN=1 and so on.
 SWITCHES = {
-    "insecure": "allow to listen beyond this machine, unencrypted and open to all",
-    "join": "never found a group: wait to be taken into one, see coord member add",
-    "leave_on_stop": "give up the vote at a clean stop if three voters are left, until the next start",
+    "insecure": "allow connections from other machines without encryption or authentication",
+    "join": "never bootstrap a group; wait to be added with coord member add",
+    "leave_on_stop": "on a clean shutdown, become a learner until the next start, provided that three voters remain",
 }
-#: Settings that are whole numbers, each with the help of its flag. In the environment they are COORD_EXPECT and so on.
+#: Integer settings and their help texts. The environment variables are COORD_EXPECT and so on.
 COUNTS = {
     "expect": "how many of the peers or seeds must be up to bootstrap a group",
     "voters": "3, 5 or 7: keep that many voters, and add and remove members automatically; needs --seeds",
@@ -89,8 +86,7 @@ class NodeSettings:
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add a flag for each setting. No flag has a default: a setting that is not given may be in the environment or in
-    the file."""
+    """Add a flag for each setting. Flags have no defaults, because an omitted setting may come from another source."""
     for name, text in TEXTS.items():
         flags = [f"--{name.replace('_', '-')}"]
         if name == "data_dir":
@@ -122,29 +118,29 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def settings_of(args: argparse.Namespace, environment: Mapping[str, str]) -> NodeSettings:
-    """The settings; ConfigurationError says what is wrong, and where it was read."""
+    """Merge the settings from all sources. Raises ConfigurationError with the invalid setting and its source."""
     path = args.config or variable("COORD_CONFIG", environment)
     found = _read_file(expand_path(path)) if path else {}
     found.update(_from_environment(environment))
     found.update(_from_flags(args))
     if not found.get("data_dir"):
         raise ConfigurationError(
-            "data_dir is missing: give --data-dir DIR, or set COORD_DATA_DIR; the log is kept there"
+            "data_dir is missing. The member needs a directory for its log. Pass --data-dir DIR, or set COORD_DATA_DIR."
         )
     found["data_dir"] = expand_path(found["data_dir"])
     if found.get("allowed") and not found.get("key"):
         raise ConfigurationError(
-            "key is missing: a member with a list of allowed keys needs a key of its own; see coord keygen"
+            "key is missing. A member with a list of allowed keys needs its own key. Create one with coord keygen."
         )
     if found.get("control") and found.get("voters") is not None:
         raise ConfigurationError(
-            "control cannot be combined with voters. Such a member takes commands only in its data directory. Remove "
+            "control cannot be combined with voters, which needs the control socket in the data directory. Remove "
             "--control or COORD_CONTROL, and pass --data-dir to the other commands."
         )
     options = found.pop("options", {})
     for name in options:
         if name not in _OPTION_DEFAULTS:
-            raise ConfigurationError(f"there is no option {name!r}; there are {', '.join(sorted(_OPTION_DEFAULTS))}")
+            raise ConfigurationError(f"Unknown option {name!r}. Valid options: {', '.join(sorted(_OPTION_DEFAULTS))}")
     try:
         return NodeSettings(options=Options(**options), **found)
     except OverflowError as error:
@@ -184,7 +180,7 @@ def _from_environment(environment: Mapping[str, str]) -> dict[str, Any]:
 
 
 def parse_peers(text: str, where: str) -> Mapping[str, str] | DnsName:
-    """Read a list of members without asking a name server; `coord.peer_list` describes its forms."""
+    """Parse a member list without DNS lookups. `coord.peer_list` describes the accepted forms."""
     return peer_list.read(text, where)
 
 
@@ -193,7 +189,7 @@ def _parse_options(parts: Iterable[str], where: str) -> dict[str, Any]:
     for part in parts:
         name, separator, text = map(str.strip, part.partition("="))
         if not separator:
-            raise ConfigurationError(f"{where}: {part!r} is not NAME=VALUE; write for example heartbeat=0.1")
+            raise ConfigurationError(f"{where}: {part!r} is not NAME=VALUE, such as heartbeat=0.1")
         if name in options:
             raise ConfigurationError(f"{where}: {name!r} is given twice")
         options[name] = _parse_option(unquote(text), _OPTION_DEFAULTS.get(name))
@@ -219,11 +215,11 @@ def _parse_number(text: str) -> object:
 
 
 def _read_file(path: str) -> dict[str, Any]:
-    """The settings in the TOML file, with their names and types checked."""
+    """Read the settings from a TOML file, and check their names and types."""
     found = _load_toml(path)
     for name, value in found.items():
         if name not in _NAMES:
-            raise ConfigurationError(f"{path}: there is no setting {name!r}; there are {', '.join(sorted(_NAMES))}")
+            raise ConfigurationError(f"{path}: unknown setting {name!r}. Valid settings: {', '.join(sorted(_NAMES))}")
         wanted = bool if name in SWITCHES else int if name in COUNTS else str if name in TEXTS else dict
         if type(value) is str and "\0" in value:
             raise ConfigurationError(f"{path}: {name} contains a NUL character")
@@ -236,7 +232,7 @@ def _read_file(path: str) -> dict[str, Any]:
     return found
 
 
-_KINDS: dict[type, str] = {bool: "true or false", int: "a whole number", str: "text", dict: "a table"}
+_KINDS: dict[type, str] = {bool: "true or false", int: "an integer", str: "a string", dict: "a table"}
 
 
 def _load_toml(path: str) -> dict[str, Any]:
@@ -250,4 +246,4 @@ def _load_toml(path: str) -> dict[str, Any]:
             raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
         except (ValueError, RecursionError) as error:
             raise ConfigurationError(f"{path} is not TOML: {error}") from error
-    raise ConfigurationError("--config needs Python 3.11 or later; give flags or environment variables instead")
+    raise ConfigurationError("--config needs Python 3.11 or later. Use flags or environment variables instead.")

@@ -28,7 +28,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     parser = commands.add_parser(
         "ls",
         help="list the shard sets, or the items of one",
-        description="List the shard sets and the number of items that each worker owns, as this node knows them.",
+        description="List the shard sets and the number of items that each worker owns, according to this node.",
     )
     parser.add_argument("name", metavar="NAME", nargs="?", help="list the items of this set instead")
     add_node_arguments(parser)

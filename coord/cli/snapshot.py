@@ -1,9 +1,9 @@
-"""`coord snapshot save|inspect|restore`: saves the state of a group in one file, and makes new groups from it.
+"""`coord snapshot save|inspect|restore`: backs up a group's state to a file, and creates new groups from backups.
 
-What must not live here: what the bytes of a state mean (`coord.machine.state_snapshot`), what a new group takes over
-from a state (`coord.backup`), changing a data directory (`coord.storage.offline`).
+`coord.machine.state_snapshot` encodes the state, `coord.backup` derives the new group from it, and
+`coord.storage.offline` writes the data directory.
 
-Layout of a file, little endian::
+File layout, little endian::
 
     magic 8 | format version 2 | zero 6 | the state | description (msgpack) | its length 4 | crc32 of it 4 | magic 8
 """
@@ -44,14 +44,14 @@ _HEADER = struct.Struct("<8sH6x")
 _TRAILER = struct.Struct("<II8s")
 _DESCRIPTION_BYTES_MAX = 16 << 20
 _READ_BYTES = 1 << 20
-#: Suffix of the notes beside a saved file, which say what groups were made from it on this machine.
+#: Suffix of the file next to a backup that records which groups were restored from it on this machine.
 NOTES_SUFFIX = ".restores"
 #: How long the transfer of the state may take, beyond the timeout for the group's answer.
 _TRANSFER_SECONDS = 600.0
 
 
 class DamagedFile(CommandError):
-    """This is not a whole, undamaged file of this kind; the text says why."""
+    """The file is not a complete, undamaged backup. The message gives the reason."""
 
 
 _SHARED_IDS = (
@@ -60,20 +60,20 @@ _SHARED_IDS = (
     "restore all members again with a higher --attempt."
 )
 _HAS_REGISTERS = (
-    "this group uses registers, decisions or three-phase commit, and a saved snapshot has none of them; nothing was "
-    "saved; give --without-registers to save the rest"
+    "This group uses registers, decisions or three-phase commit, which backups do not include. Nothing was "
+    "saved. Pass --without-registers to back up the remaining state."
 )
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = subparsers.add_parser("snapshot", help="save a group's state to a file, look into one, restore one")
+    parser = subparsers.add_parser("snapshot", help="save, inspect or restore a backup of the group's state")
     actions = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     _add_save(actions)
     parser = actions.add_parser(
         "inspect",
-        help="check a file, and say what is in it",
-        description="Read a saved file as a restore would, checksum and state hash included.",
-        epilog="exit code: 0 it is whole, 1 it is damaged or cannot be read",
+        help="verify a backup and summarize its contents",
+        description="Read a backup as a restore would, and verify its checksum and state hash.",
+        epilog="exit codes: 0 the backup is intact, 1 it is damaged or unreadable",
     )
     parser.add_argument("file", metavar="FILE")
     _add_output(parser)
@@ -85,19 +85,19 @@ def _add_save(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
     parser = actions.add_parser(
         "save",
         help="save the state of the group to a file",
-        description="Save the state to FILE, which is there whole or not at all. A running member is asked for it, and "
-        "asks a quorum first, so that all that was acknowledged before is in it. The directory of a member that does "
-        "not run is read as far as it knows entries to be committed.",
+        description="Save the state to FILE atomically. A running member first confirms its state with a quorum, so "
+        "the backup includes every write acknowledged before the command started. For a stopped member, the command "
+        "reads the data directory up to the last entry that is known to be committed.",
     )
     parser.add_argument("file", metavar="FILE")
-    parser.add_argument("--local", action="store_true", help="ask no quorum: take what this member has")
+    parser.add_argument("--local", action="store_true", help="save this member's state without contacting a quorum")
     parser.add_argument(
-        "--without-registers", action="store_true", help="save a group that uses registers, but not them"
+        "--without-registers", action="store_true", help="back up a group that uses registers, omitting the registers"
     )
     parser.add_argument(
-        "-d", "--data-dir", metavar="DIR", help="the member's data directory, whether it runs or not (COORD_DATA_DIR)"
+        "-d", "--data-dir", metavar="DIR", help="the data directory of a running or stopped member (COORD_DATA_DIR)"
     )
-    parser.add_argument("--control", metavar="ADDRESS", help="where a running member takes commands (COORD_CONTROL)")
+    parser.add_argument("--control", metavar="ADDRESS", help="the control socket of a running member (COORD_CONTROL)")
     add_timeout(parser)
     _add_output(parser)
     parser.set_defaults(func=save)
@@ -106,26 +106,29 @@ def _add_save(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 def _add_restore(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = actions.add_parser(
         "restore",
-        help="make the data directory of a member of a new group out of a file",
-        description="Make the data directory of one member of a new group that begins with the saved state. Do it "
-        "once for each member, on its host, from copies of one file and with the same --peers; then start them all. "
-        "Sessions of the old group are over, and with them its holds of locks and its ephemeral keys; tokens and "
-        "revisions go on above all it ever gave; its members are refused.",
-        epilog="Each group made out of one file needs a number of its own, --attempt. Which were made on this machine "
-        f"is noted in FILE{NOTES_SUFFIX}: a member not yet made of the last one joins that, else a new one is begun.",
+        help="create a data directory for a new group from a backup",
+        description="Create the data directory for one member of a new group that starts from the backup. Run this "
+        "once for each member, on its machine, with a copy of the same file and the same --peers. Then start all "
+        "members. The old group's sessions are ended, which releases their locks and deletes their ephemeral keys. "
+        "Fencing tokens and revisions continue above those of the old group, and its members are rejected.",
+        epilog="Each group restored from the same file needs its own --attempt number. Restores on this machine are "
+        f"recorded in FILE{NOTES_SUFFIX}. By default, a member joins the latest attempt if it has not been restored "
+        "for that attempt yet. Otherwise a new attempt starts.",
     )
     parser.add_argument("file", metavar="FILE")
-    parser.add_argument("-d", "--data-dir", metavar="DIR", required=True, help="absent or empty; will be this member's")
-    parser.add_argument("--name", required=True, metavar="NAME", help="which of --peers this member is")
+    parser.add_argument(
+        "-d", "--data-dir", metavar="DIR", required=True, help="the new data directory; absent or empty"
+    )
+    parser.add_argument("--name", required=True, metavar="NAME", help="this member's name in --peers")
     parser.add_argument(
         "--peers",
         required=True,
         metavar="LIST",
         help="all members of the new group, this one included, as for coord node",
     )
-    parser.add_argument("--group", metavar="NAME", help="name of the new group; default: that of the old one")
+    parser.add_argument("--group", metavar="NAME", help="name of the new group; default: the old group's name")
     parser.add_argument(
-        "--attempt", type=int, metavar="N", help="which group made of this file, from 1; the same for all its members"
+        "--attempt", type=int, metavar="N", help="number of this restore, from 1; must be the same for all members"
     )
     _add_output(parser)
     parser.set_defaults(func=restore)
@@ -140,8 +143,7 @@ def _add_output(parser: argparse.ArgumentParser) -> None:
 
 
 def write_file(path: str, saved: Saved, content: Iterable[bytes]) -> Saved:
-    """Write the whole file or nothing. Returns `saved` with the size and the sha256 of what was written. CommandError
-    if that fails."""
+    """Write the backup atomically, and return `saved` with its size and sha256. Raises CommandError on failure."""
     temporary = f"{path}.{os.getpid()}.tmp"
     try:
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -156,7 +158,7 @@ def write_file(path: str, saved: Saved, content: Iterable[bytes]) -> Saved:
             raise
         _sync_directory(path)
     except OSError as error:
-        raise CommandError(f"{path} cannot be written: {error.strerror or error}; nothing was kept") from error
+        raise CommandError(f"{path} cannot be written: {error.strerror or error}. The backup failed.") from error
     return saved
 
 
@@ -183,8 +185,10 @@ def _sync_directory(path: str) -> None:
 
 @contextmanager
 def open_file(path: str) -> Iterator[tuple[Saved, State]]:
-    """The description and the state in a saved file, both checked. The file stays locked meanwhile, so that two
-    restores from it never overlap."""
+    """Open and verify a backup, and yield its metadata and state.
+
+    The file stays locked until the block exits, so that two restores from it never overlap.
+    """
     with ExitStack() as stack:
         try:
             file = stack.enter_context(open(path, "rb"))
@@ -199,31 +203,31 @@ def open_file(path: str) -> Iterator[tuple[Saved, State]]:
 def _read_description(path: str, file: Any) -> Saved:
     total = file.seek(0, os.SEEK_END)
     if total < _HEADER.size + _TRAILER.size:
-        raise DamagedFile(f"{path} is no saved snapshot: it has only {total} bytes")
+        raise DamagedFile(f"{path} is not a coord backup: it has only {total} bytes")
     file.seek(0)
     header = file.read(_HEADER.size)
     magic, version = _HEADER.unpack(header)
     if magic != MAGIC:
-        raise DamagedFile(f"{path} is no saved snapshot: it does not begin as one")
+        raise DamagedFile(f"{path} is not a coord backup: the magic number is wrong")
     if version != FORMAT_VERSION:
         raise DamagedFile(
-            f"{path} has format version {version}, and this software reads {FORMAT_VERSION}; nothing is wrong with it: "
-            "use the release that wrote it, or a newer one"
+            f"{path} has format version {version}, and this software reads {FORMAT_VERSION}. The file is not damaged. "
+            "Use the release that wrote it, or a newer one."
         )
     if header != _HEADER.pack(MAGIC, FORMAT_VERSION):
-        raise DamagedFile(f"{path} is damaged in its first bytes")
+        raise DamagedFile(f"{path} is damaged: its header is invalid")
     file.seek(total - _TRAILER.size)
     length, crc, magic = _TRAILER.unpack(file.read(_TRAILER.size))
     room = total - _HEADER.size - _TRAILER.size
     if magic != END_MAGIC or length > min(room, _DESCRIPTION_BYTES_MAX):
-        raise DamagedFile(f"{path} is damaged: it does not end as a saved snapshot; was it copied whole?")
+        raise DamagedFile(f"{path} is damaged: its trailer is missing or invalid. Check that it was copied completely.")
     file.seek(total - _TRAILER.size - length)
     encoded = file.read(length)
     if zlib.crc32(encoded) != crc:
-        raise DamagedFile(f"{path} is damaged: its description's checksum does not match")
+        raise DamagedFile(f"{path} is damaged: its metadata checksum does not match")
     saved = _decode(path, encoded)
     if saved.size != room - length:
-        raise DamagedFile(f"{path} is damaged: it holds {room - length} bytes of state in place of {saved.size}")
+        raise DamagedFile(f"{path} is damaged: it holds {room - length} bytes of state instead of {saved.size}")
     return saved
 
 
@@ -234,11 +238,11 @@ def _decode(path: str, encoded: bytes) -> Saved:
         )
         membership = read_membership(members)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise DamagedFile(f"{path} is damaged: its description cannot be read: {error}") from error
+        raise DamagedFile(f"{path} is damaged: its metadata cannot be read: {error}") from error
     texts, numbers = (group, cluster, member), (index, term, time, at, size, state_hash)
     fits = all(type(text) is str for text in texts) and all(type(n) is int and n >= 0 for n in numbers)
     if version != FORMAT_VERSION or not fits or type(digest) is not bytes:
-        raise DamagedFile(f"{path} is damaged: its description holds values of wrong types")
+        raise DamagedFile(f"{path} is damaged: its metadata has values of the wrong type")
     return Saved(group, cluster, member, index, term, time, membership, at, size, digest, state_hash)
 
 
@@ -251,7 +255,7 @@ def _read_content(path: str, file: Any, saved: Saved) -> State:
         while left:
             piece = file.read(min(left, _READ_BYTES))
             if not piece:
-                raise DamagedFile(f"{path} is damaged: it became shorter while it was read")
+                raise DamagedFile(f"{path} is damaged: it was truncated while being read")
             left -= len(piece)
             digest.update(piece)
             yield piece
@@ -261,9 +265,9 @@ def _read_content(path: str, file: Any, saved: Saved) -> State:
     except DamagedState as error:
         raise DamagedFile(f"{path} is damaged: {error}") from error
     if digest.digest() != saved.sha256:
-        raise DamagedFile(f"{path} is damaged: the state does not have the sha256 it was saved with")
+        raise DamagedFile(f"{path} is damaged: the sha256 of the state does not match")
     if (state.index, state.digest()) != (saved.index, saved.state_hash):
-        raise DamagedFile(f"{path} is damaged: it holds another state than its description says")
+        raise DamagedFile(f"{path} is damaged: the state does not match the metadata")
     return state
 
 
@@ -274,8 +278,8 @@ def _read_content(path: str, file: Any, saved: Saved) -> State:
 def save(args: argparse.Namespace) -> int:
     addresses = addresses_of([args.data_dir] if args.data_dir else [], [args.control] if args.control else [])
     if len(addresses) > 1:
-        raise CommandError("give --data-dir or --control, not both", USAGE)
-    # Before the group is asked, check that there is a place for the file.
+        raise CommandError("Pass either --data-dir or --control, not both.", USAGE)
+    # Check that the target directory exists before contacting the group.
     directory = os.path.dirname(os.path.abspath(args.file))
     if not os.path.isdir(directory):
         raise CommandError(f"{args.file} cannot be written: there is no directory {directory}", USAGE)
@@ -285,10 +289,10 @@ def save(args: argparse.Namespace) -> int:
     except Unreachable:
         if path is None:
             raise
-        saved, how = _save_stopped(args.file, path, args.without_registers), "that does not run"
+        saved, how = _save_stopped(args.file, path, args.without_registers), "(stopped)"
     else:
         with client:
-            saved, how = _save_running(args, client), "as it is" if args.local else "confirmed by a quorum"
+            saved, how = _save_running(args, client), "(local state)" if args.local else "(confirmed by a quorum)"
     if args.output == "json":
         print_json({"file": args.file, **_row(saved)})
     else:
@@ -307,9 +311,9 @@ def _save_running(args: argparse.Namespace, client: ControlClient) -> Saved:
     )
     first = next(items, None)
     if not isinstance(first, bytes):
-        raise CommandError("the member's answer is of unknown form; is it of the same release as this command?")
-    saved = write_file(args.file, _decode("the member's answer", first), _checked(items))
-    # Read the file back now, as nobody looks at it again before the day it is needed.
+        raise CommandError("The member's response has an unknown format. Use the coord command of the same release.")
+    saved = write_file(args.file, _decode("the member's response", first), _checked(items))
+    # Verify the file now, because it may not be read again until it is needed.
     with open_file(args.file):
         pass
     return saved
@@ -318,7 +322,9 @@ def _save_running(args: argparse.Namespace, client: ControlClient) -> Saved:
 def _checked(items: Iterator[Any]) -> Iterator[bytes]:
     for piece in items:
         if not isinstance(piece, bytes):
-            raise CommandError("the member's answer is of unknown form; is it of the same release as this command?")
+            raise CommandError(
+                "The member's response has an unknown format. Use the coord command of the same release."
+            )
         yield piece
 
 
@@ -331,7 +337,7 @@ def _save_stopped(file: str, path: str, without_registers: bool) -> Saved:
         replayed = replay(stopped, stopped.final_index)
         if replayed.membership is None:
             raise CommandError(
-                f"{path} does not know any entry to be committed that says who the members are; ask another member"
+                f"{path} has no membership entry that is known to be committed. Back up another member instead."
             )
         identity, cut = stopped.identity, replayed.machine.cut()
         described = describe(cut, replayed.term, replayed.membership)
@@ -424,19 +430,21 @@ def restore(args: argparse.Namespace) -> int:
         print_json({"data_dir": args.data_dir, "name": args.name, "attempt": attempt, **founding.row()})
         return OK
     print(
-        f"{printable(args.data_dir)} is member {args.name} of a new group {printable(group)}, which begins with the "
-        f"state of entry {saved.index}"
+        f"restored {printable(args.data_dir)} as member {args.name} of a new group {printable(group)}, with the "
+        f"state at entry {saved.index}"
     )
-    print(f"attempt {attempt}: restore all its members with this number, from this file and with these --peers")
-    print(f"revisions go on above {founding.meta.index}, tokens begin with epoch {founding.epoch} or a later one")
+    print(f"attempt {attempt}: restore all members with the same attempt number, file and --peers")
+    print(f"revisions continue above {founding.meta.index}, and tokens start at epoch {founding.epoch} or later")
     if not founding.has_unique_ids:
         print(_SHARED_IDS)
     return OK
 
 
 class Notes:
-    """Records in a file beside a saved one which groups were made from it on this machine. A group made later must have
-    another group number, and tokens above those of earlier groups, even within the same minute."""
+    """The file next to a backup that records which groups were restored from it on this machine.
+
+    A later group needs a different group number and higher tokens than earlier groups, even within the same minute.
+    """
 
     def __init__(self, path: str, rows: list[dict[str, Any]], key: dict[str, Any]) -> None:
         self._path = path
@@ -445,26 +453,32 @@ class Notes:
 
     @staticmethod
     def read(path: str, key: dict[str, Any], *, must: bool) -> Notes:
-        """`key`: what identifies a group made from the file, except for its attempt. `must`: raise CommandError if the
-        notes cannot be read, or no file can be written there."""
+        """Load the restore history from `path`.
+
+        `key` identifies a restored group, apart from its attempt number. With `must`, raises CommandError if the
+        history is unreadable or its directory is not writable.
+        """
         try:
             rows = _read_notes(path)
             if not os.access(os.path.dirname(os.path.abspath(path)), os.W_OK):
-                raise PermissionError("there is no writing beside the file")
+                raise PermissionError("the backup file's directory is not writable")
         except (OSError, ValueError, TypeError, KeyError) as error:
             if must:
                 raise CommandError(
-                    f"{path} cannot be used: {error}; without it a group made later of the same file could not be told "
-                    "from this one; copy the file to where there is room beside it, or say --attempt, 1 if no group "
-                    "was made of it before",
+                    f"{path} cannot be used: {error}. This file distinguishes groups that are restored from the same "
+                    "backup. Copy the backup to a writable directory, or pass --attempt (1 if this backup was never "
+                    "restored before).",
                     USAGE,
                 ) from error
             rows = []
         return Notes(path, rows, key)
 
     def attempt_for(self, name: str) -> int:
-        """The newest group's attempt, if that group has the same members and `name` was not yet made for it; else the
-        next number."""
+        """Return the attempt number for restoring member `name`.
+
+        That is the latest attempt if it has the same members and `name` has not been restored for it yet. Otherwise it
+        is the next number.
+        """
         newest = max(self._of_this_file(), key=lambda row: row["attempt"], default=None)
         if newest is None:
             return 1
@@ -473,7 +487,7 @@ class Notes:
         return attempt if joins else attempt + 1
 
     def least_epoch(self, attempt: int) -> int:
-        """The lowest epoch above those of earlier groups, in case the clock was set back since."""
+        """Return the lowest epoch above those of earlier attempts, in case the clock has been set back."""
         return max((row["epoch"] + 1 for row in self._of_this_file() if row["attempt"] < attempt), default=0)
 
     def add(self, attempt: int, name: str, epoch: int, *, must: bool) -> None:
@@ -495,8 +509,8 @@ class Notes:
         except OSError as error:
             if must:
                 raise CommandError(
-                    f"the directory was made, but {self._path} could not be written: {error}; should another group be "
-                    f"made of the same file, say --attempt {attempt + 1}"
+                    f"The data directory was created, but {self._path} could not be written: {error}. If you restore "
+                    f"another group from this backup, pass --attempt {attempt + 1}."
                 ) from error
 
     def _of_this_file(self) -> list[dict[str, Any]]:
@@ -511,5 +525,5 @@ def _read_notes(path: str) -> list[dict[str, Any]]:
         return []
     kinds = {"snapshot": str, "group": str, "peers": dict, "attempt": int, "epoch": int, "members": list}
     if not all(type(row[key]) is kind for row in rows for key, kind in kinds.items()):
-        raise ValueError("it is not what this command writes")
+        raise ValueError("the file has an unexpected format")
     return rows

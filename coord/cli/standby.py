@@ -35,7 +35,7 @@ from coord.wire.version import NEWEST
 _PREFIX = "coord-standby-"
 #: Seconds between two checks for workers of the application.
 _POLL_SECONDS = 0.1
-#: Seconds for which those workers have the directory to themselves. It is well below `Options.jeopardy`.
+#: Seconds during which only the application's workers may take over the directory. Well below `Options.jeopardy`.
 _TAKEOVER_SECONDS = 2.0
 _STOP_SECONDS = 2.0
 

@@ -1,7 +1,7 @@
-"""`coord status`: the group as one or more running nodes see it, once or over and over.
+"""`coord status`: shows the group as seen by one or more running nodes, once or continuously.
 
-All nodes are asked at the same time, with one deadline. The others show what may have happened to a node that does not
-answer. What must not live here: how nodes are asked (`coord.control.protocol`).
+All nodes are queried concurrently, with a shared deadline. If a node does not respond, the replies of the other nodes
+still show its state.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from coord.transports.address import Address
 
 _HEADER = ("NAME", "ROLE", "TERM", "ALIVE", "MATCH", "LAG", "APPLIED", "HASH", "ADDRESS")
 _NUMBERS = frozenset(("TERM", "MATCH", "LAG", "APPLIED"))
-#: Shown in place of what the asked node cannot know.
+#: Shown for values that the queried node cannot know.
 UNKNOWN = "-"
 #: A node that does not answer within this many seconds is overloaded.
 _PATIENCE_SECONDS = 15.0
@@ -35,20 +35,20 @@ Reply = dict[str, Any]
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = subparsers.add_parser(
         "status",
-        help="the group as one or more running nodes see it",
-        description="One line for each member. A node knows term, applied index and state hash of itself alone: name "
-        "several nodes to compare them. Match and lag only the leader knows.",
-        epilog="exit code: 0 all nodes that were asked have answered, else 1, or 5 if one did not in time",
+        help="show the status of the group",
+        description="Print one line per member. A node knows only its own term, applied index and state hash, so "
+        "select several nodes to compare them. Only the leader knows the match index and lag.",
+        epilog="exit codes: 0 all queried nodes responded, 1 a node was unreachable, 5 a node timed out",
     )
     add_node_arguments(parser, several=True)
     parser.add_argument(
         "-w",
         "--watch",
         action="store_true",
-        help="repeat until Ctrl-C, even if a node does not answer; a terminal is redrawn in place",
+        help="refresh until Ctrl-C, even if a node does not respond; a terminal is redrawn in place",
     )
     parser.add_argument(
-        "--interval", type=_interval, default=1.0, metavar="SECONDS", help="with --watch: how often; default: 1"
+        "--interval", type=_interval, default=1.0, metavar="SECONDS", help="refresh interval for --watch; default: 1"
     )
     parser.set_defaults(func=status)
 
@@ -75,7 +75,7 @@ def status(args: argparse.Namespace) -> int:
 
 
 class Asked:
-    """One node that is asked for its status again and again, without blocking."""
+    """Polls one node for its status without blocking."""
 
     def __init__(self, address: Address) -> None:
         self.reply: Reply | None = None
@@ -86,12 +86,11 @@ class Asked:
 
     @property
     def owes(self) -> bool:
-        """Whether it has not answered yet."""
+        """Whether a request is in flight."""
         return self._client is not None
 
     def ask(self) -> None:
-        """Ask the node, unless it still owes an answer. Each question has its own connection, as the node may have been
-        restarted."""
+        """Send a request unless one is in flight. Each request reconnects, because the node may have restarted."""
         if self._client is None:
             try:
                 self._client = ControlClient(self._address)
@@ -100,7 +99,7 @@ class Asked:
                 self._settle(None, error)
 
     def hear(self) -> None:
-        """Take in what has arrived."""
+        """Process the responses that have arrived."""
         assert self._client is not None
         try:
             for _, reply in self._client.arrived():
@@ -124,8 +123,7 @@ class Asked:
 
 
 def ask(asked: Sequence[Asked], deadline: float) -> None:
-    """Ask all nodes, and wait for their answers until `deadline` at the latest. CommandError if they are of different
-    groups."""
+    """Query all nodes, and wait for responses until `deadline`. Raises CommandError if their groups differ."""
     for each in asked:
         each.ask()
     while owing := [each for each in asked if each.owes]:
@@ -138,12 +136,11 @@ def ask(asked: Sequence[Asked], deadline: float) -> None:
             break
     groups = {(each.reply["group"], each.reply["cluster_id"][:16]) for each in asked if each.reply is not None}
     if len(groups) > 1:
-        raise CommandError(f"these nodes are not of one group: {', '.join(sorted(name for name, _ in groups))}", USAGE)
+        raise CommandError(f"The nodes are in different groups: {', '.join(sorted(name for name, _ in groups))}", USAGE)
 
 
 def _watch(asked: Sequence[Asked], args: argparse.Namespace) -> None:
-    """Show the status until Ctrl-C. Nodes that do not answer are asked again, while the answers of the others are
-    shown."""
+    """Show the status until Ctrl-C. Unresponsive nodes are retried while the other nodes' responses are shown."""
     canvas = Canvas(sys.stdout)
     draws = canvas.live and args.output == "table"
     shown: list[str] = []
@@ -155,11 +152,11 @@ def _watch(asked: Sequence[Asked], args: argparse.Namespace) -> None:
             problems = {number: each.problem for number, each in enumerate(asked) if each.problem is not None}
             if draws:
                 shown = _lines(replies) if replies else shown
-                why = [style(f"{printable(str(problem))}; asked again", RED) for problem in problems.values()]
+                why = [style(f"{printable(str(problem))} (retrying)", RED) for problem in problems.values()]
                 canvas.draw([*shown, *why, "", f"every {args.interval:g} s until Ctrl-C"])
             else:
                 for number in problems.keys() - silent:
-                    complain(f"{problems[number]}; asked again")
+                    complain(f"{problems[number]} (retrying)")
                 silent = set(problems)
                 if replies:
                     _print(replies, args.output)
@@ -199,7 +196,7 @@ def _colour_of(row: Sequence[str]) -> str:
 
 
 def _row(member: dict[str, Any], seen_by: Reply, own: Reply | None) -> list[str]:
-    """One member's row: what `seen_by` knows about it, and what it said itself if it was asked."""
+    """Return a member's row, combining the view of `seen_by` with the member's own reply, if there is one."""
     name = member["name"]
     leads = seen_by["role"] == "leader"
     role = UNKNOWN
@@ -225,7 +222,7 @@ def _row(member: dict[str, Any], seen_by: Reply, own: Reply | None) -> list[str]
 
 
 def for_json(reply: Reply) -> Reply:
-    """A status for JSON: values that are infinite, or that the node cannot know, become null."""
+    """Prepare a status for JSON output. Values that are infinite or unknown to the node become null."""
     rows = []
     for member in reply["members"]:
         hidden: tuple[str, ...] = ()

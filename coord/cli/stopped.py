@@ -28,7 +28,7 @@ from coord.errors import StorageError
 from coord.storage.directory import IDENTITY
 from coord.storage.offline import last_written, read_stopped
 
-#: A member that starts during a read replaces files, which looks like damage. Real damage fails every attempt.
+#: A member that starts during a read replaces files, which looks like corruption. Real corruption fails every attempt.
 _READ_ATTEMPTS = 3
 _UNITS = (("days", 86_400), ("hours", 3600), ("minutes", 60))
 

@@ -1,11 +1,11 @@
-"""Runs a command for as long as a node holds a lock or a leadership for it: one hold, one command.
+"""Runs one command for as long as a node holds a lock or leadership on its behalf.
 
-It does not rely on the node to warn it in time. The node says until when nobody else can be granted the hold. From then
-on our own clock decides, even if the node hangs, is stopped or dies: the command gets SIGTERM when that time gets
-short, and SIGKILL a margin before it is up. The hold is released only once the command has ended.
+The supervisor does not rely on a timely warning from the node. The node reports a lease, during which no other client
+can be granted the lock. The supervisor then uses its own clock, so it works even if the node hangs, is paused or dies.
+The command gets SIGTERM when the lease is about to expire, and SIGKILL shortly before it expires. The lock is released
+only after the command has exited.
 
-Nothing here blocks while a command runs. What must not live here: how a command is started and killed
-(`coord.cli.child`), what to ask the node for, and when to ask again (`coord.cli.lock`, `coord.cli.run`).
+This module must not block while a command is running. `coord.cli.child` starts and kills the command.
 """
 
 from __future__ import annotations
@@ -33,23 +33,26 @@ from coord.transports.poller import wait_readable
 _MARGIN_SECONDS = 0.5
 #: Seconds to wait for a release to be acknowledged.
 _RELEASE_SECONDS = 5.0
-#: A pipe takes up to this many bytes in one piece.
+#: Pipe writes of up to this many bytes are atomic.
 _LINE_BYTES = select.PIPE_BUF
 
-#: Seconds from SIGTERM to SIGKILL when a command is told to end, unless its user says otherwise.
+#: Default number of seconds between SIGTERM and SIGKILL.
 _GRACE_SECONDS = 10.0
 
 HOW_IT_ENDS = """\
-The command has a process group of its own. When the lock, or the leadership, may soon be lost, as the node or its group
-does not answer any more, the whole group is sent SIGTERM, and SIGKILL before anybody else can be granted it. Ctrl-C,
-SIGTERM and SIGHUP to this command send SIGTERM to the group, and SIGKILL after a grace; a second one kills at once;
-Ctrl-Z does nothing, as the lease would not stop. What the command leaves running in its group is killed when it ends.
-If this command itself is killed or stopped, the group is killed in time by a second process that watches; on Linux, and
-there alone, the command itself is in any case killed with it. Beyond reach is what leaves the process group, or becomes
-another user. The command may use the terminal, but has no job control there."""
+The command runs in its own process group. If the lock or leadership is about to be lost because the node or the
+cluster has stopped responding, the process group gets SIGTERM, and then SIGKILL before another client can acquire it.
 
-#: Why the command was told to end: we were asked to end.
-_ASKED = "asked to end"
+If coord receives Ctrl-C, SIGTERM or SIGHUP, it sends SIGTERM to the process group, and SIGKILL after the grace period.
+A second signal sends SIGKILL immediately. Ctrl-Z is ignored, because the lease cannot be paused. When the command
+exits, any processes that remain in its process group are killed.
+
+If coord itself is killed or suspended, a watchdog process kills the process group in time. On Linux, the kernel also
+kills the command when coord dies. Processes that leave the process group or switch to another user cannot be killed.
+The command can use the terminal, but without job control."""
+
+#: The termination reason when this process receives a signal.
+_ASKED = "coord received a signal"
 #: Starts the command, given token and sequencer.
 Start = Callable[[int, str], Child]
 
@@ -60,7 +63,7 @@ def add_grace(parser: argparse.ArgumentParser) -> None:
         type=seconds,
         default=_GRACE_SECONDS,
         metavar="SECONDS",
-        help=f"time between SIGTERM and SIGKILL; default: {_GRACE_SECONDS:g}, and never beyond the lease's end",
+        help=f"time between SIGTERM and SIGKILL, limited by the remaining lease; default: {_GRACE_SECONDS:g}",
     )
 
 
@@ -77,7 +80,7 @@ def ask_for_hold(
     wait: bool = True,
     timeout: float | None = None,
 ) -> None:
-    """Ask the node for a lock or a leadership. kind: "lock" or "election"; value: what a leader publishes."""
+    """Request a lock or leadership from the node. `kind` is "lock" or "election". A leader publishes `value`."""
     client.begin(
         "hold",
         kind=kind,
@@ -98,18 +101,18 @@ class Lost(Exception):
 
 @dataclass(frozen=True)
 class Outcome:
-    """How the command ended. `code` is None if it was never started because we were asked to end."""
+    """The result of a command. `code` is None if a termination signal arrived before the command was started."""
 
     code: int | None
-    #: Why the command was told to end; "" if it ended by itself.
+    #: Why the command was terminated; "" if it exited on its own.
     why: str = ""
     #: How long it ran.
     seconds: float = 0.0
-    #: The command was told to end because the hold was lost, or might soon be.
+    #: Whether the command was terminated because the hold was lost or at risk.
     lost: bool = False
 
     def exit_code(self, signals: Signals) -> int:
-        """For the shell: the command's own exit code, but 1 in place of 0 if the hold was lost."""
+        """Return the exit code for the shell: the command's own code, but 1 instead of 0 if the hold was lost."""
         if self.code is None:
             return 128 + signals.number
         return self.code or (FAILED if self.lost else OK)
@@ -117,23 +120,25 @@ class Outcome:
 
 @dataclass
 class _Hold:
-    """What the node has said about the hold."""
+    """The state of the hold, as reported by the node."""
 
     token: int = 0
     sequencer: str = ""
     #: Times of `coord.system.clock`.
     jeopardy_at: float = -math.inf
     ends_at: float = -math.inf
-    #: Why the hold has to be given up; why it was lost.
+    #: The reason why the hold must be released, and the reason why it was lost.
     ending: str = ""
     lost: str = ""
     released: bool = False
-    #: Why no more answers come from the node.
+    #: The error that ended communication with the node.
     problem: CommandError | None = None
 
     def take(self, kind: str, value: Any) -> str:
-        """Take in one answer of the node. Returns the present holder if the node waits for one, else "". ValueError or
-        TypeError if the answer has an unknown form."""
+        """Process one response from the node. Returns the current holder while waiting for the lock, and otherwise "".
+
+        Raises ValueError or TypeError for a malformed response.
+        """
         if kind == DONE:
             self.released = True
             return ""
@@ -144,7 +149,7 @@ class _Hold:
         if what == HELD:
             self.token, self.sequencer = int(rest[0]), str(rest[1])
         elif what == LEASE:
-            # The node keeps every promise it made, so the latest times count, in whatever order they arrive.
+            # Every lease that the node reported stays valid, so keep the latest times regardless of arrival order.
             self.jeopardy_at = max(self.jeopardy_at, float(rest[0]))
             self.ends_at = max(self.ends_at, float(rest[1]))
         elif what == ENDING:
@@ -161,7 +166,7 @@ class _Hold:
 
 
 class Supervisor:
-    """One hold and one command, to the end of both. The caller has already asked the node for the hold."""
+    """Supervises one command under one hold. The caller must already have requested the hold from the node."""
 
     def __init__(
         self,
@@ -175,8 +180,10 @@ class Supervisor:
         holding: Callable[[int], None] = lambda token: None,
         ended: Callable[[int], None] = lambda code: None,
     ) -> None:
-        """grace: seconds from SIGTERM to SIGKILL, if the lease allows it.
-        patience: seconds in which the node has to answer.
+        """Create a supervisor.
+
+        grace: seconds from SIGTERM to SIGKILL, if the lease allows it.
+        patience: seconds to wait for the node's response.
         waiting: called with the present holder, while the node waits for the hold.
         holding: called with the token, once the command has been started.
         ended: called with the command's exit code, before the hold is released.
@@ -191,13 +198,13 @@ class Supervisor:
         self._ended = ended
         self._hold = _Hold()
         self._child: Child | None = None
-        #: Why the command was sent SIGTERM, and when it gets SIGKILL for not heeding it.
+        #: Why the command was sent SIGTERM, and when it gets SIGKILL if it is still running.
         self._why = ""
         self._grace_ends = math.inf
         self._killed = False
 
     def run(self) -> Outcome:
-        """Raises CommandError or Lost if the command was not started; nothing is left running then."""
+        """Wait for the hold and run the command. Raises CommandError or Lost if the command was not started."""
         try:
             if not self._wait_for_it():
                 return Outcome(None)
@@ -210,12 +217,12 @@ class Supervisor:
             self._holding(self._hold.token)
             code = self._attend(child)
         finally:
-            # The command has ended by now, unless a bug of ours raised an error.
+            # The command has already exited, unless a bug in this module raised an exception.
             child.kill()
         now = clock()
         if not self._why and now >= self._hold.kill_at:
-            # The guard killed the command before we did, so we were stopped.
-            self._why = "this process was stopped"
+            # The watchdog killed the command first, so this process must have been suspended.
+            self._why = "this process was suspended"
         try:
             self._ended(code)
         finally:
@@ -225,7 +232,7 @@ class Supervisor:
     # -- before the command runs
 
     def _wait_for_it(self) -> bool:
-        """Wait until the hold is granted, with enough time left on its lease. False if we are asked to end."""
+        """Wait until the hold is granted with enough lease time left. Returns False after a termination signal."""
         hold = self._hold
         give_up_at = clock() + self._patience
         while True:
@@ -237,7 +244,7 @@ class Supervisor:
                 raise hold.problem
             if hold.lost or hold.ending or hold.released:
                 self._release()
-                raise Lost(hold.lost or hold.ending or "the node has ended it")
+                raise Lost(hold.lost or hold.ending or "the node released the lock")
             if hold.token and now < hold.jeopardy_at:
                 return True
             if now >= give_up_at:
@@ -248,7 +255,7 @@ class Supervisor:
     # -- while the command runs
 
     def _attend(self, child: Child) -> int:
-        """Watch over the command until it has ended; returns its exit code."""
+        """Supervise the command until it exits, and return its exit code."""
         while (code := child.ended()) is None:
             now = clock()
             if not self._why:
@@ -268,7 +275,7 @@ class Supervisor:
         if self._signals.asked:
             return _ASKED
         if hold.lost or hold.released:
-            return hold.lost or "the node has ended it"
+            return hold.lost or "the node released the lock"
         if hold.ending:
             return hold.ending
         if now >= hold.jeopardy_at:
@@ -277,7 +284,7 @@ class Supervisor:
 
     @property
     def _kill_at(self) -> float:
-        """When to kill the command, as far as is known now."""
+        """The time at which to kill the command, based on the latest lease."""
         if self._hold.lost or self._hold.released or self._signals.asked > 1:
             return -math.inf
         return min(self._grace_ends, self._hold.kill_at)
@@ -285,8 +292,10 @@ class Supervisor:
     # -- after the command has ended
 
     def _release(self) -> None:
-        """Release the hold, or leave the queue, now that no command depends on it. No harm is done if the node does not
-        confirm it: once this connection is closed, the node releases the hold when the lease has ended."""
+        """Release the hold or leave the wait queue, now that no command depends on it.
+
+        The node need not confirm. Once this connection closes, the node releases the hold when the lease expires.
+        """
         hold = self._hold
         if hold.problem is not None or hold.lost or hold.released:
             return
@@ -302,7 +311,7 @@ class Supervisor:
     # -- at any time
 
     def _listen(self, until: float) -> None:
-        """Wait for an answer of the node or for a signal, and take it in."""
+        """Wait for a response from the node or for a signal, and process it."""
         hold = self._hold
         sources = [self._signals.fileno()]
         if hold.problem is None and not hold.released:
@@ -319,13 +328,13 @@ class Supervisor:
         except CommandError as error:
             hold.problem = error
         except (TypeError, ValueError, IndexError):
-            hold.problem = CommandError("the node said something of unknown form about a hold")
+            hold.problem = CommandError("the node sent a lock update in an unknown format")
 
 
 def say(text: str) -> None:
-    """Print one line on stderr, or nothing if that would block: a slow reader must not keep us from killing in time."""
+    """Print one line on stderr unless that would block, because a slow reader must not delay killing the command."""
     line = f"coord: {printable(' '.join(text.split()))}"[: _LINE_BYTES // 4] + "\n"
-    # A reader that has gone, or no stderr at all, is no reason to end a command.
+    # A closed or missing stderr must not terminate the command.
     with contextlib.suppress(OSError, ValueError):
         if select.select([], [2], [], 0)[1]:
             os.write(2, line.encode(errors="replace"))

@@ -10,8 +10,8 @@ from coord.cli.output import print_json, printable, table
 from coord.control.errors import FAILED, OK, CommandError
 
 BY_HAND = """\
-Without options this is always safe. The options are for a database that no worker can reach any more, and for an
-outcome that the group cannot know, as after a restore. If they are wrong, they break atomicity."""
+Without options, this command is always safe. Use the options only if no worker can reach a database any more, or if
+the group cannot know the outcome, for example after a restore. Incorrect values break atomicity."""
 _FOREIGN = (
     "It began in another group, or before a restore. It may have committed: compare the data before you roll it back."
 )
@@ -22,12 +22,12 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     for func, about in (
         (ls, "list the transactions that are not finished, oldest first"),
-        (show, "show what the group knows of one"),
-        (resolve, "abort one unless it is decided; exit code 1 if it is not finished then"),
+        (show, "show the status of a transaction"),
+        (resolve, "abort a transaction unless it is already decided; exit code 1 if it remains unfinished"),
     ):
         parser = commands.add_parser(func.__name__, help=about, description=f"{about.capitalize()}.")
         if func is not ls:
-            parser.add_argument("id", metavar="ID", help="as coord txn ls, or an error, shows it")
+            parser.add_argument("id", metavar="ID", help="a transaction id from coord txn ls or an error message")
         add_node_arguments(parser)
         add_timeout(parser)
         parser.set_defaults(func=func)
@@ -36,7 +36,11 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         "--outcome", choices=("committed", "aborted"), help="the outcome of an intent, or of a transaction in doubt"
     )
     parser.add_argument(
-        "--finished", metavar="NAME", action="append", default=[], help="you have finished this resource's branch"
+        "--finished",
+        metavar="NAME",
+        action="append",
+        default=[],
+        help="mark this resource's branch as finished by hand",
     )
 
 

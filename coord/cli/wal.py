@@ -1,6 +1,6 @@
-"""`coord wal dump|verify`: look into a member's data directory, running or not. Takes no lock, changes no byte.
+"""`coord wal dump|verify`: inspects the data directory of a running or stopped member, without locking or changing it.
 
-What must not live here: the judging of what is read (`coord.storage.recovery`), shared with the member's own start.
+It validates the log with `coord.storage.recovery`, as a member does at startup.
 """
 
 from __future__ import annotations
@@ -27,26 +27,26 @@ from coord.storage.snapshots import DamagedSnapshot, is_snapshot_name, read_meta
 from coord.system.texts import printable
 
 OK, DAMAGED, USAGE = 0, 1, 2
-#: A running member may drop a segment while it is read; then everything is read again.
+#: A running member may delete a segment during a read, in which case the whole read is retried.
 _ATTEMPTS = 5
 
 Row = dict[str, object]
 
 
-_DESCRIPTION = "Print or check the log in a member's data directory, whether it runs or not. Changes nothing."
+_DESCRIPTION = "Print or verify the log of a running or stopped member. The data directory is not modified."
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add `wal` with its two commands; each sets `func`, which takes the parsed arguments and returns an exit code."""
     parser = subparsers.add_parser(
         "wal",
-        help="look into a member's log",
+        help="print or verify a member's log",
         description=_DESCRIPTION,
     )
     commands = parser.add_subparsers(dest="wal_command", required=True)
     for name, function, text in (
         ("dump", dump, "print every record in order, one line each"),
-        ("verify", verify, "check every checksum; exit 0: fine, 1: damaged, 2: not a data directory"),
+        ("verify", verify, "verify all checksums; exit codes: 0 intact, 1 damaged, 2 not a data directory"),
     ):
         command = commands.add_parser(name, help=text, description=text)
         command.add_argument("directory", metavar="DIR", help="the member's data_dir")
@@ -65,7 +65,7 @@ def dump(args: argparse.Namespace) -> int:
 
 
 def verify(args: argparse.Namespace) -> int:
-    """Read everything as a start would, and say where it is damaged and what to do."""
+    """Read the directory as a member does at startup, and report any damage and its remedy."""
     files = OsFiles()
     if not _is_data_directory(files, args.directory):
         return USAGE
@@ -87,7 +87,7 @@ def _is_data_directory(files: Files, directory: str) -> bool:
         return False
     if "identity" in names or any(map(is_segment_name, names)):
         return True
-    print(f"coord wal: {directory!r} holds no member's data; give the data_dir of one", file=sys.stderr)
+    print(f"coord wal: {directory!r} contains no member data. Pass a member's data_dir.", file=sys.stderr)
     return False
 
 
@@ -109,26 +109,26 @@ def _examine(files: Files, directory: str) -> Row:
         damage.append(f"identity: {error}")
     else:
         if identity is None:
-            damage.append("identity: the file is gone, so nobody can say whose data this is")
+            damage.append("identity: the file is missing, so the member that owns this data is unknown")
         else:
             notes.append(f"member {identity.name!r} of group {identity.group!r}, incarnation {identity.incarnation}")
     reading = read_log(files, directory)
     if reading.damage:
         damage.append(reading.damage)
     elif reading.cut is not None:
-        notes.append(f"torn tail, to be cut at the next start (or a write is under way): {reading.cut}")
+        notes.append(f"torn tail, which the next start will truncate (or a write is in progress): {reading.cut}")
     usable = _examine_snapshots(files, directory, damage)
     begin = reading.replay.base[0]
     if reading.segments and begin > max(usable, default=0):
-        damage.append(f"the log begins after entry {begin}, but no whole snapshot reaches that far")
+        damage.append(f"the log begins after entry {begin}, but no intact snapshot reaches that far")
     last_index, last_term = reading.replay.last
     notes.append(f"{len(reading.segments)} segments, records up to {reading.next_sequence - 1}")
     notes.append(f"entries {begin + 1} to {last_index} (term {last_term}); {reading.replay.hard_state}")
     report: Row = {"note": notes, "damage": damage}
     if damage:
         report["what to do"] = (
-            "change nothing in the directory, keep a copy, and replace this member: start it with an empty data_dir "
-            "and let it join anew; the others hold what was committed"
+            "Do not modify the directory. Keep a copy, and replace this member: start it with an empty data_dir "
+            "so that it rejoins. The other members have all committed data."
         )
     else:
         report["result"] = "no damage"
@@ -136,7 +136,7 @@ def _examine(files: Files, directory: str) -> Row:
 
 
 def _examine_snapshots(files: Files, directory: str, damage: list[str]) -> list[int]:
-    """Return the indexes of whole snapshots; add what is wrong with others to `damage`."""
+    """Return the indexes of the intact snapshots, and append the errors of damaged snapshots to `damage`."""
     usable = []
     for name in filter(is_snapshot_name, files.names(directory)):
         path = f"{directory}/{name}"
@@ -157,7 +157,7 @@ def _rows(files: Files, directory: str) -> Iterator[Row]:
             data = files.read(path, 0, files.size(path))
             header = read_segment_header(data)
         except FileNotFoundError:
-            yield {"segment": name, "offset": 0, "kind": "gone", "why": "dropped while it was to be read"}
+            yield {"segment": name, "offset": 0, "kind": "gone", "why": "deleted before it could be read"}
             continue
         except DamagedRecord as error:
             yield {"segment": name, "offset": 0, "kind": "damaged", "why": str(error)}
@@ -213,7 +213,7 @@ def _record_row(name: str, record: Record) -> Row:
 
 
 def _line(row: Row) -> str:
-    """One line: place and kind in columns, the rest by name."""
+    """Format a row as one line: the position and kind in columns, and the other fields as name=value."""
     rest = [
         f"{key}={','.join(value) if isinstance(value, list) else value}"
         for key, value in row.items()

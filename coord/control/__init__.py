@@ -1,1 +1,1 @@
-"""The command socket of a running member."""
+"""The control socket, through which `coord` commands reach a running member."""

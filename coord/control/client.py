@@ -1,7 +1,4 @@
-"""The client side of `coord` commands: one connection to a running member.
-
-What must not live here: the command line (`coord.cli.control`).
-"""
+"""The client side of the control protocol: one connection to a running member."""
 
 from __future__ import annotations
 
@@ -31,38 +28,41 @@ from coord.transports.address import Address, is_local, parse_bind, parse_peer
 
 #: Seconds to wait for an answer beyond the timeout of the operation.
 _MARGIN_SECONDS = 5.0
-#: A node that does not tell its status within so many seconds is starved.
+#: A node that does not return its status within this many seconds is overloaded.
 _STATUS_SECONDS = 10.0
 
 
 def control_address(text: str | None, data_dir: str | None, *, listen: bool = False) -> Address:
-    """The address at which a node takes commands: `text` if given, else the socket in its data directory.
-    ConfigurationError says what is wrong. listen: see `address_in`."""
+    """Return a node's control address: `text` if it is set, and otherwise the socket in the data directory.
+
+    See `address_in` for `listen`. Raises ConfigurationError for a missing or invalid address.
+    """
     if text is None:
         if data_dir is None:
             raise ConfigurationError(
-                "which node? give --data-dir DIR or --control ADDRESS, or set COORD_DATA_DIR or COORD_CONTROL"
+                "No node was specified. "
+                "Pass --data-dir DIR or --control ADDRESS, or set COORD_DATA_DIR or COORD_CONTROL."
             )
         return address_in(data_dir, listen=listen)
     address = parse_bind(text, "control")
     if address.path.startswith("@"):
         raise ConfigurationError(
-            f"control: {text!r} is open to every user of this machine; use a path, as ipc:///run/app"
+            f"control: {text!r} is open to every user of this machine. Use a file path, such as ipc:///run/app."
         )
     if not is_local(text):
         raise ConfigurationError(
-            f"control: {text!r} can be reached from other machines, and whoever reaches it may do everything; "
-            "use ipc:// or a loopback address"
+            f"control: {text!r} is reachable from other machines, and anyone who connects has full access. "
+            "Use ipc:// or a loopback address."
         )
     return address
 
 
 class Unreachable(CommandError):
-    """No node takes commands there, or the connection broke: another attempt may find the node again."""
+    """No node is listening at the control address, or the connection was lost. A retry may succeed."""
 
 
 class ControlClient:
-    """One connection to a running node, closed by a `with` statement. All failures of it raise CommandError."""
+    """A connection to a running node, usable as a context manager. All failures raise CommandError."""
 
     def __init__(self, address: Address) -> None:
         self.address = address
@@ -94,8 +94,10 @@ class ControlClient:
         self._socket.close()
 
     def call(self, operation: str, timeout: float = _STATUS_SECONDS, **arguments: Any) -> Any:
-        """Send a request, and return its one answer. timeout: seconds that the node may take; it is sent along, except
-        for `status`, which does not wait."""
+        """Send a request and return its result.
+
+        `timeout` is in seconds. It is sent to the node, except for `status`, which never waits.
+        """
         if operation != "status":
             arguments["timeout"] = timeout
         *_, (kind, value) = self._ask(operation, arguments, timeout + _MARGIN_SECONDS)
@@ -103,15 +105,15 @@ class ControlClient:
         return value
 
     def stream(self, operation: str, *, patience: float | None = None, **arguments: Any) -> Iterator[Any]:
-        """Send a request, and yield item after item. patience: seconds until CommandError ends it; None: no limit."""
+        """Send a request and yield the response items. Raises CommandError after `patience` seconds, unless None."""
         for kind, value in self._ask(operation, arguments, patience):
             if kind == ITEM:
                 yield value
 
-    # -- without blocking: poll `fileno`, and take what has arrived
+    # -- non-blocking use: poll `fileno`, then call `arrived`
 
     def begin(self, operation: str, **arguments: Any) -> None:
-        """Send a request, without waiting for the answer. From here on nothing blocks."""
+        """Send a request without waiting for the response, and make the connection non-blocking."""
         with self._explained():
             send_frame(self._socket, [VERSION, operation, arguments])
         self._socket.setblocking(False)
@@ -121,7 +123,8 @@ class ControlClient:
             send_frame(self._socket, message)
 
     def arrived(self) -> list[tuple[str, Any]]:
-        """The answers that have arrived by now. CommandError if the node refused, Unreachable if it is gone."""
+        """Return the responses received so far. Raises CommandError for an error reply, or Unreachable on
+        disconnect."""
         with self._explained():
             try:
                 data = self._socket.recv(CHUNK_BYTES)
@@ -129,7 +132,7 @@ class ControlClient:
                 return []
             if not data:
                 if self._reader.partial:
-                    raise BadControlFrame("it ends within a frame")
+                    raise BadControlFrame("the connection closed in the middle of a frame")
                 raise Gone
             return [_answer_of(frame) for frame in self._reader.feed(data)]
 
@@ -150,7 +153,7 @@ class ControlClient:
 
     @contextmanager
     def _explained(self) -> Iterator[None]:
-        """Turn each error of the block into one line for the user."""
+        """Convert errors raised in the block to CommandError with a one-line message."""
         try:
             yield
         except TimeoutError as error:
@@ -158,27 +161,29 @@ class ControlClient:
                 f"the node at {self.address.text} does not answer; it may be overloaded", TIMEOUT
             ) from error
         except Gone as error:
-            raise Unreachable(f"the node at {self.address.text} has closed the connection; was it stopped?") from error
+            raise Unreachable(
+                f"the node at {self.address.text} has closed the connection and may have stopped"
+            ) from error
         except BadControlFrame as error:
             raise CommandError(f"the exchange with {self.address.text} failed: {error}") from error
         except (TypeError, ValueError, OverflowError) as error:
-            raise CommandError(f"this cannot be sent: {error}", USAGE) from error
+            raise CommandError(f"the request cannot be sent: {error}", USAGE) from error
         except OSError as error:
-            raise Unreachable(f"the connection to {self.address.text} broke: {error}") from error
+            raise Unreachable(f"the connection to {self.address.text} was lost: {error}") from error
 
     def _nobody(self, error: OSError) -> str:
         why = error.strerror or error
-        return f"no node takes commands at {self.address.text}: {why}; is it running, and as this user?"
+        return f"no node is listening at {self.address.text}: {why}. Check that it is running as the same user."
 
 
 def _answer_of(answer: object) -> tuple[str, Any]:
-    """Kind and value of a well-formed answer. CommandError if it is the node's refusal."""
+    """Return the kind and value of a response. Raises CommandError if the node returned an error."""
     if isinstance(answer, list) and answer:
         if answer[0] in (ITEM, DONE) and len(answer) == 2:
             return answer[0], answer[1]
         if answer[0] == ERROR and len(answer) == 3 and _is_code(answer[1]) and isinstance(answer[2], str):
             raise CommandError(answer[2], answer[1])
-    raise BadControlFrame("an answer of unknown form")
+    raise BadControlFrame("the response has an unknown format")
 
 
 def _is_code(value: object) -> bool:

@@ -1,4 +1,4 @@
-"""How a command ends: the exit codes, and the error that carries one."""
+"""The exit codes of `coord` commands, and the exception that carries an exit code."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ OK, FAILED, USAGE, NO_QUORUM, NOT_LEADER, TIMEOUT = range(6)
 
 
 class CommandError(Exception):
-    """A command ends here: one line for stderr, and the exit code."""
+    """Ends a command with a one-line message for stderr and an exit code."""
 
     def __init__(self, text: str, code: int = FAILED) -> None:
         super().__init__(text)
@@ -16,7 +16,7 @@ class CommandError(Exception):
 
 
 def exit_code(error: CoordError) -> int:
-    """The exit code for an error of coord."""
+    """Return the exit code for a coord error."""
     if isinstance(error, ConfigurationError | UnstorableValue):
         return USAGE
     if isinstance(error, Unavailable):

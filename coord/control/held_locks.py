@@ -1,12 +1,9 @@
-"""A node's side of `coord lock run` and `coord run-if-leader`: the locks that it holds for these commands.
+"""The node's side of `coord lock run` and `coord run-if-leader`: holds locks on behalf of these commands.
 
-The node promises each command a lease: while that lasts, nobody else is granted the lock, whatever becomes of the
-command. If the connection breaks, the command's program may still run, so the node releases the lock only when the
-lease has ended. A node that is stopped first has all commands end their programs. If it crashes, the next process that
-runs the member finds the leases in a file (`coord.member.promised_leases`).
-
-What must not live here: frames (`coord.control.protocol`), connections (`coord.control.server`), the programs
-(`coord.cli.supervisor`).
+The node promises each command a lease, during which no other client is granted the lock, even if the command dies. If
+the connection is lost, the command's program may still be running, so the node releases the lock only after the lease
+expires. Before a node shuts down, it asks all commands to terminate their programs. If it crashes, the next process
+that runs the member reads the leases from a file (`coord.member.promised_leases`).
 """
 
 from __future__ import annotations
@@ -48,15 +45,15 @@ from coord.system.descriptors import owned_socket_pair
 from coord.transports.poller import wait_readable
 from coord.wire.owner_names import shown
 
-#: Holds at a time; fewer than the connections allowed, so that other commands are still served.
+#: Maximum number of concurrent holds. It is below the connection limit, so that other commands are still served.
 HOLDS_MAX = 48
-#: Seconds between two looks at the holder while a command waits.
+#: Seconds between checks of the current holder while a command waits.
 _LOOK_SECONDS = 1.0
 #: Seconds that `--timeout 0` waits for the group's response; less than the command waits for this member.
 _TRY_SECONDS = 4.0
 #: Seconds within which the rest of a frame has to arrive.
 _FRAME_SECONDS = 1.0
-#: Seconds by which a lease has to grow before the command is told.
+#: The command is notified only when its lease has been extended by more than this many seconds.
 _GAIN_SECONDS = 0.001
 _STOPPING = "the node is being stopped"
 
@@ -65,7 +62,7 @@ class Holds:
     """All holds of a node for commands. Each is served by the thread of its connection."""
 
     def __init__(self, caller: Caller, directory: str | None) -> None:
-        """directory: where to note the promised leases for the process that comes after this one; None: nowhere."""
+        """Create an empty set of holds. Promised leases are persisted in `directory`, unless it is None."""
         self._caller = caller
         self._ending = False
         self._changed = threading.Condition()
@@ -73,8 +70,10 @@ class Holds:
         self._promises = Promises(directory) if directory is not None else None
 
     def serve(self, connection: socket.socket, timeout: float | None, **arguments: Any) -> None:
-        """Serve one hold, from the request to the release. Gone, BadControlFrame and OSError: the connection failed;
-        the hold has ended all the same."""
+        """Serve one hold, from the request to the release.
+
+        Raises Gone, BadControlFrame or OSError if the connection fails. The hold has ended even in that case.
+        """
         if timeout == 0:
             # As `Lock.acquire`: try once, without waiting in the queue.
             timeout, arguments["wait"] = _TRY_SECONDS, False
@@ -84,7 +83,7 @@ class Holds:
                 if self._ending:
                     raise CommandError(_STOPPING)
                 if len(self._all) >= HOLDS_MAX:
-                    raise CommandError(f"{HOLDS_MAX} commands hold or wait for something already; try again later")
+                    raise CommandError(f"{HOLDS_MAX} commands already hold or wait for a lock here; try again later")
                 self._all.add(held)
             held.serve(timeout)
         finally:
@@ -94,7 +93,7 @@ class Holds:
             held.close()
 
     def find(self, sequencer: str) -> Hold:
-        """Return the hold that a command was granted with `sequencer`. LockLost if it has ended."""
+        """Return the hold that was granted with `sequencer`. Raises LockLost if it has ended."""
         with self._changed:
             for held in self._all:
                 if held.sequencer == sequencer:
@@ -102,21 +101,23 @@ class Holds:
         raise LockLost("The command no longer holds its lock. Nothing was changed.")
 
     def wind_up(self) -> None:
-        """Accept no more holds, and tell all commands to end their programs. Idempotent."""
+        """Reject new holds, and ask all commands to terminate their programs. Idempotent."""
         with self._changed:
             self._ending = True
             for held in self._all:
                 held.wake()
 
     def gave_back(self, timeout: float) -> bool:
-        """After `wind_up`, while the node runs: wait until all programs have ended, or must have because their leases
-        are over, which takes `Options.lease` at the most. False: `timeout` was too short. The leases promised last stay
-        in the file. Idempotent."""
+        """Wait until all programs have exited or their leases have expired, which takes at most `Options.lease`.
+
+        Call this after `wind_up`, while the node is running. Returns False if `timeout` was too short. The most recent
+        leases stay in the file. Idempotent.
+        """
         with self._changed:
             self._changed.wait_for(lambda: not self._all, max(0.0, min(timeout, self._caller.options.lease)))
             if self._promises is not None:
                 self._promises.close()
-            # A hold that is left may only hang in its release: what counts is whether its lease is over.
+            # A remaining hold may just be stuck in its release, so check whether its lease has expired.
             return all(held.promised <= clock() for held in self._all)
 
     @property
@@ -128,7 +129,7 @@ class Holds:
         return self._ending
 
     def promised(self) -> None:
-        """A promised lease has changed: note it in the file."""
+        """Persist the promised leases after one of them has changed."""
         if self._promises is not None:
             with self._changed:
                 self._promises.write(
@@ -155,10 +156,10 @@ class _Held:
         value: Any,
         wait: bool,
     ) -> None:
-        """Raises ConfigurationError, ValueError or TypeError for an invalid argument."""
-        #: End of the lease that was promised to the command, by `clock`; 0: none was.
+        """Prepare the hold. Raises ConfigurationError, ValueError or TypeError for an invalid argument."""
+        #: Expiry of the lease promised to the command, on `clock`; 0 if there is no lease.
         self.promised = 0.0
-        #: As it was sent to the command; None until the lock is granted.
+        #: The sequencer that was sent to the command; None until the lock is granted.
         self.sequencer: str | None = None
         self._holds = holds
         self._caller = caller
@@ -168,7 +169,7 @@ class _Held:
         self._name = name
         self._election = kind == "election"
         arguments = _checked(caller, self._loop, kind, name, shared, permits, priority, lock_delay, value)
-        #: Whether its lock-delay is too short to keep the lock closed, once it is lost, until the lease is over.
+        #: Whether the lock-delay is too short to cover the rest of the lease if the lock is lost.
         self.undelayed = arguments["delay"] < self._loop.engine.options.session_ttl * NANOSECONDS
         self._wake_read, self._wake_write = owned_socket_pair()
         self._wake_read.setblocking(False)
@@ -177,8 +178,8 @@ class _Held:
         self.hold.on_lost(self._notify)
 
     def wake(self) -> None:
-        """Tell the connection's thread that there is news; from any thread."""
-        # If the socket is full, the thread is about to look anyway; if it is closed, the hold has ended.
+        """Wake the connection's thread. Safe to call from any thread."""
+        # If the socket is full, a wake-up is already pending. If it is closed, the hold has ended.
         with contextlib.suppress(OSError):
             self._wake_write.send(b"x")
 
@@ -203,7 +204,7 @@ class _Held:
     # -- before it is granted
 
     def _acquire(self, deadline: float) -> bool:
-        """Wait for the grant. False: the command does not want the lock any more."""
+        """Wait for the grant. Returns False if the command cancels its request."""
         request, told = request_of(self.hold), ""
         while not request.outcome:
             now = clock()
@@ -225,14 +226,17 @@ class _Held:
         return True
 
     def _holder(self) -> str:
-        """The present holder; "" if there is none, or if it is this hold: the loop tells of a grant only at the end of
-        its turn."""
+        """Return the current holder, or "" if the lock is free or held by this request.
+
+        This request can appear as the holder before it is notified, because grants are delivered at the end of a loop
+        iteration.
+        """
         request, holders = request_of(self.hold), self._caller.view.lock(self.hold.name).holders
         own = any((holder.session, holder.request) == (request.session, request.id) for holder in holders)
         return repr(shown(holders[0].owner)) if holders and not own else ""
 
     def _not_granted(self) -> CommandError:
-        """The error that says why the lock was not granted in time."""
+        """Return an error that explains why the lock was not granted in time."""
         what = f"election {self._name!r}" if self._election else f"lock {self._name!r}"
         info = describe(self.hold.name, self._caller.view.lock(self.hold.name))
         if not has_quorum(self._caller):
@@ -240,19 +244,19 @@ class _Held:
         if notice := gate_notice(self._caller):
             return CommandError(f"{what} was not granted in time. {notice}", NO_QUORUM)
         if info is None:
-            return CommandError(f"{what} was not granted in time, though nobody holds it any more", TIMEOUT)
+            return CommandError(f"{what} was not granted in time, although it is now free", TIMEOUT)
         holders = ", ".join(
             f"{holder['owner']!r} (token {holder['token']}, for {holder['held_s']:.1f} s)" for holder in info["holders"]
         )
-        waiting = f", and {info['waiting']} wait" if info["waiting"] else ""
+        waiting = f", with {info['waiting']} waiting" if info["waiting"] else ""
         if holders:
             return CommandError(f"{what} was not granted in time: held by {holders}{waiting}", TIMEOUT)
         if pins := self._caller.view.pins(self.hold.name):
-            why = f"kept back until transaction {pins[0][0]} is finished"
+            why = f"blocked until transaction {pins[0][0]} is finished"
         elif info["delayed_s"]:
-            why = f"kept back for {info['delayed_s']:.1f} s more, as its holder was lost"
+            why = f"its holder was lost, and the lock-delay ends in {info['delayed_s']:.1f} s"
         else:
-            why = "others are first"
+            why = "other requests are ahead in the queue"
         return CommandError(f"{what} was not granted in time: {why}{waiting}", TIMEOUT)
 
     # -- while it is held
@@ -280,7 +284,7 @@ class _Held:
         self._send(LOST, reason_of(hold))
 
     def _tell_lease(self, options: Options) -> None:
-        """Promise the command a lease that ends later, if there is one."""
+        """Send the command an extended lease, if the lease has been renewed."""
         # In this order, a pause between the two lines makes the promised lease shorter, and never longer.
         now = clock()
         ends_at = now + self.hold.remaining()
@@ -294,23 +298,23 @@ class _Held:
         try:
             self.hold.release()
         except NotHeld:
-            return  # lost at this moment, but the command does not want it any more
+            return  # the lock was just lost, but the command no longer needs it
         except OutcomeUnknown as error:
             raise CommandError(str(error), TIMEOUT) from error
         finally:
             self._holds.promised()
 
     def _outlast(self) -> None:
-        """Wait until the lease is over: by then the command, which is gone, must have ended its program."""
+        """Wait until the lease expires. By then, the disconnected command's program must have been killed."""
         while (left := self.promised - clock()) > 0:
             if self.hold.lost.is_set():
-                return  # perhaps only for this member: the next process that runs it has to know the lease
+                return  # the loss may be only local, so keep the lease on record for the member's next process
             if wait_readable([self._wake_read.fileno()], left):
                 self._drain()
         self.promised = 0.0
         self._holds.promised()
 
-    # -- within
+    # -- helpers
 
     def _notify(self, news: object) -> None:
         self.wake()
@@ -319,14 +323,14 @@ class _Held:
         send_frame(self._connection, [ITEM, list(item)])
 
     def _asker_is_done(self, seconds: float) -> bool:
-        """Wait for news. True: the command does not want the lock any more. Raises Gone if the command is gone."""
+        """Wait for an event, and return whether the command requested a release. Raises Gone if it disconnected."""
         ready = wait_readable([self._connection.fileno(), self._wake_read.fileno()], seconds)
         if self._wake_read.fileno() in ready:
             self._drain()
         if self._connection.fileno() not in ready:
             return False
         if receive_frame(self._connection, clock() + _FRAME_SECONDS) != [RELEASE]:
-            raise BadControlFrame("something else than a release while something is held")
+            raise BadControlFrame("expected a release frame during a hold")
         return True
 
     def _drain(self) -> None:
@@ -346,7 +350,7 @@ def _checked(
     delay: float | None,
     value: Any,
 ) -> dict[str, Any]:
-    """Check these arguments; returns those of a `Hold`."""
+    """Validate the arguments, and return the keyword arguments for a `Hold`."""
     if kind == "election":
         check_name(name, "election", commands.LOCK_NAME_BYTES_MAX - len(ELECTION))
         data = encode(value)
@@ -355,7 +359,7 @@ def _checked(
         name = ELECTION + name
     elif kind == "lock":
         if value is not None:
-            raise ConfigurationError("value: only an election has one")
+            raise ConfigurationError("value: only an election can have a value")
         Lock(caller, name, shared=shared, permits=permits, priority=priority, lock_delay=delay)
         data = b""
     else:

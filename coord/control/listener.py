@@ -1,7 +1,4 @@
-"""The socket that takes `coord status -d DIR` and all other commands, by default in the member's data directory.
-
-What must not live here: the server (`coord.control.server`), the frames (`coord.control.protocol`).
-"""
+"""The listening control socket for `coord` commands, which is in the member's data directory by default."""
 
 from __future__ import annotations
 
@@ -18,8 +15,11 @@ SOCKET = "control.sock"
 
 
 def address_in(data_dir: str, *, listen: bool = True) -> Address:
-    """The address at which the member of that directory takes commands. ConfigurationError if there is no place for the
-    socket. listen: False to only find an existing socket, which leaves the directory unchanged."""
+    """Return the control address of the member in `data_dir`.
+
+    With `listen=False`, only look for an existing socket and leave the directory unchanged. Raises ConfigurationError
+    if there is no usable path for the socket.
+    """
     place = place_of if listen else find_socket
     # The same path as for `coord.open`, which may have been given another name for the directory.
     directory = os.path.realpath(data_dir)
@@ -27,21 +27,23 @@ def address_in(data_dir: str, *, listen: bool = True) -> Address:
         return parse_bind(f"ipc://{place(directory, SOCKET)}", "control")
     except ConfigurationError as error:
         raise ConfigurationError(
-            f"control: {error}; or give the node and its commands another place, as --control ipc:///run/app/coord.sock"
+            f"control: {error} (or pass --control ipc:///run/app/coord.sock or similar to the node and its commands)"
         ) from None
 
 
 def target_of(address: Address) -> Target:
-    """The numeric address to listen on, or to dial. `address` is local, so this waits for no name server."""
+    """Return the numeric address to listen on or connect to. `address` is local, so no DNS query is needed."""
     try:
         return look_up(address)[0]
     except (OSError, IndexError) as error:
-        raise ConfigurationError(f"control: {address.text!r} cannot be looked up: {error}") from error
+        raise ConfigurationError(f"control: {address.text!r} cannot be resolved: {error}") from error
 
 
 class Listener:
-    """Listens at `address`, from construction to `close`. ConfigurationError if it cannot. No other process can listen
-    at the same path meanwhile, and only its owner can open the socket there."""
+    """Listens at `address` from construction until `close`. Raises ConfigurationError if listening fails.
+
+    No other process can listen at the same path in the meantime, and only the socket file's owner can connect.
+    """
 
     def __init__(self, address: Address) -> None:
         self.address = address
@@ -83,5 +85,5 @@ def _listen_on_port(address: Address) -> socket.socket:
         return socket.create_server(target.sockaddr, family=target.family)
     except OSError as error:
         raise ConfigurationError(
-            f"control: cannot listen on {address.text}: {error.strerror or error}; choose another with --control"
+            f"control: cannot listen on {address.text}: {error.strerror or error}. Pass another address to --control."
         ) from error

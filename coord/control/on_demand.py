@@ -1,9 +1,7 @@
-"""Makes a member's server for commands when the first command comes.
+"""Starts a member's control server lazily, when the first command connects.
 
-Until then there is no thread for it. The background thread watches the socket, and at the first connection hands it to
-a new thread, which makes the server.
-
-What must not live here: the operations (`coord.control.server`).
+Until then, the server has no thread. The background thread watches the socket, and on the first connection passes it to
+a new thread, which creates the server.
 """
 
 from __future__ import annotations
@@ -26,15 +24,14 @@ from coord.transports.address import Address
 
 _log = Log("coord.host")
 
-#: Seconds for which `close` waits for a thread that is still making the server.
+#: Seconds that `close` waits for a thread that is still creating the server.
 _END_SECONDS = 1.0
-#: Seconds until it is tried again, if there was no descriptor or thread for it.
+#: Retry delay, in seconds, if no file descriptor or thread was available.
 _AGAIN_SECONDS = 0.5
 
 
 class Control:
-    """Waits for the first command. Make this before the background thread runs, which listens from its first turn
-    on."""
+    """Waits for the first command. Create it before starting the background thread, which then opens the socket."""
 
     def __init__(
         self,
@@ -46,24 +43,27 @@ class Control:
         bind: str | None,
         encrypted: bool,
     ) -> None:
-        """address: where to listen; if that fails, so does `start`. None: in the data directory, if its path allows it.
-        directory: the data directory; None: the member takes commands only at `address`. bind, encrypted: where the
-        member listens for others, and whether with keys."""
-        # Weak, so that it can be told whether the program still uses the member.
+        """Schedule the opening of the control socket.
+
+        address: where to listen. If listening fails, `start` fails. None means the data directory, if its path allows.
+        directory: the data directory. If None, the member accepts commands only at `address`.
+        bind, encrypted: the member's listen address for peers, and whether it uses keys.
+        """
+        # Use a weak reference, so that coord can detect when the application no longer uses the member.
         self._node, self._loop = weakref.ref(node), loop
         self._address, self._directory = address, directory
         self._bind, self._encrypted = bind, encrypted
         self._pid = os.getpid()
         self._listener: Listener | None = None
         self._server: ControlServer | None = None
-        #: Ensures that no server is made once the member stops. Re-entrant, because a signal handler may call `stop`.
+        #: Prevents creating a server once the member stops. Re-entrant, because a signal handler may call `stop`.
         self._lock = threading.RLock()
         self._ending = False
-        #: Whether a thread was started to make the server; and set once that thread has done so, or failed.
+        #: `_begun` is true once a thread was started to create the server. `_made` is set when that thread finishes.
         self._begun = False
         self._made = Event()
         if address is not None or directory is not None:
-            # Within a turn, because a fork waits for the end of a turn.
+            # Open the socket inside a loop iteration, because a fork waits for the current iteration to finish.
             loop.post(self._open)
 
     # -- on the loop's thread
@@ -74,7 +74,7 @@ class Control:
         except ConfigurationError as error:
             if self._address is not None:
                 raise
-            _log.warning("%s: the coord command does not reach this member: %s", self._loop.name, error)
+            _log.warning("%s: the coord command cannot reach this member: %s", self._loop.name, error)
             if getattr(error.__cause__, "errno", None) in (errno.EMFILE, errno.ENFILE):
                 self._loop.later(_AGAIN_SECONDS, self._open)
             return
@@ -105,7 +105,7 @@ class Control:
             self._loop.transport.watch(descriptor, partial(self._begin, listener, descriptor))
 
     def _begin(self, listener: Listener, descriptor: int) -> None:
-        """The first command has come."""
+        """Start a thread that creates the server, now that the first command has connected."""
         self._loop.transport.forget(descriptor)
         with self._lock:
             if self._ending:
@@ -119,7 +119,8 @@ class Control:
                 self._rest(listener, error)
 
     def _let_go(self, listener: Listener) -> None:
-        """The loop has ended, or this is a forked child. A server still tells commands the reason, until `close`."""
+        """Close the listener when the loop ends or after a fork. A started server keeps reporting errors until
+        `close`."""
         if os.getpid() != self._pid or not self._begun:
             listener.close()
 
@@ -138,8 +139,8 @@ class Control:
         self._made.set()
 
     def _rest(self, listener: Listener, error: Exception) -> None:
-        """No descriptor or thread is left. Try again soon; the command waits meanwhile."""
-        _log.warning("%s: takes no commands now: %s; trying again", self._loop.name, error)
+        """Schedule a retry because no file descriptor or thread was available. The command waits in the meantime."""
+        _log.warning("%s: cannot accept commands at the moment: %s. Retrying.", self._loop.name, error)
         self._begun = False
         self._loop.later(_AGAIN_SECONDS, partial(self._watch, listener))
 
@@ -148,24 +149,26 @@ class Control:
         """Whether stopping the member would end a running command."""
         return self._server is not None and self._server.in_use
 
-    # -- for the stop of the member, in this order
+    # -- shutdown steps, in order
 
     def wind_up(self) -> None:
-        """Take no more commands, and tell programs of `coord lock run` and `coord run-if-leader` to end. Does not wait
-        for them."""
+        """Stop accepting commands, and ask `coord lock run` and `coord run-if-leader` programs to exit, without
+        waiting."""
         with self._lock:
             self._ending = True
         if self._server is not None:
             self._server.wind_up()
 
     def gave_back(self, timeout: float) -> bool:
-        """Wait until these programs have ended. False: some may run on until their leases end, so their locks have to
-        stay held."""
+        """Wait until the supervised programs have exited.
+
+        Returns False if some may keep running until their leases expire, in which case their locks must stay held.
+        """
         return self._server is None or self._server.gave_back(timeout)
 
     def close(self, timeout: float) -> None:
-        """Once the loop has ended: let running commands finish for `timeout` seconds, end the others, and close
-        everything."""
+        """Give running commands `timeout` seconds to finish, then close all sockets. Call it after the loop has
+        ended."""
         self.wind_up()
         if self._server is not None:
             self._server.close(timeout)

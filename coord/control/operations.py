@@ -98,10 +98,10 @@ def _history(request: Request, timeout: float) -> list[dict[str, Any]]:
 def _transfer(request: Request, to: str | None, timeout: float) -> str | None:
     status = request.node.status()
     if status.role not in ("leader", "client"):
-        known = f"ask {status.leader!r}, which does" if status.leader else "nobody known does"
-        raise CommandError(f"{status.name!r} does not lead, so it cannot hand leadership over; {known}", NOT_LEADER)
+        known = f"Run this command on {status.leader!r}." if status.leader else "No leader is known."
+        raise CommandError(f"{status.name!r} is not the leader, so it cannot transfer leadership. {known}", NOT_LEADER)
     if to is not None and to not in {member.name for member in status.members}:
-        raise CommandError(f"{to!r} is no member of the group; see coord members", USAGE)
+        raise CommandError(f"{to!r} is not a member of the group. `coord members` lists the members.", USAGE)
     try:
         request.node.cluster.transfer_leadership(to, timeout)
     except Unavailable as error:
@@ -116,7 +116,7 @@ def _member(
 ) -> None:
     cluster = request.node.cluster
     if change in ("add", "replace") and address is None:
-        raise CommandError(f"{change} {name!r}: an address is missing, where the others reach it", USAGE)
+        raise CommandError(f"Cannot {change} {name!r}: the member's address is missing.", USAGE)
     if change == "add":
         cluster.add(name, address or "", learner=learner, timeout=timeout)
     elif change == "replace":
@@ -128,7 +128,7 @@ def _member(
     elif change == "demote":
         cluster.demote(name, timeout=timeout)
     else:
-        raise CommandError(f"there is no change {change!r}", USAGE)
+        raise CommandError(f"Unknown membership change {change!r}.", USAGE)
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -187,7 +187,7 @@ def _job_start(
     sequencer: str,
     timeout: float,
 ) -> bool:
-    """As `commit`, for the start of a run of `coord once run`. Also deletes old records of the job."""
+    """Commit the start of a `coord once run` run, like `commit`, and delete the job's old records."""
     period = Period(check_name(name, "job", NAME_BYTES_MAX), job_records.check_key(key), explicit, attempts)
     return commit_start(request.caller, period, partial(_commit, request, revisions, puts, sequencer, timeout))
 
@@ -351,7 +351,7 @@ def _hash(request: Request, timeout: float) -> dict[str, Any]:
 def _move(request: Request, step: list[Any], timeout: float) -> list[Any]:
     """Propose `commands.move` with the arguments in `step`, and return the fields of a `Progress`."""
     if [type(field) for field in step] not in ([], [int, str, str, str, str]):
-        raise CommandError("this is no step of a move", USAGE)
+        raise CommandError("The request is not a valid move step.", USAGE)
     reply = request.caller.propose(commands.move, tuple(step), timeout)
     outcome(reply, request.caller.view.config)
     return list(reply[3:])

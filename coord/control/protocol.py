@@ -1,12 +1,11 @@
-"""The frames between `coord` commands and a running member.
+"""The control protocol between `coord` commands and a running member.
 
-They go over a Unix socket or a loopback port: one frame asks, one or more answer. A frame is four bytes of length, then
-msgpack. A request is [VERSION, operation, arguments]; an answer is any number of [ITEM, value], then [DONE, value] or
-[ERROR, exit code, text]. Only during a hold does the command send another frame: [RELEASE], once, to end it. Anyone who
-can open the socket can do everything; the one in a data directory is open to its owner alone.
+It runs over a Unix socket or a loopback port. A frame is a four-byte length followed by msgpack. A request is one
+frame, [VERSION, operation, arguments]. A response is any number of [ITEM, value] frames, followed by [DONE, value] or
+[ERROR, exit code, text]. During a hold, the command sends one more frame, [RELEASE], to end the hold. Anyone who can
+open the socket has full access. A socket in a data directory is accessible only to its owner.
 
-These are plain sockets, so that a command learns at once that nobody listens, and the node that a command has gone.
-What must not live here: the operations (`coord.control.operations`), the client side (`coord.control.client`).
+The protocol uses plain sockets rather than ZeroMQ, so that each side immediately detects when the other is absent.
 """
 
 from __future__ import annotations
@@ -22,19 +21,22 @@ from coord.system.clock import clock
 VERSION = 1
 ITEM, DONE, ERROR = "item", "done", "error"
 RELEASE = "release"
-#: First word of each item of a hold. WAITING: the command waits for the holder named. HELD: the lock is held, with this
-#: token and sequencer. LEASE, with two times of `coord.system.clock`, which all processes of a machine share: the
-#: program has to begin to end at the first, and nobody else is granted the lock before the second. ENDING, with a
-#: reason: the program has to end now, though the lock is still held. LOST, with a reason: the lock is lost.
+#: The first element of each item that is sent during a hold:
+#: - WAITING, holder: the command is waiting for that holder.
+#: - HELD, token, sequencer: the lock was granted.
+#: - LEASE, two times on the machine-wide `coord.system.clock`: the program must start shutting down at the first, and
+#:   no other client is granted the lock before the second.
+#: - ENDING, reason: the program must exit now, although the lock is still held.
+#: - LOST, reason: the lock was lost.
 WAITING, HELD, LEASE, ENDING, LOST = "waiting", "held", "lease", "ending", "lost"
-#: The largest frame: it holds the largest value that the settings allow in the config map, and what goes with it.
+#: Maximum frame size. It fits the largest config value that the options allow, plus overhead.
 FRAME_BYTES_MAX = 2 << 20
 _LENGTH = struct.Struct(">I")
 CHUNK_BYTES = 1 << 16
 
 
 class BadControlFrame(Exception):
-    """Bytes that are no frame of this protocol."""
+    """The data is not a valid frame of the control protocol."""
 
 
 class Gone(Exception):
@@ -42,20 +44,23 @@ class Gone(Exception):
 
 
 def send_frame(connection: socket.socket, message: object) -> None:
-    """Blocks for the socket's timeout at most; OSError if the other side has gone or does not read."""
+    """Send one frame, blocking for at most the socket's timeout. Raises OSError if the peer is gone or not reading."""
     data: bytes = msgpack.packb(message)
     if len(data) > FRAME_BYTES_MAX:
-        raise BadControlFrame(f"a message of {len(data)} bytes, more than the {FRAME_BYTES_MAX} allowed")
+        raise BadControlFrame(f"a message of {len(data)} bytes exceeds the limit of {FRAME_BYTES_MAX}")
     connection.sendall(_LENGTH.pack(len(data)) + data)
 
 
 def receive_frame(connection: socket.socket, deadline: float | None = None) -> Any:
-    """The next frame's content. Gone if the connection ends between two frames, BadControlFrame for malformed bytes,
-    TimeoutError after `deadline` (of `coord.system.clock`; None: the socket's own timeout)."""
+    """Receive and decode the next frame.
+
+    `deadline` is a time on `coord.system.clock`, or None to use the socket's timeout. Raises Gone if the connection
+    closes between frames, BadControlFrame for malformed data, and TimeoutError after the deadline.
+    """
     head = _receive(connection, _LENGTH.size, deadline, starting=True)
     (length,) = _LENGTH.unpack(head)
     if not 0 < length <= FRAME_BYTES_MAX:
-        raise BadControlFrame(f"a frame said to have {length} bytes")
+        raise BadControlFrame(f"invalid frame length of {length} bytes")
     return _unpack(_receive(connection, length, deadline, starting=False))
 
 
@@ -63,41 +68,41 @@ def _unpack(data: bytes) -> Any:
     try:
         return msgpack.unpackb(data)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise BadControlFrame(f"no msgpack: {error}") from error
+        raise BadControlFrame(f"invalid msgpack: {error}") from error
 
 
 def _receive(connection: socket.socket, length: int, deadline: float | None, *, starting: bool) -> bytes:
-    """Exactly `length` bytes. Memory is taken as they arrive, not as they are announced."""
+    """Receive exactly `length` bytes. Memory is allocated as data arrives, not from the announced length."""
     data = bytearray()
     while len(data) < length:
         if deadline is not None:
             left = deadline - clock()
             if left <= 0:
-                raise TimeoutError("no answer in time")
+                raise TimeoutError("timed out waiting for a response")
             connection.settimeout(left)
         part = connection.recv(min(CHUNK_BYTES, length - len(data)))
         if not part:
             if starting and not data:
                 raise Gone
-            raise BadControlFrame(f"it ends after {len(data)} of {length} bytes")
+            raise BadControlFrame(f"the connection closed after {len(data)} of {length} bytes")
         data += part
     return bytes(data)
 
 
 class FrameReader:
-    """Reads frames from bytes as they arrive, for a reader that must not wait for the rest of a frame."""
+    """Decodes frames incrementally, for callers that must not block on a partial frame."""
 
     def __init__(self) -> None:
         self._data = bytearray()
 
     def feed(self, data: bytes) -> list[Any]:
-        """The frames that are complete with `data`. After a BadControlFrame, this reader is of no more use."""
+        """Add `data`, and return the frames that are now complete. The reader is unusable after BadControlFrame."""
         self._data += data
         frames = []
         while len(self._data) >= _LENGTH.size:
             (length,) = _LENGTH.unpack_from(self._data)
             if not 0 < length <= FRAME_BYTES_MAX:
-                raise BadControlFrame(f"a frame said to have {length} bytes")
+                raise BadControlFrame(f"invalid frame length of {length} bytes")
             end = _LENGTH.size + length
             if len(self._data) < end:
                 break

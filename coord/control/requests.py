@@ -73,31 +73,36 @@ class Operation:
     def check(self, arguments: object) -> dict[str, Any]:
         """Return `arguments` if they are well-formed, or raise BadControlFrame."""
         if not isinstance(arguments, dict) or arguments.keys() != self.parameters.keys():
-            raise BadControlFrame(f"{self.name} with other arguments than {', '.join(self.parameters) or 'none'}")
+            raise BadControlFrame(f"wrong arguments for {self.name}; expected {', '.join(self.parameters) or 'none'}")
         for name, hint in self.parameters.items():
             if not _has_type(arguments[name], hint):
-                raise BadControlFrame(f"{self.name} with a {name} of type {type(arguments[name]).__name__}")
+                raise BadControlFrame(f"{self.name}: {name} has the wrong type, {type(arguments[name]).__name__}")
         timeout = arguments.get("timeout")
         if timeout is not None and not 0 <= timeout <= self.timeout_max:
-            raise BadControlFrame(f"{self.name} with a timeout outside 0 to {self.timeout_max:g}")
+            raise BadControlFrame(f"{self.name}: timeout must be from 0 to {self.timeout_max:g}")
         return arguments
 
     def run(self, request: Request, arguments: dict[str, Any]) -> object:
         """Run the operation with checked arguments, and return its result."""
         if self.needs_member and not isinstance(request.caller.view, LocalView | StoredView):
-            raise CommandError(f"{self.name}: only a member knows; run this on its host, with --data-dir", USAGE)
+            raise CommandError(
+                f"{self.name} needs a member. Run this command on a member's machine, with --data-dir.", USAGE
+            )
         return self.function(request, **arguments)
 
 
 def parse_request(frame: object, operations: Mapping[str, Operation]) -> tuple[Operation, dict[str, Any]]:
-    """Return the operation and the arguments in `frame`. BadControlFrame if it is malformed, CommandError if it has
-    another protocol version."""
+    """Return the operation and the arguments in `frame`.
+
+    Raises BadControlFrame if the frame is malformed, and CommandError if it has a different protocol version.
+    """
     if not isinstance(frame, list) or len(frame) != 3:
-        raise BadControlFrame("a request of unknown form")
+        raise BadControlFrame("the request has an unknown format")
     version, name, arguments = frame
     if version != VERSION:
         raise CommandError(
-            f"this node takes requests of version {VERSION}, not {version!r}: use the coord command of its own release",
+            f"This node supports control protocol version {VERSION}, not {version!r}. "
+            "Use the coord command of the same release.",
             USAGE,
         )
     if not isinstance(name, str) or name not in operations:

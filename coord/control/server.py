@@ -1,7 +1,7 @@
 """The socket server for `coord` commands in a running member.
 
-Each connection has a thread, because most operations wait for the group; there are at most CONNECTIONS_MAX. Every byte
-that comes in is checked. A malformed request ends its connection and is counted, and has no other effect.
+Each connection has its own thread, up to CONNECTIONS_MAX, because most operations wait for the group. All input is
+validated. A malformed request closes its connection and is counted, and has no other effect.
 
 The operations are in `coord.control.operations`.
 """
@@ -31,9 +31,9 @@ from coord.transports.poller import wait_readable
 _log = blocking_logger("coord.cli")
 
 CONNECTIONS_MAX = 64
-#: Seconds a connection may say nothing, or not read, before it is closed.
+#: Seconds after which a connection that is idle or not reading is closed.
 _PATIENCE_SECONDS = 30.0
-#: Seconds for all threads to end once their connections have.
+#: Seconds to wait for the threads to exit after their connections are closed.
 _END_SECONDS = 1.0
 
 
@@ -49,10 +49,13 @@ class ControlServer:
         bind: str | None = None,
         encrypted: bool = False,
     ) -> None:
-        """listener: belongs to this server from now on. directory: the node's data directory, for leases that the next
-        process has to know. OSError or RuntimeError if this process can have no more descriptors or threads."""
+        """Start serving on `listener`, and take ownership of it.
+
+        `directory` is the node's data directory, where leases are persisted for the next process. Raises OSError or
+        RuntimeError if the process has run out of file descriptors or threads.
+        """
         self.address = listener.address
-        #: Requests answered, and connections ended because of what they sent.
+        #: The number of requests served, and of connections dropped for invalid input.
         self.served = 0
         self.dropped = 0
         self._listener = listener
@@ -82,8 +85,10 @@ class ControlServer:
         self._wake_write.send(b"x")
 
     def wind_up(self) -> None:
-        """Take no more requests. Those under way go on, but commands that hold a lock are told to end their programs.
-        Idempotent."""
+        """Stop accepting requests, and ask commands that hold a lock to terminate their programs.
+
+        In-flight requests continue. Idempotent.
+        """
         with self._lock:
             closing, self._closing = self._closing, True
         self._holds.wind_up()
@@ -95,11 +100,11 @@ class ControlServer:
             self._wake_write.close()
 
     def gave_back(self, timeout: float) -> bool:
-        """After `wind_up`, while the node runs: wait until all programs have ended; see `Holds.gave_back`."""
+        """Wait until all supervised programs have exited. See `Holds.gave_back`."""
         return self._holds.gave_back(timeout)
 
     def close(self, timeout: float) -> None:
-        """Let requests under way be answered for `timeout` seconds, then end their connections. Idempotent."""
+        """Give in-flight requests `timeout` seconds to finish, then close their connections. Idempotent."""
         deadline = clock() + timeout
         self.wind_up()
         self.gave_back(timeout)
@@ -128,8 +133,8 @@ class ControlServer:
                 try:
                     connection = owned_socket(lambda: listener.accept()[0])
                 except OSError as error:
-                    # The connection has gone, or no descriptor is left, which must not turn into a busy loop.
-                    _log.debug("control: a connection could not be taken: %s", error)
+                    # The peer disconnected, or file descriptors ran out. Wait briefly to avoid a busy loop.
+                    _log.debug("control: could not accept a connection: %s", error)
                     wait_readable([self._wake_read.fileno()], 0.1)
                     continue
                 self._begin(connection)
@@ -137,7 +142,7 @@ class ControlServer:
     def _begin(self, connection: socket.socket) -> None:
         connection.settimeout(_PATIENCE_SECONDS)
         thread = threading.Thread(target=self._serve, args=(connection,), name="coord-control-request", daemon=True)
-        problem = f"{CONNECTIONS_MAX} commands are under way already; try again later"
+        problem = f"{CONNECTIONS_MAX} commands are already running; try again later"
         with self._lock:
             if len(self._connections) < CONNECTIONS_MAX:
                 self._connections[connection] = thread
@@ -146,12 +151,12 @@ class ControlServer:
                     return
                 except RuntimeError as error:
                     del self._connections[connection]
-                    problem = f"the process of this member can do no more at a time: {error}"
+                    problem = f"the member's process cannot start another thread: {error}"
         _reply(connection, ERROR, FAILED, problem)
         connection.close()
 
     def _serve(self, connection: socket.socket) -> None:
-        """All requests of one connection, one after the other."""
+        """Serve the requests of one connection in order."""
         try:
             while not self._closing:
                 self._answer(connection)
@@ -164,9 +169,9 @@ class ControlServer:
             self.dropped += 1
             if self.dropped == 1:
                 # Log only the first: many may follow, and would fill the log. `coord status` shows the count.
-                _log.warning("control: dropped a connection: %s (the first; those that follow are only counted)", error)
+                _log.warning("control: dropped a connection: %s. Further drops are counted but not logged.", error)
         except OSError as error:
-            _log.debug("control: a connection broke: %s", error)
+            _log.debug("control: a connection was lost: %s", error)
         finally:
             with self._lock:
                 del self._connections[connection]
@@ -194,22 +199,22 @@ def answer_next(request: Request) -> None:
     except (Gone, OSError, BadControlFrame):
         raise
     except (ValueError, TypeError) as error:
-        # A dict or function would raise the same for such a key or value: the command's mistake.
+        # These errors come from an invalid key or value, so report them as usage errors.
         _reply(connection, ERROR, USAGE, str(error))
     except Exception as error:
         _log.exception("control: %s failed", operation.name)
-        _reply(connection, ERROR, FAILED, f"the node could not do this, please report it: {error!r}")
+        _reply(connection, ERROR, FAILED, f"Internal error in the node: {error!r}. Please report this as a bug.")
 
 
 def _reply(connection: socket.socket, *message: object) -> None:
     try:
         send_frame(connection, list(message))
     except OSError as error:
-        _log.debug("control: an answer was not taken: %s", error)
+        _log.debug("control: could not send a response: %s", error)
 
 
 def _shut(connection: socket.socket, how: int) -> None:
     try:
         connection.shutdown(how)
     except OSError:
-        return  # it has ended by itself
+        return  # the connection is already closed

@@ -1,7 +1,4 @@
-"""Hashes and a copy of a running member's whole state, made on its loop's thread.
-
-What must not live here: files (`coord.cli.snapshot`).
-"""
+"""Exports the state hashes or the full state of a running member. These functions run on the loop thread."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ FORMAT_VERSION = 1
 
 @dataclass(slots=True, frozen=True)
 class Saved:
-    """The description in a file with a saved state."""
+    """The metadata of a backup file."""
 
     group: str
     #: Fingerprint and number of the group, 32 hexadecimal digits.
@@ -46,12 +43,12 @@ class Saved:
 
     @property
     def digest(self) -> str:
-        """Identifies this saved state among all others."""
+        """A digest that uniquely identifies this backup."""
         return blake2b(self.encode(), digest_size=16, person=b"coord saved").hexdigest()
 
 
 def report_hashes(caller: Caller) -> dict[str, Any]:
-    """The state hashes that this member knows. Call it on the loop's thread."""
+    """Return the state hashes that this member knows. Call it on the loop thread."""
     replica = member_of(caller.running_loop())
     membership, machine, identity = replica.core.membership, replica.machine, replica.identity
     return {
@@ -70,8 +67,10 @@ def report_hashes(caller: Caller) -> dict[str, Any]:
 
 
 def cut_state(caller: Caller) -> tuple[bytes, Cut]:
-    """The encoded description for a file, and this member's present state. The writer of the file has to fill in size
-    and sha256. Call it on the loop's thread."""
+    """Return the encoded backup metadata and a snapshot of this member's current state. Call it on the loop thread.
+
+    The code that writes the file must fill in the size and sha256.
+    """
     replica = member_of(caller.running_loop())
     core, machine, identity = replica.core, replica.machine, replica.identity
     cut, index = machine.cut(), machine.applied_index

@@ -58,7 +58,7 @@ class StoredCoordinator(Coordinator):
         self.identity, self.membership, self.machine = identity, membership, machine
 
     def status(self) -> Status:
-        """Return the status of a member that knows no leader and has heard from no member."""
+        """Return the status of a member that has no leader and no contact with other members."""
         identity, index = self.identity, self.machine.applied_index
         return Status(
             name=identity.name,

@@ -1,7 +1,4 @@
-"""Lists who holds what, as one member knows it: the locks with their holders, and the sessions with what they hold.
-
-What must not live here: holding locks for commands (`coord.control.held_locks`).
-"""
+"""Lists the locks with their holders, and the sessions with their locks, as seen by one node."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ from coord.wire.owner_names import shown
 
 
 def has_quorum(caller: Caller) -> bool:
-    """Whether the group has one, as far as is known here."""
+    """Return whether the group has a quorum, as far as this node knows."""
     loop = caller.running_loop()
     return member_of(loop).status.quorum_ok() if isinstance(caller.view, LocalView) else loop.engine.may_decide()
 
@@ -41,7 +38,7 @@ def list_sessions(caller: Caller, timeout: float) -> list[dict[str, Any]]:
 
 
 def list_locks(caller: Caller, prefix: str, count: int) -> Iterator[list[dict[str, Any]]]:
-    """All locks whose names begin with `prefix`, in order, `count` at a time, as this node knows them."""
+    """Yield the locks whose names start with `prefix`, in order, in batches of up to `count`."""
     view = caller.view
     names = view.lock_names(prefix)
     for start in range(0, len(names), count):
@@ -50,7 +47,7 @@ def list_locks(caller: Caller, prefix: str, count: int) -> Iterator[list[dict[st
 
 
 def describe(name: str, facts: LockFacts) -> dict[str, Any] | None:
-    """A description of the lock; None if it is not in use."""
+    """Return a description of the lock, or None if it is not in use."""
     if not facts.permits:
         return None
     now, holders = facts.time, facts.holders

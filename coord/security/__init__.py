@@ -1,1 +1,1 @@
-"""Keys, and what each key permits."""
+"""CURVE keys, and the permissions of each key."""

@@ -1,7 +1,7 @@
-"""Keys: they prove who this process is, and tell it who the others are.
+"""CURVE keys, which authenticate this process and its peers.
 
-Either all processes of a group have one key, and trust each other with everything; or each has its own, and a list says
-which names go with which public keys. What must not live here: the encryption (`coord.transports.curve`).
+Either all processes of a group share one key and trust each other fully, or each has its own key and a list maps names
+to public keys. `coord.transports.curve` implements the encryption.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ _log = Log("coord.net")
 MEMBER, CLIENT = "member", "client"
 _ROLES = (MEMBER, CLIENT)
 _KEY = re.compile(f"[0-9a-f]{{{2 * KEY_BYTES}}}")
-_A_KEY = f"{2 * KEY_BYTES} hexadecimal digits, as coord keygen writes them"
+_A_KEY = f"{2 * KEY_BYTES} hexadecimal digits, as written by coord keygen"
 #: A longer file is neither a key nor a list of keys.
 _FILE_BYTES_MAX = 1 << 20
-#: Public keys of libzmq's own documentation and tests: everybody knows their secrets.
+#: Public keys from libzmq's documentation and tests, whose secret keys are publicly known.
 _PUBLISHED = {
     bytes.fromhex("54fcba24e93249969316fb617c872bb0c1d1ff14800427c594cbfacf1bc2d652"),
     bytes.fromhex("bb88471d65e2659b30c55a5321cebb5aab2b70a398645c26dca2b2fcb43fc518"),
@@ -38,19 +38,19 @@ _PUBLISHED = {
 
 
 class _Entry(NamedTuple):
-    """A key on the list, and the role and name under which its owner may speak."""
+    """A trusted public key, with the role and name that its owner may use."""
 
     role: str
     name: str
     public: bytes
-    #: What a client with this key may do.
+    #: The permissions of a client with this key.
     rights: Rights = USUAL
 
 
 class Keys:
-    """This process's secret key, and the public keys of the others. Its `repr` shows no secret.
+    """This process's secret key, and the public keys of its peers. The `repr` never includes the secret.
 
-    `Keys.load` reads key files. If your keys are in a secret store, give their texts to `Keys`.
+    Use `Keys.load` to read key files. If your keys are in a secret store, pass them to `Keys` as strings.
     """
 
     def __init__(
@@ -60,19 +60,21 @@ class Keys:
         members: Mapping[str, str | Sequence[str]] | None = None,
         clients: Mapping[str, str | Sequence[str]] | None = None,
     ) -> None:
-        """secret: 64 hexadecimal digits, as `coord keygen` writes them.
-        members: the public key of each member, by name; a list of keys while a member changes its key. A name may
-            contain `*`, as in `orders-*`, for processes that share a key. None, and no `clients`: all processes of the
-            group have the same secret, and may use any name.
-        clients: likewise, for clients. Words after the key restrict what the client may do, as in the file for
-            `Keys.load`.
+        """Create the keys from strings.
+
+        secret: 64 hexadecimal digits, as written by `coord keygen`.
+        members: each member's public key, by name. Pass a list of keys while a member rotates its key. A name may
+            contain `*`, as in `orders-*`, for processes that share a key. If `members` and `clients` are both None, all
+            processes of the group share the same secret and may use any name.
+        clients: each client's public key, in the same form. Permissions after the key restrict the client, as in the
+            file for `Keys.load`.
 
         Raises ConfigurationError for an invalid key or name.
         """
         self._secret = _parse_key(secret, "secret")
         self._public = public_of(self._secret)
         if not any(self._secret) or self._public in _PUBLISHED:
-            raise ConfigurationError("secret: this key is published, so it keeps nothing secret; use coord keygen")
+            raise ConfigurationError("secret: this key is published and is not safe to use. Run coord keygen.")
         self._path: str | None = None
         self._stamp: tuple[int, int, int] | None = None
         self._entries: list[_Entry] | None = None
@@ -81,12 +83,12 @@ class Keys:
 
     @classmethod
     def load(cls, path: str | os.PathLike[str], allowed: str | os.PathLike[str] | None = None) -> Keys:
-        """Read the key that `coord keygen` wrote to `path`. The file must be readable by its owner alone.
+        """Read the key that `coord keygen` wrote to `path`. The file must be readable only by its owner.
 
-        allowed: a file with a line for each accepted key, `member NAME KEY` or `client NAME KEY`. A word that starts
-            with "#" begins a comment. Words after a client's key restrict the client: `read=PREFIX` and `write=PREFIX`
-            to keys of the config map, `lock=PREFIX` to locks and elections; `admin` lets it change the members. Changes
-            of the file take effect without a restart. None: all processes have the key in `path`.
+        allowed: a file with one line per trusted key, `member NAME KEY` or `client NAME KEY`. A word that starts with
+            "#" begins a comment. Permissions can follow a client's key: `read=PREFIX` and `write=PREFIX` restrict it to
+            those config keys, `lock=PREFIX` restricts it to those locks and elections, and `admin` allows membership
+            changes. Edits to the file take effect without a restart. If None, all processes share the key in `path`.
 
         A leading `~` in either path is expanded. Raises ConfigurationError for an invalid file.
         """
@@ -100,7 +102,7 @@ class Keys:
         return keys
 
     def refresh(self) -> None:
-        """Read the list again if its file has changed. If that fails, log it and keep the old list."""
+        """Reload the key list if its file has changed. If that fails, log a warning and keep the old list."""
         if self._path is None:
             return
         stamp = _stamp(self._path)
@@ -110,9 +112,9 @@ class Keys:
         try:
             self._entries = _read_list(self._path)
         except ConfigurationError as error:
-            _log.warning("the keys known before stay in force: %s", error)
+            _log.warning("Could not reload the key list, so the previous list stays in effect: %s", error)
             return
-        _log.info("%s was read again: %d keys", self._path, len(self._entries))
+        _log.info("Reloaded the key list %s: %d keys", self._path, len(self._entries))
 
     # -- for `coord.transports.curve.Keyring`
 
@@ -147,7 +149,7 @@ class Keys:
         )
 
     def rights(self, public: bytes, name: str) -> Rights | None:
-        """What the client `name` may do, which has shown the key `public`; None: everything."""
+        """Return the permissions of client `name`, which authenticated with `public`. None means full access."""
         if self._entries is None or not public:
             return None
         owner = name.partition("~")[0]
@@ -157,14 +159,14 @@ class Keys:
         return NONE
 
     def to_row(self) -> tuple[object, ...]:
-        """All keys, the secret included, for another process of the same user on this host."""
+        """Serialize all keys, including the secret, for another process of the same user on this machine."""
         entries = self._entries
         rows = None if entries is None else tuple(tuple(entry) for entry in entries)
         return self._secret.hex(), rows, self._path
 
     @classmethod
     def from_row(cls, row: tuple[Any, ...]) -> Keys:
-        """The reverse of `to_row`."""
+        """Deserialize the result of `to_row`."""
         secret, entries, path = row
         keys = cls(secret)
         if entries is not None:
@@ -177,27 +179,31 @@ class Keys:
 
 
 def check_keys(keys: object, member: str | None, *, generated: bool = False) -> Keys | None:
-    """Check and return the `keys` of a coordinator. member: its name if it is a member; None: a client. generated:
-    that name is only an example of the names that the member may get.
-    ConfigurationError if they are invalid."""
+    """Validate and return a coordinator's `keys`. Raises ConfigurationError if they are invalid.
+
+    `member` is the member's name, or None for a client. `generated` means that `member` is only an example of the names
+    that the member may get.
+    """
     if keys is None or (isinstance(keys, Keys) and (member is None or keys.public in keys.of_member(member))):
         return keys
     if not isinstance(keys, Keys):
-        raise ConfigurationError(f"keys: a {type(keys).__name__}; expected coord.Keys, as coord.Keys.load(path)")
+        raise ConfigurationError(f"keys: got {type(keys).__name__}; expected coord.Keys, from coord.Keys.load(path)")
     if generated:
         raise ConfigurationError(
             f"keys: the list of allowed keys does not accept this process's key for generated member names such as "
             f"{member!r}. Add the line: member * {keys.public.hex()}"
         )
     raise ConfigurationError(
-        f"keys: the list of allowed keys has another key for {member!r} than this process, so nobody would accept "
-        f"it; add the line: member {member} {keys.public.hex()}"
+        f"keys: the list of allowed keys does not have this process's key for {member!r}, so other members would "
+        f"reject it. Add the line: member {member} {keys.public.hex()}"
     )
 
 
 def generate(path: str) -> str:
-    """Write a new secret to a new file that only its owner may read; returns the public key. FileExistsError if the
-    file exists; another OSError if it cannot be written."""
+    """Write a new secret key to a new file that only its owner can read, and return the public key.
+
+    Raises FileExistsError if the file exists, and another OSError if it cannot be written.
+    """
     secret = new_secret()
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with open(fd, "w", encoding="ascii") as file:
@@ -222,17 +228,17 @@ def _read_mapping(role: str, keys: Mapping[str, str | Sequence[str]]) -> Iterabl
 
 def _entry(role: str, name: str, text: str, where: str) -> _Entry:
     if not name or not name.isascii() or not name.isprintable() or {" ", "~"} & {*name}:
-        raise ConfigurationError(f"{where}: {name!r} is no name of a {role}")
+        raise ConfigurationError(f"{where}: {name!r} is not a valid {role} name")
     if role == MEMBER and {"?", "["} & {*name}:
         raise ConfigurationError(f"{where}: {name!r} could be several members. The only wildcard for members is '*'.")
     key, *words = text.split() if isinstance(text, str) and text.strip() else [""]
     public = _parse_key(key, where)
     if public in _PUBLISHED:
         raise ConfigurationError(
-            f"{where}: everybody has the secret of this key, which is published; make one with coord keygen"
+            f"{where}: the secret of this key is publicly known. Create a new key with coord keygen."
         )
     if words and role == MEMBER:
-        raise ConfigurationError(f"{where}: a member may do everything; {words[0]!r} is for clients")
+        raise ConfigurationError(f"{where}: {words[0]!r} applies only to clients. Members always have full access.")
     try:
         return _Entry(role, name, public, read_rights(words))
     except ValueError as error:
@@ -241,12 +247,12 @@ def _entry(role: str, name: str, text: str, where: str) -> _Entry:
 
 def _read_secret(path: str) -> str:
     text, found = _read(path)
-    # What root owns, root has given to the group: so Kubernetes hands a Secret to a pod with an fsGroup.
+    # Allow group read access if root owns the file, because Kubernetes mounts a Secret that way for an fsGroup.
     if found.st_mode & (0o037 if found.st_uid == 0 else 0o077):
         raise ConfigurationError(
-            f"{path} can be read by others than its owner (mode {stat.S_IMODE(found.st_mode):04o}): whoever has read "
-            f"it can impersonate this process; run chmod 600 {path} (a Secret of Kubernetes: defaultMode 0440, and "
-            "an fsGroup), and replace the key unless you trust them all"
+            f"{path} is accessible to users other than its owner (mode {stat.S_IMODE(found.st_mode):04o}). Anyone who "
+            f"has read it can impersonate this process. Run chmod 600 {path} (for a Kubernetes Secret, set defaultMode "
+            "0440 and an fsGroup), and replace the key unless you trust all of those users."
         )
     lines = [words for _, words in _lines(text, path)]
     if len(lines) != 1 or len(lines[0]) != 1 or not _KEY.fullmatch(lines[0][0]):
@@ -257,7 +263,7 @@ def _read_secret(path: str) -> str:
 def _read_list(path: str) -> list[_Entry]:
     text, found = _read(path)
     if found.st_mode & 0o022:
-        raise ConfigurationError(f"{path} can be changed by others than its owner: chmod go-w {path}")
+        raise ConfigurationError(f"{path} is writable by users other than its owner. Run chmod go-w {path}")
     entries = []
     for number, words in _lines(text, path):
         where = f"{path}:{number}"
@@ -265,12 +271,12 @@ def _read_list(path: str) -> list[_Entry]:
             raise ConfigurationError(f"{where}: expected 'member NAME KEY' or 'client NAME KEY'")
         entries.append(_entry(words[0], words[1], " ".join(words[2:]), where))
     if not any(entry.role == MEMBER for entry in entries):
-        raise ConfigurationError(f"{path} names no member, so there would be nobody to talk to")
+        raise ConfigurationError(f"{path} lists no members. Add at least one line 'member NAME KEY'.")
     return entries
 
 
 def _read(path: str) -> tuple[str, os.stat_result]:
-    """Text and status of a file."""
+    """Return the text and the stat result of a file."""
     try:
         with open(path, "rb") as file:
             data = file.read(_FILE_BYTES_MAX + 1)
@@ -297,7 +303,7 @@ def _lines(text: str, path: str) -> Iterable[tuple[int, list[str]]]:
 
 
 def _stamp(path: str) -> tuple[int, int, int] | None:
-    """Values that change when the file does; None if there is no file."""
+    """Return values that change whenever the file changes, or None if the file is missing."""
     try:
         found = os.stat(path)
     except OSError:

@@ -1,8 +1,7 @@
-"""What a client's key allows it to use: keys of the config map, locks and elections.
+"""Client permissions: the config keys, locks and elections that a client's CURVE key gives access to.
 
-The member that a client is attached to checks each request before it passes it on. Members may do everything. What must
-not live here: the list of keys with their rights (`coord.security.keys`), the answer to a refused request
-(`coord.member.clients.service`).
+The attached member checks each request before forwarding it. Members have full access. `coord.security.keys` reads the
+permissions, and `coord.member.clients.service` responds to denied requests.
 """
 
 from __future__ import annotations
@@ -17,9 +16,9 @@ from coord.paxos.operations import WRITES
 
 #: The name of an election's lock begins with this.
 ELECTION = "election:"
-#: Clients that update the same key take turns with a lock whose name begins like this: see `coord.api.config_map`.
+#: Prefix of the locks that serialize updates to the same key. See `coord.api.config_map`.
 UPDATE = "update:"
-#: Whoever may use the locks that begin like this may take part in two-phase commits, and resolve those of others.
+#: A client that may use locks with this prefix may take part in two-phase commits, and resolve those of other clients.
 TRANSACTIONS = "coord/transactions/"
 _ENDING = ENDING.encode()
 READ, WRITE, LOCK, ADMIN = "read", "write", "lock", "admin"
@@ -27,19 +26,21 @@ _HOW_TO_SAY_IT = "read=PREFIX, write=PREFIX, lock=PREFIX or admin"
 
 
 class Rights(NamedTuple):
-    """Prefixes of what a client may use. The right to write includes the right to read."""
+    """The prefixes that a client may use. Write permission includes read permission."""
 
-    #: Of keys that it may read, and of locks and elections that it may look at.
+    #: Prefixes of the keys that the client may read, and of the locks and elections that it may observe.
     read: tuple[str, ...]
     write: tuple[str, ...]
-    #: Of locks and elections that it may use; the name of an election counts without "election:".
+    #: Prefixes of the locks and elections that the client may use. Election names are matched without "election:".
     lock: tuple[str, ...]
-    #: Whether it may change the members, and who leads, end sessions, and move the group.
+    #: Whether the client may change the membership, transfer leadership, end sessions, and move the group.
     admin: bool
 
     def denies(self, payload: bytes) -> str:
-        """The right that a command needs and this client lacks; "" if the command is allowed. An invalid command passes
-        here: the state machine refuses it."""
+        """Return the permission that this client lacks for a command, or "" if the command is allowed.
+
+        An invalid command passes this check, because the state machine rejects it.
+        """
         if "" in self.write and "" in self.lock and (self.admin or not _may_need_admin(payload)):
             return ""
         try:
@@ -48,7 +49,7 @@ class Rights(NamedTuple):
             return ""
         kind = command[0]
         if kind == commands.MOVE:
-            # Whoever cannot copy the keys must not close the group.
+            # A client that cannot read all keys could not copy them, so it must not close the group.
             return self._read("") if self.admin else f"move the group: {ADMIN}"
         if kind == commands.DELETE_PREFIX and ENDING.startswith(command[4]):
             return self._write(command[4]) or self._write(ENDING)
@@ -56,7 +57,7 @@ class Rights(NamedTuple):
             return self._write(command[4])
         if kind in (commands.TRANSACTION, commands.COMMIT):
             compared = [self._read(one[1]) for one in command[4] if one[0] != commands.COMPARE_HOLD]
-            if kind == commands.COMMIT:  # which keeps the locks that it requires from passing on
+            if kind == commands.COMMIT:  # a commit pins the locks that it requires
                 required = [one[1] for one in command[4] if one[0] == commands.COMPARE_HOLD]
                 compared += map(self._lock, [TRANSACTIONS, *required])
             return _first([*compared, *(self._write(one[1]) for one in command[5])])
@@ -65,7 +66,7 @@ class Rights(NamedTuple):
         return self._lock(command[4]) if kind >= commands.ACQUIRE else ""
 
     def denies_question(self, question: str, arguments: tuple[Any, ...]) -> str:
-        """The same for a question; see `coord.wire.client_messages.Ask`."""
+        """Return the permission that this client lacks for a query, or "". See `coord.wire.client_messages.Ask`."""
         if question in ("transfer", "change"):
             return "" if self.admin else f"{question} the members: {ADMIN}"
         if question == "report":
@@ -104,27 +105,28 @@ class Rights(NamedTuple):
 
 
 def _may_need_admin(payload: bytes) -> bool:
-    """False if it is plain without decoding that the command is no move, and writes no key under ENDING."""
-    # Only after the short form of an array, and in its own short form, is the operation the second byte.
+    """Return False if the command is certainly not a move or a write under ENDING, without decoding it."""
+    # The operation is the second byte only if both the array and the operation use msgpack's one-byte encoding.
     is_short = len(payload) > 1 and payload[0] < 0xA0 and payload[1] < 0x80
     return not is_short or payload[1] in (commands.DELETE_PREFIX, commands.MOVE) or _ENDING in payload
 
 
 def not_allowed(what: str) -> AuthenticationError:
-    """The error for the caller of a refused request."""
+    """Return the error to raise for a denied request."""
     return AuthenticationError(
-        f"this client's key does not let it {what}; nothing was done. The members' list of keys says what each may do"
+        f"Permission denied: this client's key does not let it {what}. Nothing was changed. "
+        "Check the client's permissions in the members' key list."
     )
 
 
-#: Rights of a client whose line has none: the whole config map and all locks, but no change of the members.
+#: Default client permissions: all config keys and locks, but no admin operations.
 USUAL = Rights(("",), ("",), ("",), False)
-#: Rights of a client whose key was struck from the list.
+#: Permissions of a client whose key was revoked.
 NONE = Rights((), (), (), False)
 
 
 def read_rights(words: Iterable[str]) -> Rights:
-    """The rights at the end of a line in the list of keys. ValueError for a word that is no right."""
+    """Parse the permissions at the end of a line in the key list. Raises ValueError for an unknown permission."""
     found: dict[str, list[str]] = {READ: [], WRITE: [], LOCK: []}
     admin = any_said = False
     for word in words:
@@ -135,7 +137,7 @@ def read_rights(words: Iterable[str]) -> Rights:
         elif word == ADMIN:
             admin = True
         else:
-            raise ValueError(f"{word!r} is no right: expected {_HOW_TO_SAY_IT}")
+            raise ValueError(f"{word!r} is not a permission. Expected {_HOW_TO_SAY_IT}.")
     if not any_said:
         return USUAL._replace(admin=admin)
     return Rights(tuple(found[READ]), tuple(found[WRITE]), tuple(found[LOCK]), admin)

@@ -124,7 +124,7 @@ def _say_hello(member: Node, settings: NodeSettings, control: Address) -> None:
         size = f"{count} member{'s' if count > 1 else ''}"
     else:
         size = f"up to {settings.voters} voters"  # the group may not exist yet
-    line = f"{member.name} is running: group {member.group}, {size}, {listens}control socket {control.text}"
+    line = f"{member.name} runs: group {member.group}, {size}, {listens}control socket {control.text}"
     print(printable(line), flush=True)
 
 

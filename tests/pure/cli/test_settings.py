@@ -95,8 +95,8 @@ def test_a_flag_goes_before_the_environment_and_that_before_the_file(tmp_path: P
     ("text", "problem"),
     [
         ("name = ", "is not TOML"),
-        ("port = 1", "there is no setting 'port'; there are advertise, allowed, bind"),
-        ("name = 1", "name is a int; expected text"),
+        ("port = 1", "unknown setting 'port'. Valid settings: advertise, allowed, bind"),
+        ("name = 1", "name is a int; expected a string"),
         ('data_dir = "\\u0000"', "data_dir contains a NUL character"),
         ("insecure = 'yes'", "insecure is a str; expected true or false"),
         ("peers = ['a']", "peers is a list; expected a table"),
@@ -129,7 +129,7 @@ def test_before_python_3_11_a_file_is_refused() -> None:
         (("-d", "/d", "--peers", "=ipc:///a"), "is not NAME=ADDRESS"),
         (("-d", "/d", "--peers", ","), "--peers names no member"),
         (("-d", "/d", "--option", "heartbeat"), "--option: 'heartbeat' is not NAME=VALUE"),
-        (("-d", "/d", "--option", "heartbeet=1"), "there is no option 'heartbeet'; there are clock_drift"),
+        (("-d", "/d", "--option", "heartbeet=1"), "Unknown option 'heartbeet'. Valid options: clock_drift"),
         (("-d", "/d", "--option", "priority=1", "--option", "priority=2"), "'priority' is given twice"),
         (("-d", "/d", "--option", "heartbeat=soon"), "heartbeat='soon'"),
     ],
@@ -218,7 +218,7 @@ def test_the_settings_of_an_elastic_group_in_all_three_places(tmp_path: Path) ->
     ):
         assert (found.seeds, found.voters, found.on_majority_lost) == (seeds, 5, "recover")
     file.write_text('voters = "5"')
-    assert "expected a whole number" in refusal("-d", "/d", "--config", str(file))
+    assert "expected an integer" in refusal("-d", "/d", "--config", str(file))
 
 
 def test_invalid_settings_of_an_elastic_group() -> None:

@@ -112,7 +112,7 @@ def test_verify_finds_damage_and_says_what_to_do(
 def test_not_a_data_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     for command in ("dump", "verify"):
         assert run(command, str(tmp_path)) == USAGE
-        assert "no member's data" in capsys.readouterr().err
+        assert "contains no member data" in capsys.readouterr().err
         assert run(command, f"{tmp_path}/absent") == USAGE
         assert "cannot be read" in capsys.readouterr().err
     with pytest.raises(SystemExit) as usage:

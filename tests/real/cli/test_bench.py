@@ -38,7 +38,7 @@ def test_it_measures_and_cleans_up(member: str, call: str, more: tuple[str, ...]
     assert sum(step["calls"] for step in found["histogram"]) == found["calls"]
     assert found["verdict"] == "pass"
     assert parsed("ls", "-d", member) == []
-    assert "half within" in output(*arguments)
+    assert "p50" in output(*arguments)
 
 
 def test_what_is_too_slow_fails(member: str) -> None:
@@ -53,7 +53,7 @@ def test_on_a_terminal_a_bar_fills_and_ctrl_c_leaves_nothing(member: str, termin
     # The bar may be gone before anybody looks at the screen.
     done.wait_until(lambda shown: " of 0.5 s" in shown)
     assert done.wait() == 0
-    assert done.screen()[0].startswith("put  a second")
+    assert done.screen()[0].startswith("put  calls/s")
 
     endless = terminal("bench", "--seconds", "10000", "-d", member)
     endless.wait_for(lambda lines: " of 10000 s" in lines[0])
@@ -66,4 +66,4 @@ def test_on_a_terminal_a_bar_fills_and_ctrl_c_leaves_nothing(member: str, termin
 
 def test_a_member_that_no_client_can_reach(folder: Path) -> None:
     with coord.Node(data_dir=folder / "data", registry=None):
-        assert "start it with --bind" in complaint(USAGE, "bench", "-d", str(folder / "data"))
+        assert "Start it with --bind" in complaint(USAGE, "bench", "-d", str(folder / "data"))

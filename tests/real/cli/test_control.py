@@ -112,7 +112,7 @@ def test_what_is_malformed_is_counted_and_does_nothing(server: ControlServer, no
 def test_a_request_of_another_release_is_told_so(server: ControlServer) -> None:
     with connect(server.address) as connection:
         connection.sendall(frame([2, "status", {}]))
-        assert b"takes requests of version 1, not 2: use the coord command of its own release" in rest(connection)
+        assert b"protocol version 1, not 2. Use the coord command of the same release" in rest(connection)
     assert server.dropped == 1
 
 
@@ -271,11 +271,11 @@ def test_over_loopback(node: coord.Node) -> None:
 @pytest.mark.parametrize(
     ("text", "data_dir", "problem"),
     [
-        ("tcp://10.0.0.1:7400", None, "whoever reaches it may do everything"),
-        ("tcp://*:7400", None, "whoever reaches it may do everything"),
+        ("tcp://10.0.0.1:7400", None, "anyone who connects has full access"),
+        ("tcp://*:7400", None, "anyone who connects has full access"),
         ("ipc://@coord", None, "open to every user"),
         ("http://x", None, "begins with neither"),
-        (None, None, "which node"),
+        (None, None, "No node was specified"),
     ],
 )
 def test_addresses_that_are_refused(text: str | None, data_dir: str | None, problem: str) -> None:
@@ -320,14 +320,14 @@ class FakeNode:
 @pytest.mark.parametrize(
     ("answer", "problem"),
     [
-        (b"", "has closed the connection; was it stopped"),
-        (b"\0\0", "it ends after 2 of 4 bytes"),
-        (b"\xff\xff\xff\xff", "a frame said to have 4294967295 bytes"),
-        (frame("hello"), "unknown form"),
-        (frame(["error", 0, "fine"]), "unknown form"),
-        (frame(["error", 99, "text"]), "unknown form"),
-        (frame(["error", 1]), "unknown form"),
-        (frame(["done"]), "unknown form"),
+        (b"", "has closed the connection and may have stopped"),
+        (b"\0\0", "the connection closed after 2 of 4 bytes"),
+        (b"\xff\xff\xff\xff", "invalid frame length of 4294967295 bytes"),
+        (frame("hello"), "unknown format"),
+        (frame(["error", 0, "fine"]), "unknown format"),
+        (frame(["error", 99, "text"]), "unknown format"),
+        (frame(["error", 1]), "unknown format"),
+        (frame(["done"]), "unknown format"),
     ],
 )
 def test_answers_that_are_no_answers(folder: Path, answer: bytes, problem: str) -> None:
@@ -346,7 +346,7 @@ def test_a_node_that_does_not_answer(folder: Path, monkeypatch: pytest.MonkeyPat
 
 
 def test_nobody_listens(folder: Path) -> None:
-    with pytest.raises(CommandError, match=r"no node takes commands .* is it running"):
+    with pytest.raises(CommandError, match=r"no node is listening .* Check that it is running"):
         ControlClient(control_address(None, str(folder)))
 
 

@@ -30,7 +30,7 @@ sys.exit(main.main())
 
 def test_the_whole_story_in_plain_lines(folder: Path) -> None:
     demo = Process("demo", TMPDIR=str(folder))
-    for chapter in ("leads, in term", "is killed", "is started again", "has caught up"):
+    for chapter in ("is the leader in term", "is killed", "is restarted", "has caught up"):
         demo.wait_for(chapter)
     assert demo.wait() == 0, demo.errors
     text = "\n".join(demo.lines)
@@ -39,12 +39,12 @@ def test_the_whole_story_in_plain_lines(folder: Path) -> None:
     assert is_as_said("coord demo", text + "\n")
     killed = re.search(r"([abc]), the leader, is killed", text)
     assert killed is not None
-    leaders = re.findall(r"([abc]) leads, in term (\d+)", text)
+    leaders = re.findall(r"([abc]) is the leader in term (\d+)", text)
     assert leaders[-1][0] != killed[1]
     assert int(leaders[0][1]) < int(leaders[-1][1])
     assert f"{killed[1]} has caught up" in text
-    assert "all three hold the same" in text
-    found = re.search(r"ok  (\d+) writes acknowledged, none lost.* held writes up for (\d+) ms", text)
+    assert "all three replicas match" in text
+    found = re.search(r"ok  (\d+) writes acknowledged, none lost.* paused writes for (\d+) ms", text)
     assert found is not None
     assert int(found[1]) >= 10
     assert list(folder.iterdir()) == []
@@ -54,7 +54,7 @@ def test_on_a_terminal_it_draws_and_ends_by_ctrl_c(folder: Path, terminal: Start
     """In `--keep`, to the end of the story and into the time after it, then Ctrl-C from the keyboard."""
     program = (sys.executable, "-c", HURRIED)
     demo = terminal("demo", "--keep", program=program, TMPDIR=str(folder), COLUMNS="100", LINES="30")
-    for chapter in ("leads, in term", "is killed", "has caught up", "going on until Ctrl-C"):
+    for chapter in ("is the leader in term", "is killed", "has caught up", "running until Ctrl-C"):
         demo.wait_until(lambda shown, chapter=chapter: chapter in shown)
     demo.press(CTRL_C)
     assert demo.wait() == 0, demo.shown[-2000:]
@@ -84,7 +84,7 @@ def wait_until_gone(folder: Path) -> None:
 
 def test_ended_early_it_leaves_nothing(folder: Path) -> None:
     demo = Process("demo", TMPDIR=str(folder))
-    demo.wait_for("leads, in term")
+    demo.wait_for("is the leader in term")
     assert demo.end(signal.SIGTERM) == 130
     assert "Traceback" not in demo.errors
     assert list(folder.iterdir()) == []
@@ -93,7 +93,7 @@ def test_ended_early_it_leaves_nothing(folder: Path) -> None:
 
 def test_killed_its_members_end_by_themselves_and_clean_up(folder: Path) -> None:
     demo = Process("demo", TMPDIR=str(folder))
-    demo.wait_for("leads, in term")
+    demo.wait_for("is the leader in term")
     if Path("/proc/self").exists():
         assert len(member_pids(folder)) == 3
     demo.end(signal.SIGKILL)
@@ -124,7 +124,7 @@ def test_a_missing_write_would_be_noticed() -> None:
     assert missing_writes(written, {"a": {**whole, "demo/a/0001": 1 + SLOTS}}) == []
     lacking = {key: value for key, value in whole.items() if key != "demo/b/0001"}
     assert missing_writes(written, {"a": whole, "b": lacking}) == [
-        "b lacks 1 acknowledged writes, among them demo/b/0001"
+        "b lacks 1 acknowledged writes, including demo/b/0001"
     ]
     assert missing_writes(written, {"a": {**whole, "demo/a/0002": 1}}) != []
 

@@ -84,7 +84,7 @@ def test_a_group_that_runs_is_asked_by_its_directory_alone(
     code, findings = examined("-d", str(folder / "a"))
     assert code == 1
     assert findings["members"]["mark"] == WRONG
-    assert "c does not serve" in findings["members"]["found"]
+    assert "c is unavailable" in findings["members"]["found"]
 
 
 def test_a_member_within_an_app_says_what_it_was_told(folder: Path) -> None:
@@ -127,8 +127,8 @@ def test_for_people_each_finding_says_why_and_what_to_do(folder: Path) -> None:
     done = run("doctor", *SHORT, "--bind", "tcp://0.0.0.0:0", "-d", str(folder / "data"))
     assert done.returncode == 1
     about_keys = done.stdout.partition("✗  keys ")[2]
-    why = about_keys.index("\n                whoever can connect without a key can read and write everything\n")
-    assert why < about_keys.index("\n                to do: make a key with coord keygen")
+    why = about_keys.index("\n                Without keys, anyone who can connect can read and write all data.\n")
+    assert why < about_keys.index("\n                Fix: Create a key with coord keygen")
     assert done.stdout.endswith(" 1 wrong\n")
 
 

@@ -59,7 +59,7 @@ def test_who_was_not_compared(hashes: dict[int, dict[str, str]], members: tuple[
 def test_a_group_of_one_is_equal(folder: Path) -> None:
     with Node(data_dir=folder / "data", registry=None):
         assert output("hash", "-d", str(folder / "data")).splitlines()[-1] == "group coord: equal"
-    assert "no node takes commands" in complaint(FAILED, "hash", "-d", str(folder / "none"))
+    assert "no node is listening" in complaint(FAILED, "hash", "-d", str(folder / "none"))
 
 
 def test_three_members(folder: Path, start_node: StartNode) -> None:
@@ -79,18 +79,18 @@ def test_three_members(folder: Path, start_node: StartNode) -> None:
     # One is asked, and nobody has told the others anything yet.
     done = run("hash", *trio.at("a"))
     assert done.returncode == NOT_COMPARABLE
-    assert done.stdout.splitlines()[-1].startswith("group trio: not comparable: a, b, c; name these members as well")
+    assert done.stdout.splitlines()[-1].startswith("group trio: not comparable: a, b, c. Select these members too")
 
     # One is gone: the others are still compared with each other.
     gone = trio.without(leader)[0]
     trio.nodes[gone].end(9)
     done = run("hash", "--timeout", "1", *trio.at(*NAMES))
     assert done.returncode == NOT_COMPARABLE
-    assert done.stdout.splitlines()[-1].startswith(f"group trio: not comparable: {gone};")
-    assert "no node takes commands at" in done.stderr
+    assert done.stdout.splitlines()[-1].startswith(f"group trio: not comparable: {gone}. ")
+    assert "no node is listening at" in done.stderr
     with Node(data_dir=folder / "other", registry=None):
         said_ = complaint(USAGE, "hash", *trio.at(leader), "-d", str(folder / "other"))
-    assert said_ == "coord: these members are not of one group: coord, trio"
+    assert said_ == "coord: These members belong to different groups: coord, trio"
 
     # One member knows of all, once all have cut a snapshot: what each told went through the log.
     trio.start(gone)
@@ -121,7 +121,7 @@ def test_a_difference_is_named(folder: Path) -> None:
         said = run("hash", "-d", directory)
         assert said.returncode == DIVERGED
         assert said.stdout.splitlines()[-1] == (
-            "group coord: diverged; replace c: what it answers is not what was written"
+            "group coord: diverged; replace c, because reads from a diverged member may return wrong data"
         )
 
 

@@ -294,7 +294,9 @@ def test_a_node_that_is_started_again_serves_while_that_goes_on(
     node.end(signal.SIGKILL)
     start_node(*at, COORD_OPTIONS="session_ttl=60.0")
     output("put", "k", "v", *at)
-    assert "kept back for" in complaint(5, "lock", "run", "x", "--no-wait", *at, "--", "true")
+    assert "its holder was lost, and the lock-delay ends in" in complaint(
+        5, "lock", "run", "x", "--no-wait", *at, "--", "true"
+    )
     assert clock() < ear.ends_at
     assert holder.end() == 0
 

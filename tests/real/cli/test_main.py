@@ -29,7 +29,7 @@ def test_the_version() -> None:
 def test_help_names_every_command() -> None:
     text = run("--help").stdout
     assert not COMMANDS.keys() - {line.split()[0] for line in text.splitlines() if line.startswith("    ")}
-    assert "exit codes: 0 done" in text
+    assert "exit codes: 0 success" in text
 
 
 @pytest.mark.parametrize("name", COMMANDS)
@@ -51,7 +51,7 @@ def test_wrong_usage_ends_with_2(arguments: tuple[str, ...]) -> None:
 
 def test_without_a_node_named_it_says_how() -> None:
     assert complaint(2, "status").endswith(
-        "give --data-dir DIR or --control ADDRESS, or set COORD_DATA_DIR or COORD_CONTROL"
+        "Pass --data-dir DIR or --control ADDRESS, or set COORD_DATA_DIR or COORD_CONTROL."
     )
 
 

@@ -30,7 +30,7 @@ THREE = "a=tcp://127.0.0.1:1,b=tcp://127.0.0.1:2,c=tcp://127.0.0.1:3"
         (("-d", "{}/d", "--peers", "a=ipc:///a,a=ipc:///b"), "'a' is named twice"),
         (("-d", "{}/d", "--name", "a", "--bind", "tcp://0.0.0.0:7400"), "insecure"),
         (("-d", "{}/d", "--option", "heartbeat=1"), "heartbeat=1"),
-        (("-d", "{}/d", "--control", "tcp://10.0.0.1:7400"), "whoever reaches it may do everything"),
+        (("-d", "{}/d", "--control", "tcp://10.0.0.1:7400"), "anyone who connects has full access"),
     ],
 )
 def test_settings_that_are_refused(
@@ -54,7 +54,7 @@ def test_a_signal_ends_it_cleanly(folder: Path, start_node: StartNode, number: i
     assert node.end(number) == 0
     assert node.errors == ""
     assert [line for line in node.lines if " runs: " in line] == [
-        f"a runs: group coord, 1 member, takes commands on ipc://{directory}/control.sock"
+        f"a runs: group coord, 1 member, control socket ipc://{directory}/control.sock"
     ]
     assert node.lines[-1] == "a has stopped"
     assert not (directory / "control.sock").exists()
@@ -77,7 +77,7 @@ def test_it_starts_again_after_a_kill_with_what_it_had(folder: Path, start_node:
     output("put", "k", "kept", *at)
     assert node.end(signal.SIGKILL) == -signal.SIGKILL
     assert (folder / "data" / "control.sock").exists()
-    assert "no node takes commands" in complaint(1, "get", "k", "--linearizable", *at)
+    assert "no node is listening" in complaint(1, "get", "k", "--linearizable", *at)
     node = start_node(*at)
     assert output("get", "k", *at) == "kept\n"
     assert node.end() == 0

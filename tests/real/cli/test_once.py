@@ -102,7 +102,7 @@ def test_a_run_whose_end_was_noted_is_done_though_the_answer_was_lost(
 def test_nothing_is_run_before_its_beginning_is_noted(node: coord.Node, folder: Path, lost: list[str]) -> None:
     lost.append("running")
     code, said = once(folder)
-    assert code == 3 and "was not begun" in said and "monday" not in said
+    assert code == 3 and "was not started" in said and "monday" not in said
     assert once(folder) == (0, "monday\n")
 
 
@@ -131,7 +131,7 @@ def test_it_ends_when_asked_though_the_end_of_the_run_is_not_noted(
     command = ("sh", "-c", f"touch {runs}; exec sleep 600")
     done = run("once", "run", "report", "monday", "-d", str(folder / "d"), "--", *command)
     interrupting.join()
-    assert done.returncode == 1 and "has run, but that could not be noted" in done.stderr
+    assert done.returncode == 1 and "ran, but could not be recorded" in done.stderr
 
 
 def test_what_makes_no_sense_is_refused(node: coord.Node, folder: Path) -> None:

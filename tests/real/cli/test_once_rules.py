@@ -152,7 +152,7 @@ def test_the_end_is_not_recorded_after_the_lock_was_lost(
     later = partial(monkeypatch.setattr, Transaction, "commit", expire_and_commit)
     during_the_job(monkeypatch, expire if moment == "before the request" else later)
     done = run("once", "run", name, "monday", *at, "--", "true")
-    assert done.returncode == 1 and "could not be noted" in done.stderr
+    assert done.returncode == 1 and "could not be recorded" in done.stderr
     assert node.config.get(f"coord/once/{name}/monday", linearizable=True)["state"] == "running"
 
 
@@ -172,4 +172,4 @@ def test_a_record_that_another_session_owns_is_an_error(node: coord.Node, at: tu
     with coord.connect([address]) as other:
         other.config.put("coord/once/report/monday", "not a record", ephemeral=True)
         done = run("once", "run", "report", "monday", *at, "--", "true")
-    assert done.returncode == 1 and "was not begun" in done.stderr
+    assert done.returncode == 1 and "was not started" in done.stderr

@@ -167,14 +167,14 @@ def test_status_members_leader(at: tuple[str, str]) -> None:
 
 def test_transfer_with_nobody_to_transfer_to(at: tuple[str, str]) -> None:
     assert "leadership was not handed over" in complaint(1, "transfer", *at)
-    assert "'x' is no member of the group" in complaint(2, "transfer", "x", *at)
+    assert "'x' is not a member of the group" in complaint(2, "transfer", "x", *at)
 
 
 def test_the_node_may_be_named_by_the_environment(at: tuple[str, str]) -> None:
     assert output("leader", COORD_DATA_DIR=at[1]) == "node\n"
     assert output("leader", COORD_CONTROL=f"ipc://{at[1]}/control.sock", COORD_DATA_DIR="/nowhere") == "node\n"
     assert "not both" in complaint(2, "leader", *at, "--control", "ipc:///x")
-    assert "no node takes commands at ipc:///nowhere/control.sock" in complaint(1, "leader", "-d", "/nowhere")
+    assert "no node is listening at ipc:///nowhere/control.sock" in complaint(1, "leader", "-d", "/nowhere")
 
 
 def test_a_reader_that_stops_reading_is_no_error(at: tuple[str, str]) -> None:

@@ -308,8 +308,8 @@ def test_the_drill(folder: Path, start_node: StartNode) -> None:
     assert seen_first["last_index"] >= newest
     told = output("recover", "--force-new-cluster", *group.at("c"), "--yes-i-know", "trio")
     assert f"its log ends with entry {seen_first['last_index']} of term" in told
-    assert "is gone, acknowledged or not" in told
-    assert f"the directory as it was is in {group.path('c')}.before-recovery" in told
+    assert "are lost, even if they were acknowledged" in told
+    assert f"the original directory is backed up in {group.path('c')}.before-recovery" in told
 
     # The same command as ever starts it, and at once it leads.
     group.start("c")
@@ -346,13 +346,11 @@ def test_the_typed_confirmation(folder: Path) -> None:
     directory = str(folder / "data")
     member(directory)
     said = complaint(USAGE, "recover", "--force-new-cluster", "-d", directory)
-    assert said.endswith(
-        "nothing was changed: without a terminal, confirm with --yes-i-know and the group's name, 'g 1'"
-    )
+    assert said.endswith("Cannot prompt without a terminal, so nothing was changed. Confirm with --yes-i-know 'g 1'.")
     said = complaint(USAGE, "recover", "--force-new-cluster", "-d", directory, "--yes-i-know", "g")
-    assert said.endswith("nothing was changed: the group is 'g 1', not 'g'")
-    assert "say --force-new-cluster" in complaint(USAGE, "recover", "-d", directory)
-    assert complaint(USAGE, "recover", "--force-new-cluster").endswith("give --data-dir DIR, or set COORD_DATA_DIR")
+    assert said.endswith("The group is named 'g 1', not 'g', so nothing was changed.")
+    assert "Pass --force-new-cluster" in complaint(USAGE, "recover", "-d", directory)
+    assert complaint(USAGE, "recover", "--force-new-cluster").endswith("Pass --data-dir DIR, or set COORD_DATA_DIR.")
     assert at_a_terminal(directory, "g 2\n") == USAGE
     index = parsed("recover", "--dry-run", "-d", directory)["last_index"]
     assert index < 1 << 20, "a refused confirmation changed something"
@@ -379,7 +377,7 @@ def at_a_terminal(directory: str, typed: str) -> int:
         )
         os.write(ours, typed.encode())
         out, err = process.communicate(timeout=PATIENCE)
-        assert b"Type the name of the group, g 1, to go on: " in out, (out, err)
+        assert b"Type the name of the group (g 1) to continue: " in out, (out, err)
         return process.returncode
     finally:
         os.close(ours)
@@ -438,7 +436,7 @@ def test_what_is_refused(folder: Path, start_node: StartNode) -> None:
         *("--peers", f"a=ipc://{folder}/a.sock,b=ipc://{folder}/b.sock,c=ipc://{folder}/c.sock"),
     )
     node.end()
-    assert "never was part of a running group" in complaint(USAGE, "recover", *yes, "-d", alone)
+    assert "was never part of a running group" in complaint(USAGE, "recover", *yes, "-d", alone)
 
     before = contents(directory)
     segment = next(path for path in sorted(Path(directory).iterdir()) if path.name.startswith("wal-"))
@@ -497,7 +495,7 @@ def test_the_commands_of_the_documentation_run_in_its_order(folder: Path, start_
     for node in nodes:
         node.end()
 
-    assert "done: c is a group of one" in do(recover)
+    assert "done: c is a single-member group" in do(recover)
     alone = start("c", "data")
     assert wait_for_leader(*at_c) == "c"
     assert output("get", "k", "--linearizable", *at_c) == "v\n"

@@ -64,7 +64,7 @@ def test_what_only_a_member_knows(
     node: coord.Node, address: str, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     at = ("--endpoints", address, "--group", "orders")
-    assert "run this on its host, with --data-dir" in complaint(2, "session", "ls", *at)
+    assert "Run this command on a member's machine, with --data-dir" in complaint(2, "session", "ls", *at)
     assert "not both" in complaint(2, "get", "k", *at, "-d", str(folder))
     monkeypatch.setattr(remote, "_START_SECONDS", 0.5)
     nobody = next(free_addresses())

@@ -148,7 +148,7 @@ def test_in_jeopardy_it_is_told_to_end_and_before_the_lease_ends_it_is_killed(
     assert started.exit_code(node) == 128 + signal.SIGKILL
     term = diary.wait_for("term")
     assert node.jeopardy_at <= term.at < diary.last().at < node.ends_at
-    assert "lock 'x' was at risk, so the command was told to end: the lease was not renewed in time" in (
+    assert "lock 'x' was at risk of being lost, so the command was terminated: the lease was not renewed in time" in (
         started.process.errors
     )
 
@@ -373,7 +373,7 @@ def test_nonsense_about_a_hold(node: ToldNode, item: object) -> None:
 
     with ThreadPoolExecutor(1) as pool:
         answered = pool.submit(answer)
-        assert "unknown form" in complaint(1, "lock", "run", "x", *node.at, "--", "true")
+        assert "unknown format" in complaint(1, "lock", "run", "x", *node.at, "--", "true")
         answered.result(PATIENCE)
 
 
@@ -432,5 +432,5 @@ def test_what_is_relied_on_outlives_the_process(folder: Path) -> None:
 def test_the_help_says_what_is_linux_alone() -> None:
     for command in (("lock", "run"), ("run-if-leader",)):
         text = " ".join(run(*command, "--help").stdout.split())
-        assert "on Linux, and there alone" in text
+        assert "On Linux, the kernel also kills the command" in text
         assert "Ctrl-C" in text

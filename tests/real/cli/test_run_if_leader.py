@@ -85,7 +85,7 @@ def test_one_of_two_runs_it_and_then_the_other(at: tuple[str, str], diary: Diary
     assert seen("leader", *at)["holders"][0]["token"] == then.token
     assert second.end() == 0
     check_never_two_at_a_time(diary)
-    assert f"coord: leads 'leader' with token {begun.token}: running " in first.errors
+    assert f"coord: elected in 'leader' with token {begun.token}: running " in first.errors
     assert "coord: 'node' leads 'leader'; waiting" in second.errors
     assert seen("leader", *at)["holders"] == []
 
@@ -133,7 +133,7 @@ def test_killed_we_take_the_command_with_us(at: tuple[str, str], diary: Diary, s
 
 
 def test_without_a_node_it_says_so(folder: Path) -> None:
-    assert "no node takes commands" in complaint(1, "run-if-leader", "-d", str(folder / "x"), "--", "true")
+    assert "no node is listening" in complaint(1, "run-if-leader", "-d", str(folder / "x"), "--", "true")
 
 
 @pytest.mark.parametrize("option", [("--election", "x" * 250), ("--election", ""), ("--value", "x" * 5000)])
@@ -190,7 +190,7 @@ def test_another_host_takes_over_after_the_command_of_the_first_has_ended(
         trio.nodes["a"].process.send_signal(signal.SIGCONT)
         assert second.end() == 0
         assert first.end() == 0
-        assert "was not renewed in time" in first.errors or "broke" in first.errors or "closed" in first.errors
+        assert "was not renewed in time" in first.errors or "was lost" in first.errors or "closed" in first.errors
     check_never_two_at_a_time(diary)
 
 

@@ -37,8 +37,8 @@ def test_a_lock_is_taken_from_a_program_that_hangs(node: coord.Node, folder: Pat
 
 def test_whose_session_is_meant(node: coord.Node, folder: Path) -> None:
     at = ("-d", str(folder / "d"))
-    assert "nobody holds lock 'billing'" in complaint(1, "lock", "release", "billing", *at)
-    assert "nobody named 'worker' has a session" in complaint(1, "session", "end", "worker", *at)
+    assert "Lock 'billing' is not held" in complaint(1, "lock", "release", "billing", *at)
+    assert "No session matches 'worker'" in complaint(1, "session", "end", "worker", *at)
     with node.lock("billing"):
         (row,) = parsed("session", "ls", *at)
         assert output("session", "end", row["session"], *at).startswith("a: its session ends within 2 s")

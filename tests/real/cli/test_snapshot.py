@@ -128,7 +128,7 @@ def test_a_new_group_is_the_same_wherever_it_is_made() -> None:
 def test_the_next_epoch_is_above_the_last_whatever_the_clock_says(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.backup.new_group.founding_epoch", lambda: 100)
     assert [next_epoch(epoch) for epoch in (0, 99, 100, 101, 5000)] == [101, 101, 101, 102, 5001]
-    with pytest.raises(CommandError, match="is this machine's clock right"):
+    with pytest.raises(CommandError, match="Check this machine's clock"):
         next_epoch(commands.EPOCH_MAX)
 
 
@@ -182,13 +182,13 @@ def test_no_damage_passes(tmp_path: Path) -> None:
     for place in range(len(whole)):
         path.write_bytes(whole[:place] + bytes([whole[place] ^ 0x20]) + whole[place + 1 :])
         with (
-            pytest.raises(CommandError, match=r"is damaged|is no saved snapshot|has format version"),
+            pytest.raises(CommandError, match=r"is damaged|is not a coord backup|has format version"),
             open_file(str(path)),
         ):
             pytest.fail(f"byte {place} changed, and nobody noticed")
     for length in range(len(whole)):
         path.write_bytes(whole[:length])
-        with pytest.raises(CommandError, match=r"is damaged|is no saved snapshot"), open_file(str(path)):
+        with pytest.raises(CommandError, match=r"is damaged|is not a coord backup"), open_file(str(path)):
             pytest.fail(f"only {length} bytes, and nobody noticed")
     assert "is damaged" in complaint(FAILED, "snapshot", "inspect", str(path))
 
@@ -200,8 +200,8 @@ def test_a_file_of_another_version_is_not_called_damaged(tmp_path: Path, monkeyp
         saved_file(path)
     said = complaint(FAILED, "snapshot", "inspect", str(path))
     assert said.endswith(
-        "has format version 2, and this software reads 1; nothing is wrong with it: use the release that wrote it, or "
-        "a newer one"
+        "has format version 2, and this software reads 1. The file is not damaged. Use the release that wrote it, or "
+        "a newer one."
     )
 
 
@@ -218,13 +218,13 @@ def test_a_file_is_there_whole_or_not_at_all(tmp_path: Path) -> None:
         write_file(str(path), saved, breaks())
     assert path.read_bytes() == before, "an older file gave way to half of a new one"
     assert [each.name for each in tmp_path.iterdir()] == ["saved"]
-    with pytest.raises(CommandError, match="cannot be written: Is a directory; nothing was kept"):
+    with pytest.raises(CommandError, match=r"cannot be written: Is a directory\. The backup failed"):
         write_file(str(tmp_path), saved, [])
 
 
 def test_files_that_are_none(tmp_path: Path) -> None:
     (tmp_path / "text").write_text("not at all a snapshot, but long enough to be one\n")
-    assert "does not begin as one" in complaint(FAILED, "snapshot", "inspect", str(tmp_path / "text"))
+    assert "the magic number is wrong" in complaint(FAILED, "snapshot", "inspect", str(tmp_path / "text"))
     assert "No such file" in complaint(FAILED, "snapshot", "inspect", str(tmp_path / "none"))
     assert "Is a directory" in complaint(FAILED, "snapshot", "inspect", str(tmp_path))
     said = complaint(USAGE, "snapshot", "save", str(tmp_path / "no" / "where"), "-d", str(tmp_path))
@@ -270,7 +270,7 @@ def test_a_group_of_other_members_is_another_attempt(tmp_path: Path) -> None:
 def test_notes_that_cannot_be_read(tmp_path: Path, content: str) -> None:
     path = tmp_path / "notes"
     path.write_text(content)
-    with pytest.raises(CommandError, match=r"cannot be used: .* or say --attempt, 1 if no group was made of it before"):
+    with pytest.raises(CommandError, match=r"cannot be used: .* or pass --attempt \(1 if this backup was never"):
         notes(path)
     # Whoever says the attempt needs no notes.
     assert Notes.read(str(path), {"snapshot": "d"}, must=False).attempt_for("a") == 1
@@ -308,7 +308,7 @@ def test_save_and_restore_a_group_of_one(folder: Path) -> None:
     with Node(data_dir=directory, group="one", registry=None) as node:
         node.config["k"] = "v"
         said = output("snapshot", "save", saved, "-d", directory)
-        assert said.endswith("from member node confirmed by a quorum\n")
+        assert said.endswith("from member node (confirmed by a quorum)\n")
         assert os.stat(saved).st_mode & 0o777 == 0o600, "the state is not for everybody"
         assert parsed("snapshot", "save", saved, "--local", "-d", directory)["group"] == "one"
         index = parsed("snapshot", "inspect", saved)["index"]
@@ -317,7 +317,7 @@ def test_save_and_restore_a_group_of_one(folder: Path) -> None:
     # Of the directory of one that does not run: nothing of it changes, and it runs on afterwards.
     stopped = str(folder / "stopped")
     said = output("snapshot", "save", stopped, "-d", directory)
-    assert said.endswith("from member node that does not run\n")
+    assert said.endswith("from member node (stopped)\n")
     assert parsed("snapshot", "inspect", stopped)["index"] > index
     assert parsed("snapshot", "inspect", stopped)["keys"] == 1
     with Node(data_dir=directory, group="one", registry=None) as node:

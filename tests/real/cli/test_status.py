@@ -45,7 +45,7 @@ def test_it_is_drawn_in_place_and_outlives_the_leader(trio: Trio, terminal: Star
 
     def is_over(lines: list[str]) -> bool:
         # Below the table is what is wrong: of this one alone, once nobody else is late.
-        wrong = [line for line in lines if "asked again" in line]
+        wrong = [line for line in lines if "(retrying)" in line]
         said = len(wrong) == 1 and f"ipc://{trio.path(first)}/control.sock" in wrong[0]
         return said and leader_of(lines) not in ("", first) and row_of(lines, first)[3] == "NO"
 
@@ -58,7 +58,7 @@ def test_it_is_drawn_in_place_and_outlives_the_leader(trio: Trio, terminal: Star
     def is_back(lines: list[str]) -> bool:
         return row_of(lines, first)[2].isdecimal() and row_of(lines, first)[3] == "yes"
 
-    watch.wait_for(lambda lines: is_back(lines) and "asked again" not in str(lines))
+    watch.wait_for(lambda lines: is_back(lines) and "(retrying)" not in str(lines))
     watch.press(CTRL_C)
     assert watch.wait() == 0
     assert "Traceback" not in watch.shown
@@ -72,9 +72,9 @@ def test_the_only_one_asked_may_go_and_come_back(folder: Path, terminal: StartTe
         watch = terminal("status", "-w", "--interval", "0.1", *at)
         watch.wait_for(lambda lines: row_of(lines, "node")[2] == "1")
     # What was known last still stands there.
-    watch.wait_for(lambda lines: "asked again" in str(lines) and row_of(lines, "node")[1] == "leader")
+    watch.wait_for(lambda lines: "(retrying)" in str(lines) and row_of(lines, "node")[1] == "leader")
     with coord.Node(data_dir=folder / "data", registry=None):
-        watch.wait_for(lambda lines: "asked again" not in str(lines) and row_of(lines, "node")[2] == "2")
+        watch.wait_for(lambda lines: "(retrying)" not in str(lines) and row_of(lines, "node")[2] == "2")
 
 
 def test_a_node_that_stands_still_does_not_hold_up_the_others(trio: Trio) -> None:
@@ -91,14 +91,14 @@ def test_a_node_that_stands_still_does_not_hold_up_the_others(trio: Trio) -> Non
     seen = len(watch.lines)
     watch.wait_until(lambda lines: any('"name": "b"' in line for line in lines[seen:]))
     assert watch.end(signal.SIGINT) == 0
-    assert watch.errors.count("does not answer; it may be overloaded; asked again") == watch.errors.count("\n") == 1
+    assert watch.errors.count("does not answer; it may be overloaded (retrying)") == watch.errors.count("\n") == 1
 
 
 def test_one_that_is_gone_does_not_hide_the_others(trio: Trio) -> None:
     trio.nodes["c"].end()
     done = run("status", *trio.at(*NAMES))
     assert done.returncode == 1
-    assert done.stderr.startswith(f"coord: no node takes commands at ipc://{trio.path('c')}/control.sock")
+    assert done.stderr.startswith(f"coord: no node is listening at ipc://{trio.path('c')}/control.sock")
     assert [line.split()[0] for line in done.stdout.splitlines()] == ["group", "NAME", *NAMES]
 
 

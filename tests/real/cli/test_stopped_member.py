@@ -113,14 +113,14 @@ def test_exit_codes_are_those_of_a_running_member(directory: Path) -> None:
     "command", ["get k --linearizable", "watch", "status", "leader", "put k w", "delete k", "register get k", "txn ls"]
 )
 def test_commands_that_need_a_running_member_still_fail(directory: Path, command: str) -> None:
-    assert "no node takes commands" in complaint(1, *command.split(), "-d", str(directory))
+    assert "no node is listening" in complaint(1, *command.split(), "-d", str(directory))
 
 
 def test_a_directory_without_a_group_is_an_error(folder: Path) -> None:
     peers = {name: f"ipc://{folder}/{name}.sock" for name in "abc"}
     start(folder / "unfounded", bind=peers["a"], peers=peers).start().stop()
     for path in (folder, folder / "absent", folder / "unfounded"):
-        assert "no node takes commands" in complaint(1, "ls", "-d", str(path))
+        assert "no node is listening" in complaint(1, "ls", "-d", str(path))
     assert not (folder / "absent").exists()
 
 

@@ -80,8 +80,10 @@ def test_leadership_is_handed_over(trio: Trio) -> None:
     follower, _ = trio.without(leader)
     before = history(trio, leader)
     text = complaint(4, "transfer", *trio.at(follower))
-    assert text == (f"coord: {follower!r} does not lead, so it cannot hand leadership over; ask {leader!r}, which does")
-    assert output("transfer", follower, *trio.at(leader)) == f"{follower} leads\n"
+    assert text == (
+        f"coord: {follower!r} is not the leader, so it cannot transfer leadership. Run this command on {leader!r}."
+    )
+    assert output("transfer", follower, *trio.at(leader)) == f"{follower} is the leader\n"
     assert trio.leader() == follower
     # Whoever sees its own write has seen the first entry of the new leader, too.
     output("put", "k", "v", *trio.at(leader))
@@ -117,7 +119,7 @@ def test_without_a_quorum_and_back(folder: Path, start_node: StartNode) -> None:
     assert "knows no leader" in complaint(3, "get", "k", "--linearizable", "--timeout", "0.2", *trio.at(survivor))
     assert "it had no effect" in complaint(3, "put", "k", "lost", "--timeout", "0.2", *trio.at(survivor))
     assert "no leader is known" in complaint(3, "leader", *trio.at(survivor))
-    assert "nobody known does" in complaint(4, "transfer", *trio.at(survivor))
+    assert "No leader is known" in complaint(4, "transfer", *trio.at(survivor))
     assert "quorum NO" in output("status", *trio.at(survivor))
     # Its own copy is there to read all the same.
     assert output("get", "k", *trio.at(survivor)) == "kept\n"
@@ -135,4 +137,4 @@ def test_nodes_of_two_groups_are_not_compared(folder: Path) -> None:
         coord.Node(data_dir=folder / "two", group="two", registry=None),
     ):
         both = ("-d", str(folder / "one"), "-d", str(folder / "two"))
-        assert complaint(2, "status", *both) == "coord: these nodes are not of one group: one, two"
+        assert complaint(2, "status", *both) == "coord: The nodes are in different groups: one, two"

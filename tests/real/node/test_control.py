@@ -98,7 +98,7 @@ def test_where_no_socket_can_be_the_member_runs_all_the_same(directory: str, cap
         node.config["k"] = 1
     (record,) = [record for record in caplog.records if record.levelno >= logging.WARNING]
     assert record.name == "coord.host"
-    assert record.getMessage().startswith("node: the coord command does not reach this member: control: ")
+    assert record.getMessage().startswith("node: the coord command cannot reach this member: control: ")
     assert "is not a socket" in record.getMessage()
     assert (place / SOCKET).read_text() == "mine"
 
@@ -138,7 +138,7 @@ def test_a_member_whose_disk_failed_takes_no_commands(directory: str) -> None:
         loop = node._caller.running_loop()
         loop.post(lambda: loop.engine.fail(coord.StorageError("the disk failed")))
         until(lambda: not Path(data_dir, SOCKET).exists(), "the end of its socket")
-        assert "no node takes commands" in complaint(1, "leader", "-d", data_dir)
+        assert "no node is listening" in complaint(1, "leader", "-d", data_dir)
 
 
 def test_a_stop_answers_or_ends_what_is_under_way(directory: str) -> None:

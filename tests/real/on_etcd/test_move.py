@@ -315,7 +315,7 @@ def test_a_copy_of_the_directory_from_before_the_move_is_refused(old):
 def test_of_two_targets_one_opens(old, etcd):
     assert paused(lambda: old.move("--to", etcd.address), 4, lambda: cut_before(old, "open"))
     for more in ([], ["--undo"]):
-        assert "knows nothing" in old.move("--to", etcd.address, *more).stderr
+        assert "has no record of this group's move" in old.move("--to", etcd.address, *more).stderr
     with pytest.raises(coord.Unavailable, match="move"):
         etcd.connect(group=old.group)
     assert old.move().returncode == 0
@@ -325,7 +325,7 @@ def test_of_two_targets_one_opens(old, etcd):
 def test_a_key_that_etcd_refuses_and_an_undo_without_etcd():
     with Etcd(1, "--max-request-bytes=10000") as etcd, Old(etcd) as old:
         old.node.config["large"] = "x" * 20_000
-        assert "does not take 'large'" in old.move().stderr and not old.is_open()
+        assert "rejected the key 'large'" in old.move().stderr and not old.is_open()
         etcd.servers[0].kill()
         with mock.patch.object(move_target.Target, "_deadline", side_effect=lambda: soon() - PATIENCE + 0.2):
             done = run("move", "--undo", *old.at, "--timeout=60")

@@ -69,7 +69,7 @@ def test_a_forked_child_keeps_nothing_of_it(host: ManyProcesses) -> None:
         watching.wait_for("two")
         member.kill(signal.SIGKILL)
         assert watching.wait() == 1
-        assert "has closed the connection" in watching.errors or "broke" in watching.errors
+        assert "has closed the connection" in watching.errors or "was lost" in watching.errors
         until(lambda: run("leader", *at).returncode == 0, "the other one takes commands")
         assert not is_gone(child)
         os.kill(child, signal.SIGKILL)

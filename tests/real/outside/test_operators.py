@@ -88,14 +88,14 @@ def test_a_key_from_a_secret_of_kubernetes(folder: Path) -> None:
         os.chown(key, 0, 1000)
     for mode, said in (
         (0o440, "coord.Keys(public="),
-        (0o444, "others than its owner"),
-        (0o460, "others than its owner"),
+        (0o444, "users other than its owner"),
+        (0o460, "users other than its owner"),
     ):
         key.chmod(mode)
         assert said in as_stranger(LOAD, key, group=1000)
     os.chown(key, STRANGER, 1000)
     key.chmod(0o440)
-    assert "others than its owner" in as_stranger(LOAD, key)
+    assert "users other than its owner" in as_stranger(LOAD, key)
 
 
 @pytest.mark.parametrize("coding", ["utf-8-sig", "utf-16"])

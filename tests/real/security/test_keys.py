@@ -28,7 +28,7 @@ def test_keygen_writes_a_file_that_nobody_else_reads(folder: Path, capsys: pytes
     assert coord.Keys.load(path).public.hex() == public
     before = path.read_text()
     assert main(["keygen", str(path)]) == 1
-    assert "exists already" in capsys.readouterr().err
+    assert "already exists" in capsys.readouterr().err
     assert path.read_text() == before
     assert main(["keygen", str(folder / "nowhere" / "a.key")]) == 1
 
@@ -56,7 +56,7 @@ def write(text: str, mode: int = 0o600) -> Callable[[Path], None]:
 @pytest.mark.parametrize(
     ("make", "complaint"),
     [
-        (write(A_KEY, 0o660), "can be read by others than its owner"),
+        (write(A_KEY, 0o660), "is accessible to users other than its owner"),
         (write(A_KEY, 0o604), "chmod 600"),
         (write(""), "holds no secret key"),
         (write(f"{A_KEY}\n{A_KEY}\n"), "holds no secret key"),
@@ -81,12 +81,12 @@ def test_what_is_no_secret(folder: Path, make: Callable[[Path], None], complaint
         (write(f"# all\nadmin a {A_KEY}"), ":2: expected"),
         (write(f"member a {A_KEY[1:]}"), ":1: expected a key"),
         (write(f"member a? {A_KEY}"), "could be several"),
-        (write(f"member a~b {A_KEY}"), "is no name of a member"),
-        (write(f"client worker {A_KEY}"), "names no member"),
-        (write(f"member a {A_KEY}", 0o666), "can be changed by others"),
+        (write(f"member a~b {A_KEY}"), "is not a valid member name"),
+        (write(f"client worker {A_KEY}"), "lists no members"),
+        (write(f"member a {A_KEY}", 0o666), "is writable by users other than its owner"),
         (
             write("member a 54fcba24e93249969316fb617c872bb0c1d1ff14800427c594cbfacf1bc2d652"),
-            "everybody has the secret",
+            "the secret of this key is publicly known",
         ),
     ],
 )
@@ -137,5 +137,5 @@ def test_a_node_whose_key_is_not_its_own_is_refused(folder: Path) -> None:
     coord.Node("a", bind="tcp://0.0.0.0:7400", peers={"a": "tcp://192.0.2.1:7400"}, keys=keys)
     with pytest.raises(coord.ConfigurationError, match=f"member b {public}"):
         coord.Node("b", keys=keys)
-    with pytest.raises(coord.ConfigurationError, match=r"a str; expected coord\.Keys"):
+    with pytest.raises(coord.ConfigurationError, match=r"got str; expected coord\.Keys"):
         coord.Node("a", keys="secret")

@@ -204,7 +204,7 @@ def test_how_they_are_written() -> None:
     assert read_rights(["admin"]) == USUAL._replace(admin=True)
     assert read_rights(["write=a/", "write=b/", "lock="]) == Rights((), ("a/", "b/"), ("",), False)
     for wrong in ("a/", "wirte=a/", "read", "admin=yes"):
-        with pytest.raises(ValueError, match="is no right"):
+        with pytest.raises(ValueError, match="is not a permission"):
             read_rights([wrong])
 
 

@@ -56,7 +56,7 @@ def test_a_client_waits_for_a_held_key(database, tmp_path, key, mode):
             id = leave_in_doubt(here, database, key, hold)
         assert here.lock("job").describe().transactions == (id,)
         refusal = complaint(5, "lock", "run", "job", "--timeout", "0", "-d", str(tmp_path / "d"), "--", "true")
-        assert f"kept back until transaction {id} is finished" in refusal
+        assert f"blocked until transaction {id} is finished" in refusal
         with pytest.raises(coord.Unavailable, match=id):
             here.config.put(key, 1, timeout=2.0)
         waiting = [

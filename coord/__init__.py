@@ -1,4 +1,4 @@
-"""Locks, leader election and a replicated config map for ordinary Python processes, with nothing to operate.
+"""Locks, leader election and a replicated config map for Python processes, with no separate server to operate.
 
 Importing starts no thread and opens no socket or file. It loads the whole library, so the process keeps working if the
 package is later replaced or becomes unreadable.

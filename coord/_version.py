@@ -1,3 +1,3 @@
-"""The release, where the build reads it without importing the rest."""
+"""The version number, in a separate module so that the build can read it without importing the package."""
 
 __version__ = "0.2.0"

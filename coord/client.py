@@ -1,4 +1,4 @@
-"""`coord.connect` and `coord.Client`: the whole interface of a coordinator, in a process that runs no member."""
+"""`coord.connect` and `coord.Client`: the full coordinator API for a process that does not run a member."""
 
 from __future__ import annotations
 
@@ -27,8 +27,10 @@ def connect(
     registry: Registry | None = None,
     metrics: int | str | None = None,
 ) -> Client:
-    """Attach to a group as a client; returns the started `Client`. The arguments are those of `Client`; `timeout` and
-    errors are those of `Client.start`."""
+    """Connect to a group and return the started `Client`.
+
+    Takes the same arguments as `Client`. See `Client.start` for `timeout` and the errors.
+    """
     client = Client(
         addresses, group=group, name=name, options=options, cache=cache, keys=keys, registry=registry, metrics=metrics
     )
@@ -36,13 +38,15 @@ def connect(
 
 
 class Client(Coordinator):
-    """A client of a group: the same interface as a `coord.Node`, without a vote, a disk, or a port.
+    """A client of a group. It has the same API as `coord.Node`, but does not vote, store data or listen on a port.
 
-    It is attached to one member at a time, its home, and asks that member for everything it reads. When it loses its
-    home, it attaches to another member, and keeps its session, locks and watches. Plain reads never go back in time,
-    and include what this client wrote. They block until the home answers, and raise `Unavailable` if no member does.
+    The client is attached to one member at a time and sends its reads to that member. If the connection is lost, the
+    client attaches to another member and keeps its session, locks and watches.
 
-    Making a client starts nothing; `start`, or a `with` statement, does.
+    Plain reads are monotonic and include the client's own writes. They block until the member responds, and raise
+    `Unavailable` if no member does.
+
+    The constructor does not connect. Call `start`, or use a `with` statement.
     """
 
     def __init__(
@@ -58,23 +62,26 @@ class Client(Coordinator):
         registry: Registry | None = None,
         metrics: int | str | None = None,
     ) -> None:
-        """addresses: addresses of members, as this client dials them. One is enough, because the client learns the
-            others from it. It draws one of these at random as its own, and uses other members only until that one
-            serves again. Or "dns+tcp://HOST:PORT": all addresses of HOST, resolved again whenever the client needs
-            another member. Or one text that names an etcd cluster, as "etcd://10.0.0.5:2379,10.0.0.6:2379".
+        """Create a client without connecting it.
+
+        addresses: the addresses at which this client can reach members. One is enough, because the client discovers
+            the others. The client picks one address at random as its preferred member, and uses other members only
+            while that member is unavailable. "dns+tcp://HOST:PORT" uses all addresses of HOST, and resolves the name
+            again whenever the client needs another member. A string such as "etcd://10.0.0.5:2379,10.0.0.6:2379"
+            connects to an etcd cluster.
         group: the group's name.
-        name: the name under which others see this client: 1 to 54 visible ASCII characters without space or "~".
-            Several clients may share it. None: the host's name and the process id.
-        options: see `coord.Options`; a client uses those for sessions, timeouts and its own waiting requests.
-        cache: prefixes of the config map. The client keeps a copy of their keys, which its home keeps up to date, and
-            reads them without asking. The copy includes all that this client wrote or read under the prefix; otherwise
-            it may be a little older than what the client reads elsewhere.
-        keys: this process's key, and the members' public keys, if the group uses keys; see `coord.Keys`.
-        home: "leader": attach to the leader, which acknowledges writes one hop sooner. "any": attach to a member on
-            this host if `addresses` names one, else to any, so that clients spread.
+        name: the name that identifies this client to other processes: 1 to 54 printable ASCII characters, without
+            spaces or "~". Several clients may share a name. Defaults to the host name and the process id.
+        options: see `coord.Options`. A client uses the options for sessions, timeouts and its own pending requests.
+        cache: key prefixes to cache. The client reads these keys from a local copy, which the attached member keeps up
+            to date. The cache reflects everything that this client has written or read under the prefix, but may
+            otherwise lag slightly behind uncached reads.
+        keys: this process's CURVE key and the members' public keys, if the group uses them. See `coord.Keys`.
+        home: which member to attach to. "leader" selects the leader, which saves one network hop per write. "any"
+            selects a member on this host if `addresses` lists one, and otherwise any member, to spread the load.
         registry: a prometheus_client registry, such as `prometheus_client.REGISTRY`, for the metrics of this client's
-            writes, locks, jobs and elections. Their label `node` is `name`. None: no metrics.
-        metrics: port, or "address:port", for those metrics and the health checks; see `coord.metrics.http`.
+            writes, locks, jobs and elections. The `node` label is set to `name`. None disables metrics.
+        metrics: the port, or "address:port", on which to serve metrics and health checks. See `coord.metrics.http`.
 
         Raises ConfigurationError for an invalid argument.
         """
@@ -101,7 +108,7 @@ class Client(Coordinator):
 
     @property
     def home(self) -> str | None:
-        """Name of the member that this client is attached to, or None. On etcd: host and port of the server."""
+        """The name of the member that this client is attached to, or None. On etcd, the server's host and port."""
         return backend_of(self).home
 
     def __repr__(self) -> str:

@@ -1,10 +1,10 @@
-"""The tree of exceptions: everything `coord` raises on purpose.
+"""The exception hierarchy of `coord`.
 
-Every message says what happened, what is known, and what to do next. What must not live here: anything but exceptions;
-this module imports nothing of `coord`, so that every other module may import it.
+Every message states the failure, the known state and the remedy. This module imports nothing from `coord`, so any
+module can import it.
 
-An argument of a wrong kind raises the `TypeError` or `ValueError` a plain `dict` or function would raise; programmer
-errors inside `coord` are assertions. Neither is in this tree.
+An invalid argument raises the standard `TypeError` or `ValueError`, as it would for a `dict`. Internal bugs raise
+`AssertionError`. Neither is part of this hierarchy.
 """
 
 from __future__ import annotations
@@ -14,177 +14,182 @@ from typing import Any
 
 
 class CoordError(Exception):
-    """The root: `except coord.CoordError` catches every operating error of this package."""
+    """The base class. `except coord.CoordError` catches every operational error that this package raises."""
 
 
 class Unavailable(CoordError, TimeoutError):
-    """No answer came in time, and the request certainly had no effect.
+    """The request timed out and definitely had no effect.
 
-    There is no leader or no quorum, or this process cannot reach them. Repeating the call is safe.
+    The group has no leader or no quorum, or this process cannot reach it. It is safe to retry.
     """
 
     def __init__(self, *args: object, leader: str | None = None) -> None:
         super().__init__(*args)
-        #: Name of the last leader heard of, or None.
+        #: The name of the last known leader, or None.
         self.leader = leader
 
 
 class OutcomeUnknown(CoordError, TimeoutError):
-    """No answer came in time: the request may have happened, may happen yet, or may never happen.
+    """The request timed out. It may have taken effect, may still take effect, or may never take effect.
 
-    Read the state before you repeat the request, unless doing it twice does no harm.
+    Check the current state before you retry, unless the operation is idempotent.
     """
 
     def __init__(self, *args: object, leader: str | None = None) -> None:
         super().__init__(*args)
-        #: Name of the last leader heard of, or None.
+        #: The name of the last known leader, or None.
         self.leader = leader
 
 
 class Conflict(CoordError):
-    """A compare failed: the key is not at the revision asked for, and nothing was changed.
+    """A comparison failed because the key is not at the expected revision. Nothing was changed.
 
-    Look at `entry`, decide again and repeat the write; `ConfigMap.update` does that for you.
+    Use `entry` to recompute the value, then retry the write. `ConfigMap.update` does this for you.
     """
 
     def __init__(self, *args: object, entry: Any = None, key: str = "") -> None:
         super().__init__(*args)
-        #: The `coord.Entry` found in place of the expected one; None when the key is absent.
+        #: The key's current `coord.Entry`, or None if the key does not exist.
         self.entry = entry
-        #: The key; "" if the conflict is not about one.
+        #: The conflicting key, or "" if the conflict does not involve a key.
         self.key = key
 
 
 class MembershipError(Conflict):
-    """The change does not fit the present members, or would leave too few voters; nothing was changed.
+    """The change conflicts with the current membership, or would leave too few voters. Nothing was changed.
 
-    `cluster.members()` tells who the members are.
+    `cluster.members()` returns the current members.
     """
 
 
 class LockTimeout(CoordError, TimeoutError):
-    """The lock was not granted in time, and the place in its queue was given up.
+    """The lock was not granted in time, and the request was removed from the queue.
 
-    Nothing is held. Try later, wait longer, or ask `lock.describe()` who holds it.
+    The caller does not hold the lock. Retry later, use a longer timeout, or call `lock.describe()` to find the holder.
     """
 
 
 class LockLost(CoordError):
-    """The lock was lost before it was released: its session ended, or its lease ran out without a renewal.
+    """The lock was lost before it was released, because its session ended or its lease expired.
 
-    Somebody else may hold it now, so stop the protected work. A resource that compares fencing tokens refuses its
-    writes as soon as it has seen the next holder's token.
+    Another process may hold the lock now, so stop the protected work. A resource that checks fencing tokens rejects
+    writes from the old holder once it has seen the next holder's token.
     """
 
 
 class LeadershipLost(CoordError):
-    """The leadership was lost before it was resigned: its session ended, or its lease ran out without a renewal.
+    """Leadership was lost before the leader resigned, because its session ended or its lease expired.
 
-    Somebody else may lead now. Stop the leader's work, and volunteer again when ready.
+    Another candidate may be the leader now. Stop the leader's work, and campaign again when ready.
     """
 
 
 class StaleToken(CoordError):
-    """The resource has accepted a newer fencing token than this one, and nothing was written.
+    """The resource has already accepted a newer fencing token, so nothing was written.
 
-    Somebody else has got the lock since. Stop the protected work; repeating the write cannot succeed.
+    Another process has acquired the lock in the meantime. Stop the protected work, because a retry cannot succeed.
     """
 
     def __init__(self, *args: object, resource: str = "", token: int = 0, newest: int = 0) -> None:
         super().__init__(*args)
-        #: Name of the resource that refused the write.
+        #: The name of the resource that rejected the write.
         self.resource = resource
-        #: The token that was refused.
+        #: The rejected token.
         self.token = token
-        #: The newest token known to have been accepted; more than `token`.
+        #: The newest token that the resource is known to have accepted. It is greater than `token`.
         self.newest = newest
 
 
 class NotHeld(CoordError, RuntimeError):
-    """This handle does not hold the lock or leadership it was used for. Nothing was changed; the caller has a bug."""
+    """This handle does not hold the lock or leadership. Nothing was changed. This indicates a bug in the caller."""
 
 
 class AlreadyHeld(CoordError, RuntimeError):
-    """This handle holds the lock already; locks are not re-entrant. Nothing was changed; use one handle per holder."""
+    """This handle already holds the lock, and locks are not re-entrant. Nothing was changed.
+
+    Use one handle per holder.
+    """
 
 
 class SessionExpired(CoordError):
-    """Nothing raises this: what a session held when it ended raises `LockLost` or `LeadershipLost`. It stays for
-    programs that catch it."""
+    """Never raised, but kept for programs that catch it. An expired session causes `LockLost` or `LeadershipLost`."""
 
 
 class QuotaExceeded(CoordError):
-    """The write would exceed a limit on the replicated state, so it was refused and had no effect.
+    """The write was rejected because it would exceed a limit on the replicated state. It had no effect.
 
-    The message names the limit. Delete what is not needed, or raise the limit on every member alike. A group with
-    `voters=` also refuses sessions and holds whose TTL is longer than its members' `session_ttl`.
+    The message names the limit. Delete unused data, or raise the limit to the same value on every member. A group with
+    `voters=` also rejects sessions and holds whose TTL is longer than its members' `session_ttl`.
     """
 
 
 class QueueFull(CoordError):
-    """Too much is waiting already: a bounded queue refused this, and it had no effect. Slow down, then repeat it."""
+    """The request was rejected because a queue is full. It had no effect. Back off, then retry."""
 
 
 class Compacted(CoordError):
-    """The history asked for is no longer kept. Read the present state, then watch from its revision."""
+    """The requested history has been compacted. Read the current state, then watch from its revision."""
 
     def __init__(self, *args: object, revision: int = 0) -> None:
         super().__init__(*args)
-        #: A revision up to which changes may be missing; 0 when not known. It is not the same on every entry point.
+        #: Changes up to this revision may be missing. 0 if unknown. The exact value depends on the entry point.
         self.revision = revision
 
 
 class UnstorableValue(CoordError, ValueError):
-    """The config map cannot hold this value; nothing was changed. The message begins with the place in the value:
-    `config["a"][3]: set ...`.
+    """The config map cannot store this value. Nothing was changed.
+
+    The message starts with the path to the offending item, for example `config["a"][3]: set ...`.
     """
 
 
 class TooStale(CoordError):
-    """The local copy is older than the read allows. Nothing was read; wait, allow more, or read linearizably."""
+    """The local copy is older than `max_age` allows. Retry later, raise `max_age`, or use a linearizable read."""
 
 
 class ConfigurationError(CoordError, ValueError):
-    """A setting was refused at construction or start; nothing runs. The message names the field and the fix."""
+    """A setting was rejected at construction or startup, so nothing started. The message names the field and a fix."""
 
 
 class IdentityError(CoordError):
-    """This member is not the one that it claims to be: wrong group, wiped disk, or a name or data directory in use.
+    """The member's identity is invalid: wrong group, wiped disk, or a name or data directory that is already in use.
 
-    It has not voted, and will not vote. The message says what was expected, what was found, and what to do.
+    The member has not voted and will not vote. The message gives the expected value, the actual value and the remedy.
     """
 
 
 class StorageError(CoordError, OSError):
-    """The disk failed, or its data is damaged; the member has stopped itself and acknowledges nothing more.
+    """The disk failed or its data is corrupt. The member has stopped and acknowledges no further writes.
 
-    Free space on the disk or replace it, then start again; a member that lost its data has to join as a new one.
+    Free up disk space or replace the disk, then restart. A member that has lost its data must join as a new member.
     """
 
 
 class AuthenticationError(CoordError):
-    """A key is not accepted, here or by the members, or does not allow the call. Nothing was done."""
+    """A CURVE key is not trusted by this process or by the members, or lacks permission. The call had no effect."""
 
 
 class ForkedError(CoordError, RuntimeError):
-    """A forked child used a node, client or lock of its parent. Nothing was sent; make a new one after the fork."""
+    """A forked child used its parent's node, client or lock. Nothing was sent. Create a new one after the fork."""
 
 
 class ClosedError(CoordError, RuntimeError):
-    """A node or client was used before its start or after its stop. Nothing was sent.
+    """A node or client was used before it started or after it stopped. Nothing was sent.
 
-    Calls that were waiting at the stop got their own answer. A stopped node or client cannot start again; make a new
-    one.
+    Calls that were in flight during shutdown report their own outcome. A stopped node or client cannot be restarted, so
+    create a new one.
     """
 
 
 class Unsupported(CoordError):
-    """This kind of coordinator does not support the call, for example because its group is kept in etcd, or the
-    system is Windows. Nothing was done. The message says what to use instead."""
+    """This coordinator does not support the call, for example because it uses etcd or runs on Windows.
+
+    The call had no effect. The message suggests an alternative.
+    """
 
 
 class Moved(CoordError):
-    """The group was closed by `coord move`, and the call had no effect. Connect to the address `to`."""
+    """The group was closed by `coord move`, so the call had no effect. Connect to the address in `to`."""
 
     def __init__(self, *args: object, to: str = "") -> None:
         super().__init__(*args)
@@ -193,13 +198,13 @@ class Moved(CoordError):
 
 
 class TransactionAborted(CoordError):
-    """Nothing of the transaction happened, or ever will. Run it again if it is `retryable`."""
+    """The transaction was aborted, and none of its changes will take effect. Retry it if `retryable` is true."""
 
     def __init__(self, reason: str = "", retryable: bool = False) -> None:
         super().__init__(reason, retryable)
-        #: Why. The error behind it, as a `Conflict` or one of a database, is `__cause__`.
+        #: The reason for the abort. `__cause__` holds the underlying error, such as a `Conflict` or a database error.
         self.reason = reason
-        #: Whether the same block may succeed the next time.
+        #: Whether a retry of the same transaction may succeed.
         self.retryable = retryable
 
     def __str__(self) -> str:
@@ -208,9 +213,9 @@ class TransactionAborted(CoordError):
 
 
 class TransactionInDoubt(OutcomeUnknown):
-    """It is not known here whether the transaction committed. All of it happens or none; recovery sees to that.
+    """This process does not know whether the transaction committed. Recovery will commit or abort it atomically.
 
-    Do not run it again before `transactions.resolve(id)` has told the outcome.
+    Do not retry until `transactions.resolve(id)` has returned the outcome.
     """
 
     def __init__(self, id: str = "", *, why: str = "no answer came in time") -> None:
@@ -220,23 +225,26 @@ class TransactionInDoubt(OutcomeUnknown):
 
     def __str__(self) -> str:
         return (
-            f"transaction {self.id} may have committed, as a whole ({self.why}); "
-            f"call transactions.resolve({self.id!r}) before you run it again"
+            f"transaction {self.id} may have committed atomically ({self.why}). "
+            f"Call transactions.resolve({self.id!r}) before you run it again."
         )
 
 
 class RegisterUnknown(OutcomeUnknown):
-    """A write of a register got no answer. It may have happened or may yet, once at most."""
+    """A register write got no response. It may have taken effect or may still take effect, at most once."""
 
     def __init__(self, *args: object, resolve: Callable[[float | None], Any] | None = None) -> None:
         super().__init__(*args)
         self._resolve = resolve
 
     def resolve(self, timeout: float | None = None) -> Any:
-        """Wait for the outcome, and return or raise what the call would have. RegisterUnknown: still no answer. A plain
-        OutcomeUnknown: nobody knows any more, as after the death of a client's member; read the register."""
+        """Wait for the outcome, then return or raise what the original call would have.
+
+        Raises RegisterUnknown if there is still no response. Raises a plain OutcomeUnknown if the outcome can no longer
+        be determined, for example because the client's member died. In that case, read the register.
+        """
         if self._resolve is None:
-            raise OutcomeUnknown("only the process that made the call can resolve it; read the register")
+            raise OutcomeUnknown("only the process that made the call can resolve it. Read the register instead.")
         return self._resolve(timeout)
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -244,22 +252,24 @@ class RegisterUnknown(OutcomeUnknown):
 
 
 class HeuristicMixed(CoordError):
-    """Some participants may have ended otherwise than the rest of the transaction. Nothing repairs that: compare their
-    data with the others', and correct it."""
+    """Some participants may have a different outcome from the rest of the transaction.
+
+    This is not repaired automatically. Compare their data with that of the other participants, and correct it.
+    """
 
     def __init__(self, id: str = "", participants: tuple[str, ...] = (), why: str = "") -> None:
         super().__init__(id, participants, why)
         self.id = id
-        #: Their names.
+        #: The names of the affected participants.
         self.participants = participants
         self.why = why
 
     def __str__(self) -> str:
         names = ", ".join(map(repr, self.participants))
-        return f"transaction {self.id} may be half done: {self.why}; check the data of {names}, and correct it"
+        return f"transaction {self.id} may be partially committed: {self.why}. Check and correct the data of {names}."
 
 
-#: The public tree, root first: every class above but those in `KINDS`.
+#: The public exception classes, base class first. Those in `KINDS` are not included.
 ERRORS: tuple[type[CoordError], ...] = (
     CoordError,
     Unavailable,
@@ -289,7 +299,7 @@ ERRORS: tuple[type[CoordError], ...] = (
     HeuristicMixed,
 )
 
-#: Kinds of these, for whoever wants to tell them from the rest.
+#: More specific subclasses, for callers that need to handle these cases separately.
 KINDS: tuple[type[CoordError], ...] = (MembershipError, TransactionInDoubt, RegisterUnknown)
 
 # Users write coord.Conflict, so tracebacks and pickles use that name, too.

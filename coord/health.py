@@ -1,7 +1,7 @@
-"""Health checks and the report of a coordinator, which answer in time even if its thread hangs or its group is down.
+"""Health checks and the status report of a coordinator, used by probes and the status page.
 
-Probes and the status page use them. What must not live here: HTTP (`coord.metrics.http`), the content of a report
-(`coord.member.report`).
+They return promptly even if the background thread hangs or the group is down. `coord.metrics.http` serves them, and
+`coord.member.report` builds the report.
 """
 
 from __future__ import annotations
@@ -21,29 +21,32 @@ if TYPE_CHECKING:
     from coord.api.remote_view import RemoteView
     from coord.engine.loop import Loop
 
-#: Seconds for which a probe waits for the loop, or for a client's home.
+#: How long a probe waits for the loop or for a client's attached member, in seconds.
 _PATIENCE = 1.0
-#: A loop that was called and has begun no turn for so many seconds is stuck rather than starved.
+#: A loop that has not started an iteration for this many seconds after a call is considered stuck, not just starved.
 _STUCK_SECONDS = 30.0
-#: A member whose state is older than this does not keep up, or is cut off from the group.
+#: A member whose state is older than this many seconds is lagging or partitioned.
 _OLD_SECONDS = 10.0
-#: A new report is made only this often, however many readers there are.
+#: The minimum interval between two new reports, regardless of the number of readers.
 _REPORT_SECONDS = 0.5
 
 
 class Health(ABC):
-    """The health of one coordinator. Each check returns "" for yes, or the reason for no, within about a second."""
+    """The health checks of one coordinator. Each check returns within about a second: "" on success, or the reason for
+    the failure."""
 
     def __init__(self, caller: Caller, group: str) -> None:
         self._caller = caller
         self._group = group
-        #: The last report, and when it was made.
+        #: The cached report and its creation time.
         self._report: dict[str, Any] = {}
         self._reported_at = float("-inf")
 
     def alive(self) -> str:
-        """Does the background thread still work? Yes also before the start, and whatever the rest of the group does. If
-        not, restart this process."""
+        """Check that the background thread is responsive. If this check fails, restart the process.
+
+        The check also passes before startup, and does not depend on the rest of the group.
+        """
         loop = self._caller.loop
         if loop is None:
             return ""
@@ -56,15 +59,18 @@ class Health(ABC):
         return ""
 
     def ready(self) -> str:
-        """Can this process use its group?"""
+        """Check that this process can use its group."""
         return self._look(lambda loop: self._why_not_ready(loop) or str(loop.engine.own.refusal or ""))
 
     def leads(self) -> str:
-        """Does its member lead the group?"""
+        """Check that this coordinator's member is the group's leader."""
         return self._look(self._why_not_leader)
 
     def report(self) -> str:
-        """The data for the status page, as JSON. `age`: its age in seconds; `problem`: why there is nothing newer."""
+        """Return the data for the status page as JSON.
+
+        `age` is the age of the report in seconds. `problem` explains why the report could not be refreshed.
+        """
         problem = ""
         loop = self._caller.loop
         now = loop.clock() if loop is not None else 0.0
@@ -78,7 +84,8 @@ class Health(ABC):
         return json.dumps({"group": self._group, **self._report, "age": age, "problem": problem})
 
     def _started(self) -> Loop:
-        """The loop, if there is one: `Caller.running_loop` would start a coordinator that waits for its first use."""
+        """Return the loop, or raise Unavailable. Unlike `Caller.running_loop`, do not block to start a lazy
+        coordinator."""
         loop = self._caller.loop
         if loop is None:
             if self._caller.starter is not None:
@@ -104,7 +111,7 @@ class Health(ABC):
     @abstractmethod
     def _why_not_leader(self, loop: Loop) -> str: ...
 
-    # -- on the caller's
+    # -- on the caller's thread
 
     @abstractmethod
     def _make_report(self, loop: Loop) -> dict[str, Any]: ...
@@ -118,7 +125,7 @@ class MemberHealth(Health):
         replica = member_of(loop)
         if replica.core.role == LEADER:
             return "" if replica.status.quorum_ok() else "there is no quorum"
-        return f"{replica.core.leader} leads" if replica.core.leader else "it knows no leader"
+        return f"{replica.core.leader} leads" if replica.core.leader else "no leader is known"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
         report: dict[str, Any] = loop.call(lambda: report_of(member_of(loop)), _PATIENCE)
@@ -126,10 +133,11 @@ class MemberHealth(Health):
 
 
 class ClientHealth(Health):
-    """The health of a client. It leads if the member that its host's processes share does: see `coord.open`."""
+    """The health checks of a client. With `coord.open`, `leads` passes if the host's shared member is the leader."""
 
     def __init__(self, caller: Caller, group: str, view: Callable[[], RemoteView], member: Callable[[], str]) -> None:
-        """view: returns the client's view, once it runs. member: returns the name of its host's member, or ""."""
+        """Create the checks. `view` returns the running client's view. `member` returns the name of the host's member,
+        or ""."""
         super().__init__(caller, group)
         self._view, self._member = view, member
 
@@ -138,14 +146,14 @@ class ClientHealth(Health):
         if reason := connection.selector.why_not_ready():
             return reason
         if connection.selector.home is None:
-            return connection.selector.report() or "it is attached to no member"
-        return "" if connection.leader else f"{connection.home_name} knows no leader"
+            return connection.selector.report() or "the client is not attached to a member"
+        return "" if connection.leader else f"{connection.home_name} has no known leader"
 
     def _why_not_leader(self, loop: Loop) -> str:
         leader = self._view().remote.connection.leader
         if leader and leader == self._member():
             return ""
-        return f"{leader} leads" if leader else "it knows no leader"
+        return f"{leader} leads" if leader else "no leader is known"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
         report: dict[str, Any] = json.loads(self._view().ask("report", timeout=_PATIENCE).value)
@@ -177,10 +185,10 @@ def why_not_ready(replica: Replica) -> str:
         if replica.core.role == LEADER:
             return "there is no quorum"
         refusal = replica.refusals.reason or next(iter(replica.refusals.elsewhere.values()), "")
-        return f"it knows no leader; {refusal}" if refusal else "it knows no leader"
+        return f"no leader is known; {refusal}" if refusal else "no leader is known"
     age = replica.status.age(replica.now)
-    return "" if age <= _OLD_SECONDS else f"its state is {age:.0f} s old" if age < float("inf") else "it catches up"
+    return "" if age <= _OLD_SECONDS else f"its state is {age:.0f} s old" if age < float("inf") else "it is catching up"
 
 
 def _nothing() -> None:
-    """A call that returns shows that the loop works."""
+    """Do nothing. Running this function on the loop proves that the loop is responsive."""

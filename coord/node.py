@@ -1,4 +1,4 @@
-"""`coord.Node`: a member of a group, in this process."""
+"""`coord.Node`: a group member embedded in this process."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from coord.system.texts import plain
 
 
 class Node(Coordinator):
-    """A member of a group: it votes, keeps the data, and offers `config` and `cluster`.
+    """A member of a group. It votes, stores a replica of the data, and provides the full coordinator API.
 
-    Making a node starts nothing; `start`, or a `with` statement, does. `coord.Node()` is a group of one that forgets
-    everything when it stops.
+    The constructor does not start the member. Call `start`, or use a `with` statement. `coord.Node()` without arguments
+    is a single-member, in-memory group that loses its data when it stops.
     """
 
     def __init__(
@@ -52,39 +52,49 @@ class Node(Coordinator):
         mode: Literal["thread", "process"] = "thread",
         stop_on_sigterm: bool = False,
     ) -> None:
-        """Check all settings; ConfigurationError names the wrong one, and a value that works.
+        """Validate the settings. Raises ConfigurationError, which names the invalid setting and suggests a value.
 
-        name: stable name of this member; None: a group of one, volatile unless `data_dir` is given, with no port.
-        bind: the address to listen on, `tcp://address:port` or `ipc://path`; needed if there are other members.
-        advertise: the address that the other members dial, if it differs from `bind`.
-        peers: names and addresses of all members, this one included, or a text for `coord.peer_list.read`. The founders
-            of a group all give the same names. Later, `peers` only says where members may be found.
-        data_dir: directory for this member's log and snapshots alone. None: volatile, nothing is kept after the stop.
-        group: name of the group; members of different groups never mix.
+        name: the member's stable name. None creates a single-member group that opens no port, and is in-memory unless
+            `data_dir` is set.
+        bind: the address to listen on, `tcp://address:port` or `ipc://path`. Required if there are other members.
+        advertise: the address that other members connect to, if it differs from `bind`.
+        peers: the names and addresses of all members, including this one, as a mapping or as a string for
+            `coord.peer_list.read`. All initial members must pass the same names. After bootstrap, `peers` is used only
+            to locate members.
+        data_dir: a dedicated directory for this member's log and snapshots. With None, the data is kept in memory and
+            is lost when the member stops.
+        group: the group's name. Members of different groups reject each other.
         options: see `coord.Options`.
-        keys: see `coord.Keys`; they encrypt all connections, and keep strangers out. None: listen on this machine only.
-        registry: a prometheus_client registry; None: no metrics.
-        metrics: port, or "address:port", for metrics, health checks and a status page; see `coord.metrics.http`.
-        insecure: listen beyond this machine even without keys; then everybody who can connect can do everything.
-        healthcheck: a function that is called regularly, on a thread of its own. This process keeps its session, and
-            all locks with it, only as long as the function returns something true in time. See also `session.beat()`.
-        expect: how many of `peers` must be up at the very first start, to found the group. If that is all of them, no
-            wiped disk can ever lead to a second group. None: all, or after an election timeout a majority. With
-            `seeds`: how many of them must answer that they have no data; more than half. None: all.
-        join: never found a group: wait until one takes this member in (`cluster.add`, `cluster.replace`).
-        seeds: in place of `peers`: addresses of some members, in a list or with commas between. This member joins their
-            group, takes its old place in it, or founds it with them. While it hears nobody, it waits. Or
-            "dns+tcp://HOST:PORT", with `voters`: all addresses of HOST, as they change. Then `bind` defaults to PORT on
+        keys: CURVE keys that encrypt all connections and reject unknown peers. See `coord.Keys`. Without keys, the
+            member may listen only on local addresses.
+        registry: a prometheus_client registry. None disables metrics.
+        metrics: the port, or "address:port", on which to serve metrics, health checks and the status page. See
+            `coord.metrics.http`.
+        insecure: allow listening on a non-local address without keys. Anyone who can connect then has full access.
+        healthcheck: a function that is called periodically on a dedicated thread. This process keeps its session and
+            its locks only while the function returns a true value in time. See also `session.beat()`.
+        expect: how many of `peers` must be running to bootstrap the group. If it equals the number of peers, a wiped
+            disk can never create a second group. None waits for all peers, or for a majority after an election
+            timeout. With `seeds`, this is the number of seeds that must report that they have no data. It must then be
+            more than half of them, and defaults to all.
+        join: never bootstrap a group. Wait to be added with `cluster.add` or `cluster.replace`.
+        seeds: an alternative to `peers`: the addresses of some members, as a list or a comma-separated string. This
+            member joins or rejoins their group, or bootstraps one with them. It waits while no seed is reachable.
+            With `voters`, "dns+tcp://HOST:PORT" tracks all addresses of HOST. In that case `bind` defaults to PORT on
             every interface, `advertise` to the local address that DNS lists, `expect` to `voters`, and `name` to the
             host name plus a random suffix that is stored in `data_dir`.
-        leave_on_stop: `stop` makes this member a learner if three voters are left. It votes again when it is back.
-        voters: 3, 5 or 7: the group keeps that many voters, and adds, promotes and removes members automatically. Needs
-            `seeds` and `data_dir`; the directory is disposable. None: members change only on request.
-        on_majority_lost: "wait": a group that has lost a majority of its voters stays unavailable. "recover": with DNS
-            seeds, the survivors continue as a new group once DNS no longer lists the others. Acknowledged writes may
-            be lost.
-        mode: "process": the member has its own process, as always with gevent; for busy hosts. Needs `data_dir`.
-        stop_on_sigterm: for scripts: SIGTERM ends them as `sys.exit` does, unless they have a handler of their own.
+        leave_on_stop: make `stop` demote this member to a learner, provided that three voters remain. The member
+            becomes a voter again when it restarts.
+        voters: the number of voters to maintain: 3, 5 or 7. The group then adds, promotes and removes members
+            automatically. Requires `seeds` and `data_dir`, but the directory is disposable. With None, the membership
+            changes only on request.
+        on_majority_lost: what to do when the group has lost a majority of its voters. With "wait", the group stays
+            unavailable. With "recover" and DNS seeds, the survivors continue as a new group once DNS no longer lists
+            the others. Recovery may lose acknowledged writes.
+        mode: "process" runs the member in a separate process, which suits CPU-bound applications and is always the
+            case with gevent. Requires `data_dir`.
+        stop_on_sigterm: make SIGTERM exit the program like `sys.exit`, unless the program has its own handler.
+            Intended for scripts.
         """
         if healthcheck is not None:
             check_sync(healthcheck, "healthcheck")

@@ -1,4 +1,4 @@
-"""`coord.open`: for hosts of several processes, which share one member of the group. Each has the whole interface."""
+"""`coord.open`: one member shared by all processes on a host. Each process gets the full coordinator API."""
 
 from __future__ import annotations
 
@@ -49,31 +49,35 @@ def open(
     stop_on_sigterm: bool = False,
     process: str | None = None,
 ) -> Client:
-    """Share one member among the processes of a host; returns a started client.
+    """Share one member among the processes on a host, and return a started client.
 
-    All these processes give the same arguments, which are those of `coord.Node`. The first to lock `data_dir` runs the
-    member, on a background thread; the others attach to it through a socket in that directory. When that process stops
-    or dies, another one takes over at once: the same member, with the same data. Each process has its own session,
-    locks and watches, and keeps them when the member moves. Call this after a fork, in each child; or once before the
-    fork, with on_fork="attach".
+    All processes must pass the same arguments. See `coord.Node` for those that are not described below. The first
+    process to lock `data_dir` runs the member on a background thread, and the others attach through a socket in that
+    directory. When that process stops or dies, another process immediately takes over the same member and its data.
 
-    name, peers, metrics: for the member, in whichever process runs it. process: the name by which others see this
-        process; None: `NAME-PID`. A forked child has its number behind it.
-    registry: in every process it shows the metrics of the member and of all processes that share it.
-    healthcheck: as for `coord.Node`; it guards what this process holds. cache, timeout: as for `coord.connect`.
-    on_fork: what happens in a forked child. "raise": every call raises ForkedError. "attach": the child attaches with
-        its own session. Watches, callbacks, candidates and party memberships continue there; locks stay with the
-        parent. The child attaches at its first use, or after a second if it has such work and is not a child of
-        `multiprocessing` or `subprocess`.
-    mode, stop_on_sigterm: as for `coord.Node`; "auto" starts on a thread, and moves the member to a helper process
-        after 10 s of CPU-bound threads, unless the application could notice that process.
-    lazy: start at the first use, which then raises the errors of the start. For modules that processes import even if
-        they never use the group. To volunteer for an election does not count as a use.
+    Each process has its own session, locks and watches, and keeps them when the member moves. Call this function in
+    each child after the fork, or once before the fork with on_fork="attach".
 
-    `start()` does nothing on a running handle. After `stop()`, `start()` or a `with` statement starts it again, with a
-    new session. Decorators and handles keep working then; watches and party memberships have ended.
+    name, peers, metrics: apply to the member, in whichever process it runs.
+    process: the name that identifies this process to others. Defaults to `NAME-PID`. A forked child appends its PID.
+    registry: in every process, the registry exposes the metrics of the member and of all processes that share it.
+    healthcheck: as for `coord.Node`. It applies to this process's session and locks.
+    cache, timeout: as for `coord.connect`.
+    on_fork: what happens in a forked child. With "raise", every call raises ForkedError. With "attach", the child
+        attaches with its own session. Watches, callbacks, candidates and party memberships continue in the child,
+        while locks stay with the parent. The child attaches on first use. If it has inherited such background work,
+        it attaches after a second, unless it was started by `multiprocessing` or `subprocess`.
+    mode, stop_on_sigterm: as for `coord.Node`. The mode "auto" starts the member on a thread, and moves it to a helper
+        process after 10 s of CPU-bound threads, unless that process could interfere with the application.
+    lazy: defer startup until the first use, which then raises any startup errors. This suits modules that are also
+        imported by processes that never use the group. Volunteering for an election does not count as a use.
 
-    Raises the errors of a `Node`; Unavailable if no process of this host serves the member within `timeout` seconds.
+    `start()` does nothing on a running handle. After `stop()`, calling `start()` or entering a `with` statement
+    restarts it with a new session. Decorators and handles keep working after a restart, but watches and party
+    memberships do not.
+
+    Raises the same errors as `Node`, and Unavailable if no process on this host serves the member within `timeout`
+    seconds.
     """
     opened = Opened(
         name,
@@ -122,7 +126,7 @@ class Opened(Client):
         process: str | None = None,
         **member: Any,
     ) -> None:
-        """The arguments are those of `open`, except `timeout`."""
+        """Create the client. Takes the same arguments as `open`, except `timeout`."""
         if healthcheck is not None:
             check_sync(healthcheck, "healthcheck")
         config = MemberConfig(name=plain(name), group=plain(group), options=options or Options(), **member)

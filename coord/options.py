@@ -1,8 +1,7 @@
-"""Every setting of a node or client, and all of their validation, in one place.
+"""The settings of a node or client, and their validation.
 
-What must not live here: the identity of a process (name, addresses, directory and keys are arguments of `Node`), or
-anything that acts. Times are seconds, sizes are bytes. Members of one group should share their settings; where they
-must, the field says so.
+Times are in seconds and sizes are in bytes. The members of a group should use the same settings, and a field's comment
+states when they must. A process's identity (name, addresses, directory and keys) is passed to `Node` instead.
 """
 
 from __future__ import annotations
@@ -14,11 +13,11 @@ from typing import Literal
 from coord.errors import ConfigurationError
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
-#: Bytes of a config key in UTF-8, whatever the settings.
+#: The maximum size of a config key in UTF-8 bytes. It is not configurable.
 KEY_BYTES_MAX = 512
-#: No setting lets a value of the config map be larger.
+#: The upper limit of `max_value_bytes`.
 VALUE_BYTES_MAX = MIB
-#: What a command adds to the keys and values it carries, and a frame to the batches it carries; generous.
+#: Generous upper bounds on the overhead that a command adds to its keys and values, and a frame adds to its batches.
 COMMAND_MARGIN_BYTES = 32 * KIB
 FRAME_MARGIN_BYTES = 64 * KIB
 _PATTERNS_MAX, _PATTERN_BYTES_MAX = 200, 255
@@ -26,122 +25,140 @@ _PATTERNS_MAX, _PATTERN_BYTES_MAX = 200, 255
 
 @dataclass(slots=True, frozen=True, kw_only=True)
 class Options:
-    """Settings, checked when constructed: a wrong type, range or combination raises a ConfigurationError that names the
-    fields and a value that works. The defaults suit members on one network with fsync of up to 100 ms."""
+    """The settings of a node or client. The defaults suit members on one network with fsync times of up to 100 ms.
+
+    The constructor raises ConfigurationError for an invalid type, range or combination. The message names the fields
+    and suggests a valid value.
+    """
 
     # Time.
 
-    #: Seconds between two signs of life of a leader; 0.15. Smaller notices nothing sooner than `election_timeout`
-    #: does, and costs messages.
+    #: Seconds between the leader's heartbeats. Default: 0.15. A lower value sends more messages, but does not detect
+    #: failures sooner, because that depends on `election_timeout`.
     heartbeat: float = 0.15
-    #: Seconds of a leader's silence after which a follower stands for election, drawn anew each time between these
-    #: two; (1.5, 3.0). At least 5 heartbeats. Shorter fails over sooner, until a busy host's pauses depose a leader
-    #: that is well. One whose process is stopped is told from a busy one, and replaced after a third of the shorter.
-    #: Like on all members.
+    #: The range of seconds that a follower waits without hearing from the leader before it starts an election. Default:
+    #: (1.5, 3.0). Each timeout is chosen at random from this range, and must be at least 5 heartbeats. Lower values
+    #: speed up failover, but pauses on a busy host may then depose a healthy leader. A leader whose process is stopped
+    #: is distinguished from a busy one, and is replaced after a third of the minimum. Use the same value on all
+    #: members.
     election_timeout: tuple[float, float] = (1.5, 3.0)
-    #: Seconds after which a silent process loses its locks, leaderships and ephemeral keys; 10. For a member at least
-    #: twice the longer `election_timeout`, so that a change of leader alone suspends no session; 2 s more leaves room
-    #: for a pause. A client may have a shorter session, see "Within a second" in the page on locks. At most 300.
+    #: Seconds after which an unresponsive process loses its locks, leaderships and ephemeral keys. Default: 10.
+    #: Maximum: 300. For a member, it must be at least twice the maximum `election_timeout`, so that a leader change
+    #: alone does not suspend sessions. Add 2 s to allow for a pause. A client may use a shorter TTL for faster
+    #: failover.
     session_ttl: float = 10.0
-    #: Seconds a handle waits, not held, for a session whose cluster does not answer, before it is given up; 45.
-    #: 0 gives up as soon as the lease is over.
+    #: Seconds for which a suspended session waits for an unresponsive group before it is abandoned. Default: 45. Its
+    #: locks do not count as held during this time. 0 abandons the session as soon as the lease expires.
     session_grace: float = 45.0
-    #: Seconds for which recovery leaves a two-phase commit to its coordinator, while that has a session; 30. A shorter
-    #: time aborts more slow transactions, and is as safe.
+    #: Seconds that recovery waits before it takes over a two-phase commit whose transaction coordinator still has a
+    #: session. Default: 30. A lower value is equally safe, but aborts more slow transactions.
     transaction_grace: float = 30.0
-    #: Seconds a call waits when its own `timeout` is None; 10.
+    #: Seconds that a call waits when its `timeout` is None. Default: 10.
     default_timeout: float = 10.0
-    #: Whether a leader may answer linearizable reads from its lease, without a round of messages; False. True trusts
-    #: `clock_drift`, on every member alike.
+    #: Whether the leader may serve linearizable reads from its lease, without contacting a quorum. Default: False. True
+    #: relies on `clock_drift` being accurate. Use the same value on all members.
     lease_reads: bool = False
-    #: The fraction by which the rates of two members' clocks may differ; 0.01. Only rates: no clock need be set right.
+    #: The maximum fraction by which the clock rates of two members may differ. Default: 0.01. Only the rates matter, so
+    #: clocks need not be synchronized.
     clock_drift: float = 0.01
-    #: Seconds after which a leader whose disk has not answered hands over, and a follower stops standing; 1.5.
+    #: Seconds of disk stall after which a leader transfers leadership and a follower stops campaigning. Default: 1.5.
     disk_stall_timeout: float = 1.5
 
-    # Who leads.
+    # Leader preference.
 
-    #: Members of a higher priority are preferred as leader; 0. Negative: votes, but leads only if the others lack
-    #: entries that it has, and only until one of them has them.
+    #: Members with a higher priority are preferred as leader. Default: 0. A member with a negative priority votes, but
+    #: leads only if it has entries that the others lack, and only until another member has caught up.
     priority: int = 0
 
-    # The replicated state. The leader's settings hold; let all members agree.
+    # The replicated state. The leader's values apply, so use the same values on all members.
 
-    #: Bytes of an encoded config value; 64 KiB. At most 1 MiB.
+    #: The maximum size of an encoded config value, in bytes. Default: 64 KiB. At most 1 MiB.
     max_value_bytes: int = 64 * KIB
-    #: Bytes of the keys and values of one transaction; 256 KiB.
+    #: The maximum total size of the keys and values in one transaction, in bytes. Default: 256 KiB.
     max_transaction_bytes: int = 256 * KIB
-    #: Bytes of all keys and values with their overhead; 64 MiB. Beyond it only what frees room is accepted. Every
-    #: member keeps the state in memory.
+    #: The maximum total size of all keys and values, including overhead, in bytes. Default: 64 MiB. At the limit, only
+    #: writes that free space are accepted. Every member keeps the state in memory.
     max_state_bytes: int = 64 * MIB
-    #: Keys in the config map; 100 000. Jobs may take as many keys, and `max_state_bytes`, beside the application's.
+    #: The maximum number of keys in the config map. Default: 100,000. Job records have a separate quota of this many
+    #: keys and `max_state_bytes`.
     max_keys: int = 100_000
-    #: Registers and decisions together; 100 000. They may take `max_state_bytes` beside the config map.
+    #: The maximum number of registers and decisions combined. Default: 100,000. They may use `max_state_bytes` in
+    #: addition to the config map.
     max_registers: int = 100_000
-    #: Sessions open at a time; 10 000.
+    #: The maximum number of open sessions. Default: 10,000.
     max_sessions: int = 10_000
-    #: Requests for locks and elections that hold or wait, in all; 100 000. Beyond it only what ends some is accepted.
+    #: The maximum number of granted and waiting requests across all locks and elections. Default: 100,000. At the
+    #: limit, only commands that end requests are accepted.
     max_lock_requests: int = 100_000
-    #: Requests that wait for one lock; 1000. One more is a QueueFull. 0: nobody waits.
+    #: The maximum number of waiters per lock. Default: 1,000. Further requests raise QueueFull. 0 disables waiting.
     max_waiters: int = 1000
-    #: Changes kept for watches that resume; 10 000. 0: a watch can only start from the present.
+    #: The number of changes kept for resuming watches. Default: 10,000. With 0, a watch can start only from the current
+    #: revision.
     history_revisions: int = 10_000
-    #: Bytes of changes kept for watches that resume, whichever bound is met first; 16 MiB.
+    #: The maximum size of the changes kept for resuming watches, in bytes. Default: 16 MiB. Whichever of the two
+    #: history limits is reached first applies.
     history_bytes: int = 16 * MIB
 
-    # Flow: what bounds memory, and what a caller meets as QueueFull.
+    # Flow control. These limits bound memory use, and callers see them as QueueFull.
 
-    #: Requests waiting in this process; 65 536.
+    #: The maximum number of pending requests in this process. Default: 65,536.
     max_pending: int = 65_536
-    #: Bytes of entries the leader puts in one batch; 1 MiB. No command, a transaction included, may be larger.
+    #: The maximum size of one batch of log entries, in bytes. Default: 1 MiB. This also limits the size of a single
+    #: command or transaction.
     max_batch_bytes: int = MIB
-    #: Bytes of batches joined in one message to a follower; 1 MiB. A larger batch goes alone.
+    #: The maximum size of the batches combined in one message to a follower, in bytes. Default: 1 MiB. A larger batch
+    #: is sent in its own message.
     max_append_bytes: int = MIB
-    #: Messages with entries sent to one follower and not yet answered; 64. 1: each waits for the answer to the last.
+    #: The maximum number of unacknowledged append messages per follower. Default: 64. 1 disables pipelining.
     max_inflight_messages: int = 64
-    #: Bytes of entries sent to one follower and not yet answered; 8 MiB.
+    #: The maximum size of the unacknowledged entries per follower, in bytes. Default: 8 MiB.
     max_inflight_bytes: int = 8 * MIB
-    #: Bytes of entries in the leader's log and not yet committed; 64 MiB. Beyond it the leader accepts no more.
+    #: The maximum size of the uncommitted entries in the leader's log, in bytes. Default: 64 MiB. At the limit, the
+    #: leader accepts no more entries.
     max_uncommitted_bytes: int = 64 * MIB
-    #: Bytes of the largest frame taken from the network; 4 MiB. Holds a whole batch; like on all members.
+    #: The size of the largest frame accepted from the network, in bytes. Default: 4 MiB. It must fit a whole batch. Use
+    #: the same value on all members.
     max_frame_bytes: int = 4 * MIB
 
-    # Clients: what each member does for those attached to it.
+    # Limits that each member applies to its attached clients.
 
-    #: Clients attached to this member at a time; 900. One more is told to try another member. 0: none. Each takes a
-    #: descriptor, of which most systems allow a process 1024.
+    #: The maximum number of clients attached to this member. Default: 900. Further clients are asked to try another
+    #: member, and 0 rejects all clients. Each client uses a file descriptor, and most systems allow 1,024 per process.
     max_clients: int = 900
-    #: Bytes of one client's writes on their way through this member, and of watched changes sent to it that it has not
-    #: taken yet; 4 MiB. A single write, or change, may be larger.
+    #: The per-client limit on in-flight writes and on unacknowledged watch events, in bytes. Default: 4 MiB. A single
+    #: write or event may be larger.
     max_client_bytes: int = 4 * MIB
-    #: Bytes of all clients' writes on their way through this member; 64 MiB. Beyond it clients retry their writes.
+    #: The limit on the in-flight writes of all clients of this member, in bytes. Default: 64 MiB. At the limit, clients
+    #: retry their writes.
     max_clients_bytes: int = 64 * MIB
-    #: Questions of one client that this member has not answered yet; 256. The client retries further ones.
+    #: The maximum number of pending queries per client. Default: 256. The client retries further queries.
     max_client_questions: int = 256
 
     # Disk.
 
-    #: Log entries from one snapshot to the next; 10 000. Fewer: a quicker start and a shorter log, more writing.
+    #: The number of log entries between snapshots. Default: 10,000. A lower value gives faster startup and a shorter
+    #: log, but more disk writes.
     snapshot_entries: int = 10_000
-    #: Bytes of log entries that trigger a snapshot before `snapshot_entries` does; 16 MiB. If the config map is larger,
-    #: its size applies instead, so that these snapshots never write more than the log does.
+    #: Bytes of log entries that trigger a snapshot before `snapshot_entries` does. Default: 16 MiB. If the config map
+    #: is larger, its size applies instead, so that these snapshots never write more than the log does.
     snapshot_bytes: int = 16 * MIB
-    #: Bytes of a snapshot in one message; 256 KiB.
+    #: The size of one snapshot chunk sent over the network, in bytes. Default: 256 KiB.
     snapshot_chunk_bytes: int = 256 * KIB
-    #: Bytes of a snapshot this member takes from others in a second, at most, when it has fallen far behind; 0: as fast
-    #: as it comes.
+    #: The maximum rate at which this member downloads a snapshot after falling far behind, in bytes per second.
+    #: Default: 0, which means unlimited.
     snapshot_bytes_per_second: int = 0
-    #: Bytes a log file is preallocated with; 16 MiB.
+    #: The preallocated size of a log segment file, in bytes. Default: 16 MiB.
     wal_segment_bytes: int = 16 * MIB
-    #: Where the log is synced: "inline" in the background thread, "thread" in one of its own, "auto" in the first as
-    #: long as syncs average under 5 ms and either the fastest take under 1 ms or the write follows a pause, else in the
-    #: second; "auto".
+    #: Where the log is synced to disk. Default: "auto". "inline" syncs on the background thread, and "thread" on a
+    #: dedicated thread. "auto" syncs inline while syncs average under 5 ms and either the fastest take under 1 ms or
+    #: the write follows an idle period. Otherwise it uses the dedicated thread.
     fsync: Literal["auto", "thread", "inline"] = "auto"
 
     # Metrics.
 
-    #: Patterns that group the names of locks, jobs and elections in the metrics, such as "customer/*"; none. `*`
-    #: matches any text. A name is shown as the first pattern that matches it. Use the same patterns in all processes.
+    #: Patterns that group the names of locks, jobs and elections in the metrics, such as "customer/*". Default: none.
+    #: `*` matches any text. A name is shown as the first pattern that matches it. Use the same patterns in all
+    #: processes.
     metric_patterns: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
@@ -153,24 +170,28 @@ class Options:
 
     @property
     def keepalive(self) -> float:
-        """Seconds between two renewals of a session: a tenth of `session_ttl`."""
+        """The interval between session renewals in seconds, which is a tenth of `session_ttl`."""
         return self.session_ttl / 10
 
     @property
     def jeopardy(self) -> float:
-        """Seconds without an acknowledged renewal that put a session in jeopardy: 0.6 of `session_ttl`, which is no
-        less than `keepalive` plus the longer `election_timeout`."""
+        """Seconds without an acknowledged renewal after which a session is in jeopardy.
+
+        This is 0.6 times `session_ttl`, which is at least `keepalive` plus the maximum `election_timeout`.
+        """
         return self.session_ttl * 0.6
 
     @property
     def lease(self) -> float:
-        """Seconds for which a session's owner may rely on what it holds, from the sending of the last acknowledged
-        renewal: `session_ttl` minus both clocks' drift and a margin of 250 ms (a fortieth of `session_ttl` if that is
-        below 10 s)."""
+        """Seconds for which a session's owner may rely on its locks after sending the last acknowledged renewal.
+
+        This is `session_ttl` minus the drift of both clocks and a margin of 250 ms. If `session_ttl` is below 10 s, the
+        margin is a fortieth of it.
+        """
         return self.session_ttl * (1 - 2 * self.clock_drift) - min(0.25, self.session_ttl / 40)
 
 
-#: Lowest and highest value of each number, both allowed.
+#: The inclusive range of each numeric option.
 _RANGES: dict[str, tuple[float, float]] = {
     "heartbeat": (0.005, 10.0),
     "election_timeout": (0.025, 120.0),
@@ -210,7 +231,7 @@ _RANGES: dict[str, tuple[float, float]] = {
 }
 
 
-#: Five times 0.14 is a little more than 0.7, which is not what the user meant by it.
+#: A tolerance for floating-point rounding: 5 * 0.14 is slightly more than 0.7.
 _EXACTLY = 1 - 1e-9
 
 
@@ -219,12 +240,12 @@ def _down(seconds: float) -> float:
 
 
 def _checked(name: str, value: object, default: object) -> object:
-    """Return `value` in the type of the field's default."""
+    """Validate `value` and convert it to the type of the field's default."""
     if name == "metric_patterns":
         return _patterns(value)
     if isinstance(default, tuple):
         if not isinstance(value, (tuple, list)) or len(value) != 2:
-            raise ConfigurationError(f"{name}={value!r}: expected two numbers, shortest and longest, as {default!r}")
+            raise ConfigurationError(f"{name}={value!r}: expected two numbers (minimum, maximum), such as {default!r}")
         return tuple(_number(name, part, 0.0, f"{name}={value!r}") for part in value)
     if isinstance(default, bool):
         if not isinstance(value, bool):
@@ -243,7 +264,7 @@ def _patterns(value: object) -> tuple[str, ...]:
             f'metric_patterns={value!r:.100}: expected a list of up to {_PATTERNS_MAX} patterns, such as ["customer/*"]'
         )
     for pattern in value:
-        # The two encodings differ if it has a lone surrogate.
+        # The two encodings differ if the pattern contains a lone surrogate.
         encoded = pattern.encode(errors="replace") if isinstance(pattern, str) else b""
         if not 0 < len(encoded) <= _PATTERN_BYTES_MAX or encoded != pattern.encode(errors="ignore"):
             raise ConfigurationError(
@@ -261,7 +282,7 @@ def _number(name: str, value: object, like: object, shown: str) -> float:
     elif not isinstance(value, (int, float)) or isinstance(value, bool) or not math.isfinite(value):
         raise ConfigurationError(f"{shown}: expected a finite number from {low} to {high}, not a {_kind(value)}")
     if not low <= value <= high:
-        raise ConfigurationError(f"{shown}: expected {low} to {high}; {name}={min(max(value, low), high)} works")
+        raise ConfigurationError(f"{shown}: expected {low} to {high}. Try {name}={min(max(value, low), high)}")
     return value if isinstance(like, int) else float(value)
 
 
@@ -273,7 +294,7 @@ def _check_times(options: Options) -> None:
     shortest, longest = options.election_timeout
     if longest < shortest:
         raise ConfigurationError(
-            f"election_timeout={options.election_timeout} has the longest first; use election_timeout="
+            f"election_timeout={options.election_timeout} is in the wrong order; use election_timeout="
             f"({longest}, {shortest})"
         )
     if shortest < 5 * options.heartbeat * _EXACTLY:
@@ -286,8 +307,8 @@ def _check_times(options: Options) -> None:
     if longest < (shortest + options.heartbeat) * _EXACTLY:
         base = min(shortest, _RANGES["election_timeout"][1] / 2)
         raise ConfigurationError(
-            f"election_timeout={options.election_timeout} spreads over less than heartbeat={options.heartbeat}: "
-            f"members would stand at the same moment and split the vote; use election_timeout=({base}, {2 * base})"
+            f"election_timeout={options.election_timeout} is a narrower range than heartbeat={options.heartbeat}, so "
+            f"members would campaign simultaneously and split the vote; use election_timeout=({base}, {2 * base})"
         )
     if options.disk_stall_timeout < options.heartbeat:
         raise ConfigurationError(
@@ -297,19 +318,21 @@ def _check_times(options: Options) -> None:
 
 
 def check_member(options: Options) -> Options:
-    """Return the options. ConfigurationError if they suit clients alone: what a member holds must not be suspended by
-    each change of leader."""
+    """Return the options, or raise ConfigurationError if they are valid only for clients.
+
+    A member's session must outlast a leader change.
+    """
     if options.session_ttl < _member_ttl(options):
         raise ConfigurationError(
             f"session_ttl={options.session_ttl} is less than twice election_timeout[1]={options.election_timeout[1]}: "
-            f"a change of leader would suspend what this member holds; use session_ttl={_member_ttl(options)} or more, "
-            "a shorter election_timeout, or a client, which may have a shorter session"
+            f"a leader change would suspend this member's locks; use session_ttl={_member_ttl(options)} or more, "
+            "a shorter election_timeout, or a client, which allows a shorter session_ttl"
         )
     return options
 
 
 def for_member(options: Options) -> Options:
-    """The options for the member of a host whose processes have these."""
+    """Derive the options of a host's shared member from the options of the host's processes."""
     return replace(options, session_ttl=max(options.session_ttl, _member_ttl(options)))
 
 
@@ -324,10 +347,10 @@ def _check_sizes(options: Options) -> None:
     _at_least(options, "max_batch_bytes", command, "max_transaction_bytes", "one command must fit in a batch")
     _at_least(options, "max_state_bytes", pair + KIB, "max_value_bytes", "the state must hold one value")
     for name in ("max_inflight_bytes", "max_uncommitted_bytes"):
-        _at_least(options, name, options.max_batch_bytes, "max_batch_bytes", "one batch must be allowed on its way")
+        _at_least(options, name, options.max_batch_bytes, "max_batch_bytes", "one batch must fit within the limit")
     for name in ("max_batch_bytes", "max_append_bytes", "snapshot_chunk_bytes"):
         needed = getattr(options, name) + FRAME_MARGIN_BYTES
-        _at_least(options, "max_frame_bytes", needed, name, "other members must take what this one sends")
+        _at_least(options, "max_frame_bytes", needed, name, "other members must accept this member's messages")
 
 
 def _at_least(options: Options, name: str, needed: int, because_of: str, reason: str) -> None:

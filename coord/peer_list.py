@@ -1,9 +1,9 @@
-"""The members of a group, read from a text: a list, a pattern, an environment variable or a DNS name.
+"""Parses a group's member list from an explicit list, a pattern, an environment variable or a DNS name.
 
-A member keeps its name for ever, but its address may change; so a text must give the same names each time it is read.
-`read` looks at the text alone; `resolve` asks name servers, only at a start and for a limited time.
+A member's address may change but its name is permanent, so a string must yield the same names every time it is parsed.
+`read` only parses the string. `resolve` queries DNS, only at startup and for a limited time.
 
-What must not live here: the membership itself, which the log keeps once a group is founded (`coord.raft.membership`).
+After bootstrap, the membership is stored in the log (see `coord.raft.membership`).
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from coord.transports.address import endpoint_of, parse_peer
 ENVIRONMENT = "COORD_PEERS"
 #: The largest number of members in a group.
 MEMBERS_MAX = 99
-#: Seconds for which a start asks name servers, unless it is given a timeout; and seconds between two attempts.
+#: The default timeout of DNS resolution at startup, and the delay between attempts, in seconds.
 RESOLVE_SECONDS = 30.0
 _RETRY_SECONDS = 0.5
 _RANGE = re.compile(r"\{([0-9]{1,6})\.\.([0-9]{1,6})\}")
 _DNS = re.compile(r"dns\+tcp://(?P<host>[^:\[\]\s/?{}]+):(?P<port>[0-9]{1,5})(?:\?members=(?P<members>[0-9]{1,3}))?")
 _EXAMPLES = (
-    "write a=tcp://10.0.0.1:7400,b=tcp://10.0.0.2:7400,c=..., or app-{0..2}.app:7400, or "
+    "use a=tcp://10.0.0.1:7400,b=tcp://10.0.0.2:7400,c=..., or app-{0..2}.app:7400, or "
     "dns+tcp://app.internal:7400?members=3"
 )
 
-#: Returns the host name of each member behind one host name. It asks name servers, so it may block.
+#: A function that returns the host names of the members behind a DNS name. It may block.
 LookUp = Callable[[str], list[str]]
 
 
@@ -44,7 +44,7 @@ class Peers(Mapping[str, str]):
 
     def __init__(self, addresses: Mapping[str, str], source: str) -> None:
         self._addresses = dict(addresses)
-        #: For people: "--peers", "the environment variable COORD_PEERS", "the DNS name app.internal".
+        #: A description for messages: "--peers", "the environment variable COORD_PEERS", "the DNS name app.internal".
         self.source = source
 
     def __getitem__(self, name: str) -> str:
@@ -62,22 +62,22 @@ class Peers(Mapping[str, str]):
 
 @dataclass(slots=True, frozen=True)
 class DnsName:
-    """Members behind one host name, which has an address record for each of them. `resolve` finds them."""
+    """A DNS name with one address record per member. `resolve` looks up the members."""
 
     host: str
     port: int
-    #: How many members there must be. Without this, the few that the DNS knows at a start could found a group.
+    #: The expected number of members. Without it, the few that DNS lists at startup could bootstrap their own group.
     members: int
     field: str
 
 
 def read(text: str, field: str = "peers", environment: Mapping[str, str] | None = None) -> Peers | DnsName:
-    """Read `text` without asking a name server. ConfigurationError names `field`, the mistake, and a text that works.
+    """Parse `text` without querying DNS. Raises ConfigurationError with `field`, the problem and a valid example.
 
     - `a=tcp://10.0.0.1:7400,b=...`: names and addresses, separated by commas or line breaks.
-    - `app-{0..2}.app:7400`: the hosts `app-0.app`, `app-1.app` and `app-2.app`; the first part of a host name is the
-      member's name. With names of your own, as in `n{0..2}=tcp://10.0.0.{4..6}:7400`, both sides count up together.
-    - `env:NAME`, or `env:` for COORD_PEERS: the text in that environment variable.
+    - `app-{0..2}.app:7400`: the hosts `app-0.app`, `app-1.app` and `app-2.app`. The first label of a host name is the
+      member's name. With explicit names, as in `n{0..2}=tcp://10.0.0.{4..6}:7400`, the two ranges are paired in order.
+    - `env:NAME`, or `env:` for COORD_PEERS: the value of that environment variable.
     - `dns+tcp://app.internal:7400?members=3`: see `DnsName`.
     """
     text = text.strip()
@@ -85,16 +85,16 @@ def read(text: str, field: str = "peers", environment: Mapping[str, str] | None 
         name = text[len("env:") :] or ENVIRONMENT
         value = variable(name, os.environ if environment is None else environment)
         if not value or value.startswith("env:"):
-            what = "is not set" if not value else f"is {value!r}, which names another one"
-            raise ConfigurationError(f"{field}: the environment variable {name} {what}; in it, {_EXAMPLES}")
-        return read(value, f"{field}, by the environment variable {name}")
+            what = "is not set" if not value else f"is {value!r}, which refers to another variable"
+            raise ConfigurationError(f"{field}: the environment variable {name} {what}. As its value, {_EXAMPLES}")
+        return read(value, f"{field}, from the environment variable {name}")
     if text.startswith("dns+"):
         return _read_dns(text, field)
     return Peers(_read_list(text, field), field)
 
 
 def find(peers: str, timeout: float = RESOLVE_SECONDS, field: str = "peers") -> Peers:
-    """`read`, then `resolve` if that is needed: blocks for `timeout` seconds at the most."""
+    """Parse `peers`, and resolve it if it is a DNS name. Blocks for at most `timeout` seconds."""
     found = read(peers, field)
     return found if isinstance(found, Peers) else resolve(found, timeout)
 
@@ -108,17 +108,17 @@ def _read_list(text: str, field: str) -> dict[str, str]:
     for part in split_list(text):
         for name, address in _expand(part, field):
             if name in peers:
-                raise ConfigurationError(f"{field}: {name!r} is named twice; each member needs a name of its own")
+                raise ConfigurationError(f"{field}: {name!r} is named twice; each member needs a unique name")
             peers[name] = address
     if not peers:
-        raise ConfigurationError(f"{field} names no member; {_EXAMPLES}")
+        raise ConfigurationError(f"{field} lists no members; {_EXAMPLES}")
     if len(peers) > MEMBERS_MAX:
         raise ConfigurationError(f"{field} names {len(peers)} members, more than the {MEMBERS_MAX} a group can have")
     return peers
 
 
 def _expand(part: str, field: str) -> Iterator[tuple[str, str]]:
-    """The members that one part of a list stands for."""
+    """Yield the name and address of each member that one list item expands to."""
     name, separator, address = map(str.strip, part.partition("="))
     if separator and (not name or not address):
         raise ConfigurationError(f"{field}: {part!r} is not NAME=ADDRESS; {_EXAMPLES}")
@@ -132,8 +132,8 @@ def _expand(part: str, field: str) -> Iterator[tuple[str, str]]:
     names, addresses = _numbered(name, field), _numbered(address, field)
     if len(names) != len(addresses):
         raise ConfigurationError(
-            f"{field}: {part!r} gives {len(names)} names and {len(addresses)} addresses; the numbers in {{}} on both "
-            "sides of = go together, so give as many on either"
+            f"{field}: {part!r} gives {len(names)} names and {len(addresses)} addresses. The ranges on both "
+            "sides of = must have the same length."
         )
     for pair in zip(names, addresses, strict=True):
         # The node checks a plain list itself, with its other settings.
@@ -141,8 +141,10 @@ def _expand(part: str, field: str) -> Iterator[tuple[str, str]]:
 
 
 def _numbered(text: str, field: str) -> list[str]:
-    """Every text that `text` stands for: each {low..high} is replaced by its numbers, and the last range counts
-    fastest. Leading zeros are kept: {08..10} is 08, 09, 10."""
+    """Expand each {low..high} range in `text` and return all combinations, with the last range varying fastest.
+
+    Leading zeros are kept: {08..10} expands to 08, 09, 10.
+    """
     pieces: list[list[str]] = []
     end, count = 0, 1
     for found in _RANGE.finditer(text):
@@ -150,14 +152,14 @@ def _numbered(text: str, field: str) -> list[str]:
         numbers = range(int(low), int(high) + 1)
         count *= len(numbers)
         if not numbers or count > MEMBERS_MAX:
-            why = "counts down" if not numbers else f"stands for more than {MEMBERS_MAX} members"
-            raise ConfigurationError(f"{field}: {found[0]} in {text!r} {why}; write for example {{0..2}}")
+            why = "counts down" if not numbers else f"expands to more than {MEMBERS_MAX} members"
+            raise ConfigurationError(f"{field}: {found[0]} in {text!r} {why}. Use a range such as {{0..2}}")
         pieces += [[text[end : found.start()]], [str(number).zfill(len(low)) for number in numbers]]
         end = found.end()
     pieces.append([text[end:]])
     if "{" in "".join(piece[0] for piece in pieces):
         raise ConfigurationError(
-            f"{field}: {text!r} has braces that are no range of numbers; write for example {{0..2}}"
+            f"{field}: {text!r} has braces that are not a numeric range. Use a range such as {{0..2}}"
         )
     return ["".join(combination) for combination in product(*pieces)]
 
@@ -165,22 +167,22 @@ def _numbered(text: str, field: str) -> list[str]:
 def _checked(name: str, address: str, field: str) -> tuple[str, str]:
     if not is_name(name):
         raise ConfigurationError(
-            f"{field}: {name!r}, of {address!r}, cannot be a member's name: 1 to 253 visible ASCII characters; name "
-            "the members yourself, as in n{0..2}=tcp://..."
+            f"{field}: {name!r} (from {address!r}) is not a valid member name. Expected 1 to 253 printable ASCII "
+            "characters. Name the members explicitly, as in n{0..2}=tcp://..."
         )
     parse_peer(address, field)
     return name, address
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# The DNS.
+# DNS.
 
 
 def _read_dns(text: str, field: str) -> DnsName:
     if text.startswith("dns+srv://"):
         raise ConfigurationError(
-            f"{field}: {text!r} asks for SRV records, which Python cannot ask for by itself; give one host name with "
-            "an address record for each member, as dns+tcp://app.internal:7400?members=3, or a pattern, as "
+            f"{field}: {text!r} requires SRV records, which Python's standard library cannot query. Use a host name "
+            "with one address record per member, such as dns+tcp://app.internal:7400?members=3, or a pattern such as "
             "app-{0..2}.app:7400"
         )
     match = _DNS.fullmatch(text)
@@ -188,22 +190,22 @@ def _read_dns(text: str, field: str) -> DnsName:
         raise ConfigurationError(f"{field}: {text!r} is not dns+tcp://HOST:PORT?members=N; {_EXAMPLES}")
     if not match["members"] or not 1 <= int(match["members"]) <= MEMBERS_MAX:
         raise ConfigurationError(
-            f"{field}: {text!r} does not say how many members there are, 1 to {MEMBERS_MAX}; without that, those that "
-            f"the DNS happens to know at a start could found a group by themselves; add ?members=3"
+            f"{field}: {text!r} does not specify how many members there are (1 to {MEMBERS_MAX}). Without a count, "
+            "the members that DNS lists at startup could bootstrap a separate group. Add ?members=3"
         )
     parse_peer(f"tcp://{match['host']}:{match['port']}", field)
     return DnsName(match["host"], int(match["port"]), int(match["members"]), field)
 
 
 def resolve(wanted: DnsName, timeout: float = RESOLVE_SECONDS, look_up: LookUp | None = None) -> Peers:
-    """Ask name servers again and again, until they know all members. Blocks for `timeout` seconds at the most, however
-    slow they are.
+    """Poll DNS until it lists all members. Blocks for at most `timeout` seconds, even if the name servers hang.
 
-    The reverse record of a member's address gives its host name, and the first part of that is the member's name: for
-    the pods of a StatefulSet, the name of the pod. Members dial each other by host name, because an address changes
-    when a pod moves.
+    A reverse lookup of each address gives the member's host name, whose first label is the member's name. In a
+    StatefulSet, this is the pod name. Members connect to each other by host name, because a pod's address changes when
+    it moves.
 
-    ConfigurationError: too many members, an invalid name, or one name twice. Unavailable: not all are known in time.
+    Raises ConfigurationError for too many members or for an invalid or duplicate name, and Unavailable if DNS does not
+    list all members in time.
     """
     ask = look_up or host_names
     deadline = clock() + timeout
@@ -211,7 +213,7 @@ def resolve(wanted: DnsName, timeout: float = RESOLVE_SECONDS, look_up: LookUp |
     news = threading.Condition()
 
     def work() -> None:
-        # On a thread of its own, because a silent name server can block it for minutes.
+        # Runs on a separate thread, because an unresponsive name server can block a lookup for minutes.
         while clock() < deadline:
             try:
                 found: list[str] | OSError = ask(wanted.host)
@@ -232,16 +234,17 @@ def resolve(wanted: DnsName, timeout: float = RESOLVE_SECONDS, look_up: LookUp |
         news.wait_for(lambda: bool(outcome) and enough(outcome[0]), max(0.0, deadline - clock()))
         last = outcome[0] if outcome else OSError("no name server has answered")
     if isinstance(last, OSError) or len(last) < wanted.members:
-        known = str(last) if isinstance(last, OSError) else f"it knows {', '.join(last) or 'none'}"
+        known = str(last) if isinstance(last, OSError) else f"it lists {', '.join(last) or 'none'}"
         raise Unavailable(
-            f"{wanted.field}: the DNS name {wanted.host} does not have {wanted.members} members within {timeout:g} s: "
-            f"{known}; have it list all from the start, also those that are not ready, or name the members"
+            f"{wanted.field}: the DNS name {wanted.host} did not list {wanted.members} members within {timeout:g} s: "
+            f"{known}. Configure DNS to list members even if they are not ready, or list the members explicitly."
         )
     return _named(wanted, last)
 
 
 def host_names(host: str) -> list[str]:
-    """The host names of all addresses of `host`, each once. OSError: `host` is unknown, or an address has no name."""
+    """Return the distinct host names of all addresses of `host`. Raises OSError if a forward or reverse lookup
+    fails."""
     rows = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     names: dict[str, None] = {}
     for family, _, _, _, sockaddr in rows:
@@ -255,16 +258,16 @@ def _named(wanted: DnsName, hosts: list[str]) -> Peers:
     field, host = wanted.field, wanted.host
     if len(hosts) > wanted.members:
         raise ConfigurationError(
-            f"{field}: the DNS name {host} has {len(hosts)} members, {', '.join(hosts)}, and not {wanted.members}; say "
-            "members= as many as the group is founded with, or name the members"
+            f"{field}: the DNS name {host} has {len(hosts)} members ({', '.join(hosts)}) instead of {wanted.members}. "
+            "Set members= to the group's initial size, or list the members explicitly."
         )
     peers: dict[str, str] = {}
     for found in hosts:
         name, address = _checked(found.partition(".")[0], endpoint_of(found, wanted.port), field)
         if name in peers:
             raise ConfigurationError(
-                f"{field}: two hosts of the DNS name {host}, {found} and {peers[name]}, would both be called {name!r}; "
-                "name the members"
+                f"{field}: two hosts of the DNS name {host}, {found} and {peers[name]}, would both be called {name!r}. "
+                "List the members explicitly."
             )
         peers[name] = address
     return Peers(peers, f"the DNS name {host}")

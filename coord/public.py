@@ -1,4 +1,4 @@
-"""The names of `coord`: what `import coord` gives. Nothing else belongs here."""
+"""The public names that `import coord` exports."""
 
 from __future__ import annotations
 

@@ -1,12 +1,12 @@
-"""`coord.aio`: the interface of `coord` for asyncio. Calls that can wait are awaited, and can be cancelled.
+"""`coord.aio`: the asyncio API of `coord`. Calls that may block are coroutines, and can be cancelled.
 
     async with coord.aio.Node() as node:
         await node.config.put("k", 1)
         async with node.lock("only-one") as hold: ...
         async for event in node.config.watch("db/"): ...
 
-Each class wraps its synchronous counterpart, which holds the logic. `bridge` has the ways to wait for it, and
-`callbacks` the ways to call the application's coroutine functions.
+Each class wraps its synchronous counterpart, which contains the logic. `bridge` awaits the synchronous code, and
+`callbacks` calls the application's coroutine functions.
 """
 
 from __future__ import annotations

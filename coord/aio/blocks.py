@@ -1,4 +1,4 @@
-"""The open `async with` blocks of locks: which hold each one has, and which one an `__aexit__` ends.
+"""Tracks the open `async with` blocks of locks, so that each `__aexit__` releases the right hold.
 
 The task does not identify a block, because an async generator or an `AsyncExitStack` can be entered by one task and
 left by another. As in `coord.api.blocks`, the caller's frame does. Only its id is kept, so that an abandoned coroutine
@@ -25,7 +25,7 @@ class Block:
     """One open block. The task that entered it is cancelled when the hold is lost."""
 
     def __init__(self, handle: object, coordinator: Caller, hold: Hold, caller: FrameType) -> None:
-        """caller: the frame that awaited `__aenter__`."""
+        """Open a block. `caller` is the frame that awaited `__aenter__`."""
         self.handle, self.hold, self.interruption = handle, hold, Interruption(hold.lost)
         owner = _owner(caller)
         self._owner = id(owner)

@@ -1,4 +1,4 @@
-"""How the async handles of one coordinator wait for its synchronous code without blocking the event loop."""
+"""Lets a coordinator's async handles await its synchronous code without blocking the event loop."""
 
 from __future__ import annotations
 
@@ -76,11 +76,11 @@ class Bridge:
             self.release_threads()
 
     def release_threads(self) -> None:
-        """Let the pools' threads exit when their queues are empty. They do when the pool is no longer referenced."""
+        """Drop the references to the pools, so that their threads exit once their queues are empty."""
         self._pools = {}
 
     async def call(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> T:
-        """Run a short blocking call. If the task is cancelled, a call that has begun continues."""
+        """Run a short blocking call. If the task is cancelled, a call that has already started continues."""
         work = self.submit(partial(function, *arguments, **keywords))
         try:
             return await outcome_of(work)
@@ -108,7 +108,7 @@ class Bridge:
             await asyncio.wait([outcome], timeout=max(seconds, RESPONSE_SECONDS))
             if work.cancel():
                 raise Unavailable(
-                    f"The call could not begin within {seconds:g} s and had no effect. All {THREADS} threads of the "
+                    f"The call could not start within {seconds:g} s and had no effect. All {THREADS} threads of the "
                     "coordinator are busy with earlier calls. Retry later, or make fewer concurrent calls."
                 )
             return await outcome
@@ -141,7 +141,7 @@ class Bridge:
         return outcome_of(spawn(partial(function, *arguments), hook_thread()))
 
     async def wait(self, function: Callable[[], T], undo: Callable[[], object] | None = None) -> T:
-        """Run a call that may wait indefinitely, on a thread of its own. Cancelling the task interrupts the call.
+        """Run a call that may block indefinitely on a dedicated thread. Cancelling the task interrupts the call.
 
         undo: for a call that changes its handle. Called if the call returned although the task was cancelled; it must
             not block.
@@ -160,7 +160,7 @@ class Bridge:
             raise
 
     async def run(self, steps: Steps) -> None:
-        """Take the steps in this task; see `coord.api.steps`. Waiters are `TaskWaiter`s."""
+        """Run the steps in this task, with `TaskWaiter` objects as waiters. See `coord.api.steps`."""
         try:
             step = next(steps)
             while True:
@@ -201,7 +201,7 @@ async def wound_up(work: Future[Any]) -> None:
 
 
 class HasBridge(Protocol):
-    """An async coordinator, as far as its handles need to know it."""
+    """The part of an async coordinator that its handles use."""
 
     @property
     def _bridge(self) -> Bridge: ...

@@ -25,7 +25,7 @@ from coord.system.threads import waiting_for_task
 
 _log = Log("coord.host")
 
-#: Seconds between checks that the event loop is still open. A loop that closes notifies nobody.
+#: Seconds between checks that the event loop is still open, because asyncio gives no notification when it closes.
 _CHECK_SECONDS = 1.0
 
 #: One call of a callback.
@@ -76,12 +76,12 @@ class Pump:
     """Makes calls on the event loop, one at a time. It has a task only while there are calls to make."""
 
     def __init__(self, callbacks: Callbacks, take: Callable[[], Call | None], what: str) -> None:
-        """take: returns the next call, or None; after None, `wake` announces the next one."""
+        """Create a pump. `take` returns the next call, or None. After None, call `wake` when another is ready."""
         self._callbacks, self._take, self._what = callbacks, take, what
         self._task: asyncio.Task[None] | None = None
 
     def wake(self) -> None:
-        """From any thread; never blocks."""
+        """Schedule the pending calls. Thread-safe, and never blocks."""
         was_waiting = self in self._callbacks.busy
         self._callbacks.busy.add(self)
         if (loop := self._callbacks.event_loop) is not None:
@@ -105,14 +105,14 @@ class Pump:
         try:
             check_ignored(await call(), self._what)
         except Exception:
-            _log.exception("The function passed to %s raised. It will be called again for the next event.", self._what)
+            _log.exception("The function passed to %s failed. It will be called again for the next event.", self._what)
 
 
 class QueuedCallback:
     """Calls a regular function immediately, and queues the calls of a coroutine function."""
 
     def __init__(self, callbacks: Callbacks, fn: Callable[..., Any], what: str, conflate: bool) -> None:
-        """conflate: keep only the newest call while an earlier one is running."""
+        """Wrap a callback. With `conflate`, only the newest call is kept while an earlier one is running."""
         self._fn = fn
         self._calls: deque[Call] = deque(maxlen=1 if conflate else None)
         self._pump = Pump(callbacks, self._take, what)
@@ -129,7 +129,7 @@ class QueuedCallback:
         return None
 
     def close(self) -> None:
-        """Start no further queued call."""
+        """Stop starting queued calls."""
         self._closed = True
 
     def _take(self) -> Call | None:

@@ -30,7 +30,7 @@ class Cluster:
         return await self._bridge.query(self.sync.leader)
 
     async def add(self, name: str, address: str, *, learner: bool = False, timeout: float | None = None) -> None:
-        """Add a member, which the others dial at `address`."""
+        """Add a member that the others can reach at `address`."""
         await self._bridge.request(partial(self.sync.add, name, address, learner=learner), timeout)
 
     async def promote(self, name: str, *, timeout: float | None = None) -> None:
@@ -63,8 +63,10 @@ class Cluster:
 
 
 class Health:
-    """Checks for probes. Each returns "" for yes, or the reason for no, within about a second. They do not use the
-    coordinator's thread pool, which calls may fill while the group is down."""
+    """Health checks for probes. Each returns within about a second: "" on success, or the reason for the failure.
+
+    The checks do not use the coordinator's thread pool, because other calls may fill it while the group is down.
+    """
 
     def __init__(self, sync: coord.health.Health) -> None:
         """Use `Coordinator.health`."""

@@ -160,7 +160,7 @@ class ConfigMap:
         self.sync.clear()
 
     def transaction(self, *, timeout: float | None = None) -> Transaction:
-        """Collect changes that all happen at one revision, or not at all: `async with config.transaction() as t`."""
+        """Start a transaction, whose changes apply atomically: `async with config.transaction() as t`."""
         return Transaction(self._bridge, timeout)
 
     # -- watching
@@ -230,7 +230,7 @@ class Transaction(Changes):
         self.revision: int | None = None
 
     async def commit(self) -> int:
-        """Make the changes, and return their revision."""
+        """Apply the changes and return their revision."""
         self._committed = True
         reply = await _write(self._bridge, commands.transaction, maps.changes_of(self._sync), self._timeout)
         self.revision = reply[1]
@@ -256,5 +256,5 @@ async def _write(
     reply = replies[-1]
     if reply[0] == OK:
         return reply[0], reply[1], reply[2]
-    # Describing a conflict may take a read.
+    # Building the Conflict error may require a read.
     return await bridge.call(lambda: writes.outcome(reply, caller.view.config))

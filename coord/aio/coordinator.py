@@ -41,14 +41,15 @@ _Decorator = Callable[[Callable[..., Awaitable[T]]], Callable[..., Awaitable[T |
 
 
 class Coordinator:
-    """A `coord.Coordinator` for asyncio, whose methods document the arguments and errors. `sync` is the original.
+    """The asyncio version of `coord.Coordinator`, which documents the arguments and errors. `sync` is the wrapped
+    coordinator.
 
     `async with` starts and stops the coordinator; if it is already running, it is left running. Async callbacks and
     hooks run on the event loop that started it, or, once that loop has ended, on the next loop that uses it.
     """
 
     def __init__(self, sync: coordinators.Coordinator | Coordinator, *, timeout: float = 30.0) -> None:
-        """Wrap `sync`, whether or not it is running. timeout: seconds that `async with` allows for the start."""
+        """Wrap `sync`, whether or not it is running. `timeout` limits the startup in `async with`, in seconds."""
         self.sync: coordinators.Coordinator = sync.sync if isinstance(sync, Coordinator) else sync
         self._bridge = Bridge(self.sync)
         # With `_caller`, the constructors of synchronous handles accept this coordinator.
@@ -75,7 +76,7 @@ class Coordinator:
 
     @property
     def default_timeout(self) -> float:
-        """Seconds that a call waits if it is given no other timeout. May be set."""
+        """The timeout in seconds for calls that do not specify one. This property is writable."""
         return self.sync.default_timeout
 
     @default_timeout.setter
@@ -152,7 +153,7 @@ class Coordinator:
         return await self._bridge.query(self.sync.status)
 
     async def members(self) -> list[Member]:
-        """Short for `cluster.members`."""
+        """Return all members, like `cluster.members`."""
         return await self.cluster.members()
 
     def health(self) -> Health:
@@ -259,8 +260,10 @@ class Coordinator:
         reclaim: bool = False,
         ttl: float | None = None,
     ) -> _Decorator[T]:
-        """Decorator for a coroutine function: each call holds the lock, and runs in the caller's task. If the lock is
-        lost, the function is cancelled and the call raises LockLost."""
+        """Decorate a coroutine function so that each call holds the lock. The function runs in the caller's task.
+
+        If the lock is lost, the function is cancelled and the call raises LockLost.
+        """
         return locks.locked(
             self._bridge,
             name,
@@ -286,8 +289,9 @@ class Coordinator:
         retry: float = 60.0,
         keep: float = 172_800.0,
     ) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
-        """Decorator for a coroutine function: a job that runs once in each period, in the caller's task. `key` is
-        required, and may be a coroutine function. `await job.run(...)` returns the `JobRun`.
+        """Decorate a coroutine function as a job that runs once per period, in the caller's task.
+
+        `key` is required, and may be a coroutine function. `await job.run(...)` returns the `JobRun`.
 
         Cancelling a call cancels the function, records the run as failed and releases the lock. If the lock is lost,
         the function is cancelled and the call raises LockLost.
@@ -306,13 +310,15 @@ class Coordinator:
         attempts: int | None = None,
         retry: float = 60.0,
     ) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
-        """Decorator for a coroutine function: run it on a timetable, once across all processes that declare it. Each
-        run is a task on the coordinator's event loop, and is cancelled if the lock is lost. A process takes no runs
-        while that loop is not running. `await job(due=...)` runs a due time by hand, in the caller's task."""
+        """Decorate a coroutine function to run on a schedule, once across all processes that declare it.
+
+        Each run is a task on the coordinator's event loop, and is cancelled if the lock is lost. A process starts no
+        runs while that loop is not running. `await job(due=...)` runs a due time manually, in the caller's task.
+        """
         return schedule(self._bridge, name, when, tz=tz, grace=grace, attempts=attempts, retry=retry)
 
     async def check_sequencer(self, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
-        """Return whether the hold that `text`, a `Hold.sequencer`, names is still valid."""
+        """Return whether the hold identified by `text`, a `Hold.sequencer`, is still valid."""
         return await self._bridge.request(partial(self.sync.check_sequencer, text, linearizable=linearizable), timeout)
 
     def election(
@@ -341,13 +347,17 @@ class Coordinator:
     def leader_only(
         self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | None = None
     ) -> _Decorator[T]:
-        """Decorator for a coroutine function: it runs, in the caller's task, only in the process that leads the
-        election `name`. If the leadership ends, the function is cancelled and the call raises LeadershipLost."""
+        """Decorate a coroutine function so that it runs only in the process that leads the election `name`.
+
+        The function runs in the caller's task. If leadership ends, it is cancelled and the call raises LeadershipLost.
+        """
         return elections.leader_only(self._bridge, name, otherwise=otherwise, lock_delay=lock_delay)
 
     def on_leader(self, fn: Hook) -> Hook:
-        """Decorator: campaign for the election "leader", and call `fn(leadership)` whenever elected. A coroutine
-        function is cancelled when `leadership.stopping` is set."""
+        """Campaign in the election named "leader", and call `fn(leadership)` each time this process is elected.
+
+        Use this method as a decorator. A coroutine function is cancelled when `leadership.stopping` is set.
+        """
         self.sync.on_leader(elections.elected_hook(self._bridge, fn, "on_leader"))
         return fn
 
@@ -375,7 +385,7 @@ class Coordinator:
         return Shards(self._bridge, shards)
 
     def party(self, name: str, value: Any = None, *, member: str | None = None) -> Party:
-        """Return a handle on a list of the processes that are present."""
+        """Return a handle on a named set of live processes."""
         return Party(self._bridge, self.sync.party(name, value, member=member))
 
     def barrier(self, name: str) -> Barrier:
@@ -383,9 +393,9 @@ class Coordinator:
         return Barrier(self._bridge, self.sync.barrier(name))
 
     def double_barrier(self, name: str, count: int) -> DoubleBarrier:
-        """Return a handle on a barrier for `count` participants, which begin together and end together."""
+        """Return a handle on a barrier that makes `count` participants start and finish together."""
         return DoubleBarrier(self._bridge, self.sync.double_barrier(name, count))
 
     def counter(self, name: str, default: int = 0) -> Counter:
-        """Return a handle on a number that every process may add to."""
+        """Return a handle on a shared counter that any process can increment."""
         return Counter(self._bridge, self.sync.counter(name, default))

@@ -50,7 +50,7 @@ class Election:
 
     @property
     def failures(self) -> int:
-        """The number of hook calls that raised."""
+        """The number of hook calls that raised an exception."""
         return self.sync.failures
 
     @property
@@ -70,7 +70,7 @@ class Election:
         return fn
 
     def on_jeopardy(self, fn: Hook) -> Hook:
-        """Call `fn(leadership)` when the group has acknowledged no renewal for some time, and return `fn`."""
+        """Call `fn(leadership)` when the group has not acknowledged a renewal for some time, and return `fn`."""
         self.sync.on_jeopardy(self._bridge.callbacks.blocking(fn, "on_jeopardy"))
         return fn
 
@@ -119,7 +119,7 @@ class Election:
         return await self._bridge.query(self.sync.leader)
 
     def observe(self, callback: Callable[[Leader | None], object] | None = None) -> Observation:
-        """Report the current `Leader` or None, and then each change: to `async for`, or to `callback`."""
+        """Report the current `Leader` (or None) and then each change, through `async for` or to `callback`."""
         return Observation(self._bridge, self.sync, callback)
 
     def __repr__(self) -> str:
@@ -159,8 +159,8 @@ class Observation(Subscription):
 
 
 class Lead:
-    """One candidacy, and the leadership that follows. A thread of its own stays in the synchronous `lead` block until
-    the asynchronous block ends."""
+    """One campaign and the resulting leadership. A dedicated thread stays in the synchronous `lead` block until the
+    asynchronous block ends."""
 
     def __init__(self, coordinator: HasBridge | Bridge, election: elections.Election, timeout: float | None) -> None:
         self._bridge, self._election, self._timeout = bridge_of(coordinator), election, timeout

@@ -163,7 +163,7 @@ def open(
 def _on_event_loop(
     healthcheck: Callable[[], object] | None, coordinator: Callable[[], Coordinator]
 ) -> Callable[[], object] | None:
-    """Return a synchronous health check that awaits `healthcheck` on the event loop of a coordinator yet to be made."""
+    """Return a synchronous health check that awaits `healthcheck` on the event loop of a coordinator created later."""
     if healthcheck is None:
         return None
     check_callable(healthcheck, "healthcheck")

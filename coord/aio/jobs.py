@@ -147,7 +147,7 @@ async def _await_function(run: Run, hold: Hold, call: Callable[..., Awaitable[An
 async def _finish(run: Run, error: BaseException | None) -> None:
     """Await `run.finish`, which continues even if the task is cancelled or the event loop ends.
 
-    It has a thread of its own: it retries for as long as the hold lasts, and in a pool that would delay other calls.
+    It runs on a dedicated thread, because it retries as long as the hold lasts and would delay other calls in a pool.
     """
     run.move_to(_NO_THREAD)
     try:

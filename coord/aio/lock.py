@@ -80,8 +80,8 @@ class Lock:
     async def __aenter__(self) -> Hold:
         if self._enclosing_hold() is not None:
             raise AlreadyHeld(
-                f"This handle on lock {self.name!r} holds it already, and locks are not re-entrant. Use one handle per "
-                "holder."
+                f"This handle on lock {self.name!r} already holds the lock, and locks are not re-entrant. Use one "
+                "handle per holder."
             )
         # Only a hold from `acquire` belongs to a task. The blocks of this handle wait for each other.
         user = weakref.ref(this_task()) if self._acquired is not None and not end_of(self._acquired) else None
@@ -97,7 +97,7 @@ class Lock:
         own = [block for block in self._blocks[:] if block.handle is self]
         if not own:
             # `acquire()` followed by `AsyncExitStack.push_async_exit(lock)`.
-            assert self._acquired is not None, "left without having been entered"
+            assert self._acquired is not None, "__aexit__ was called without a matching __aenter__"
             await self._bridge.finish(leave, self._acquired, error)
             return
         block = blocks.ending(own, sys._getframe(1))

@@ -1,4 +1,4 @@
-"""Parties, barriers and counters for asyncio. Their waits can be cancelled, and each uses a thread of its own."""
+"""Parties, barriers and counters for asyncio. Each wait uses a dedicated thread, and can be cancelled."""
 
 from __future__ import annotations
 
@@ -130,11 +130,11 @@ class Counter:
         return self.sync.default
 
     async def value(self) -> int:
-        """Return the value by a plain read, which may miss recent additions of other processes."""
+        """Return the value with a plain read, which may miss recent increments by other processes."""
         return await self._bridge.query(lambda: self.sync.value)
 
     async def get(self, *, timeout: float | None = None) -> int:
-        """Return the value by a linearizable read."""
+        """Return the value with a linearizable read."""
         return await self._bridge.request(self.sync.get, timeout)
 
     async def add(self, n: int = 1, *, timeout: float | None = None) -> int:
@@ -149,4 +149,4 @@ def _leave_now(leave: Callable[[float], object]) -> None:
 
 
 def _nothing() -> None:
-    """The call takes effect even if its task is cancelled."""
+    """Do nothing. There is nothing to undo, because the call takes effect even if its task is cancelled."""

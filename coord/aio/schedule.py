@@ -1,5 +1,8 @@
-"""`schedule` for coroutine functions. The timer is that of `coord.api.schedule`: the thread of a run waits while the
-event loop awaits the function. A call by hand runs in the caller's task, like a call of `once`."""
+"""`schedule` for coroutine functions.
+
+It uses the timer of `coord.api.schedule`. Each run's thread waits while the event loop awaits the function. A manual
+call runs in the caller's task, like a call of `once`.
+"""
 
 from __future__ import annotations
 

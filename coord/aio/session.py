@@ -20,11 +20,11 @@ class Session(session.Session):
 
     @property
     def state(self) -> str:
-        """One of the four states."""
+        """The current state: VALID, JEOPARDY, SUSPENDED or EXPIRED."""
         return self.SUSPENDED if self._deferred(self._bridge.caller.running_loop) else super().state
 
     def remaining(self) -> float:
-        """Return the seconds for which no other session can be granted what this one holds."""
+        """Return for how many seconds this session's locks cannot pass to another session."""
         return 0.0 if self._deferred(self._bridge.caller.running_loop) else super().remaining()
 
     def on_change(self, fn: Callable[[str], object]) -> Callable[[str], object]:
@@ -33,7 +33,7 @@ class Session(session.Session):
         return fn
 
     def beat(self, within: float | None = None) -> None:
-        """Report that the application works, and will report again within `within` seconds."""
+        """Send an application heartbeat, and promise the next one within `within` seconds."""
         beat = partial(self._bridge.sync.session.beat, within)
         if not self._deferred(beat):
             beat()

@@ -1,5 +1,7 @@
-"""Shards for asyncio. The worker is that of `coord.api.recipes.shards`: the thread of each owned item waits while the
-event loop runs the item's task."""
+"""Shards for asyncio.
+
+This uses the worker of `coord.api.recipes.shards`. Each owned item's thread waits while the event loop runs its task.
+"""
 
 from __future__ import annotations
 

@@ -86,7 +86,7 @@ class Subscription:
         return feed.closed or (feed.source is not None and feed.source.closed)
 
     def close(self) -> None:
-        """End it, and every `async for` over it. Idempotent; never blocks."""
+        """Close the subscription and end every `async for` over it. Idempotent, and never blocks."""
         self._feed.close()
 
     def __await__(self: SubscriptionT) -> Generator[Any, None, SubscriptionT]:

@@ -1,5 +1,7 @@
-"""Distributed transactions for asyncio. Each has a thread that takes its steps in order, so a cancelled task interrupts
-none of them."""
+"""Distributed transactions for asyncio.
+
+Each transaction runs its steps in order on a dedicated thread, so cancelling a task never interrupts a step.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +47,7 @@ class _OnThread(Changes, Generic[Sync]):
         return self.sync.id
 
     async def rollback(self) -> None:
-        """Undo everything, unless the transaction has ended."""
+        """Roll back all changes, unless the transaction has already ended."""
         await self._step(self.sync.rollback)
 
     async def __aenter__(self: Self) -> Self:
@@ -81,13 +83,15 @@ class _OnThread(Changes, Generic[Sync]):
                 with suppress(asyncio.CancelledError):
                     await asyncio.wait([future])
             if isinstance(error := future.exception(), HeuristicMixed | OutcomeUnknown):
-                _log.error("a task was cancelled, and is not told this: %s", error)
+                _log.error("a transaction step failed after its task was cancelled: %s", error)
             raise
 
 
 class DistributedTransaction(_OnThread[transaction.DistributedTransaction]):
-    """Like `coord.DistributedTransaction`, for `async with`. A task that is cancelled during the commit waits for its
-    end, and may have committed."""
+    """Like `coord.DistributedTransaction`, for `async with`.
+
+    If the task is cancelled during the commit, it waits for the commit to finish, and the commit may succeed.
+    """
 
     @property
     def revision(self) -> int | None:
@@ -107,8 +111,10 @@ class DistributedTransaction(_OnThread[transaction.DistributedTransaction]):
 
 
 class ThreePhaseTransaction(_OnThread[three_phase.ThreePhaseTransaction]):
-    """Like `coord.ThreePhaseTransaction`, for `async with`. A task that is cancelled during the commit waits for its
-    end, and may have committed."""
+    """Like `coord.ThreePhaseTransaction`, for `async with`.
+
+    If the task is cancelled during the commit, it waits for the commit to finish, and the commit may succeed.
+    """
 
     async def enlist(self, resource: T, *, name: str) -> T:
         """Like `DistributedTransaction.enlist`, for a registered resource that can prepare."""
@@ -120,7 +126,7 @@ class ThreePhaseTransaction(_OnThread[three_phase.ThreePhaseTransaction]):
         self.sync.call(member, name, argument)
 
     async def commit(self) -> None:
-        """Return when the commit is decided and this member's branches are finished."""
+        """Commit, and wait until the outcome is decided and this member's branches are finished."""
         await self._step(self.sync.commit)
 
 
@@ -143,7 +149,7 @@ class Transactions:
         mode: Mode = None,
         work: Callable[[Any, Any], object] | None = None,
     ) -> None:
-        """Offer to finish the transactions that any process has left at the resource `name`.
+        """Register the resource `name`, so that this process can recover transactions that any process left there.
 
         connect: called on a thread. It may also be an `async_sessionmaker`, or return an awaitable or an async context
             manager, as `asyncpg.connect` and `pool.acquire` do. Such a connection is opened and used on the
@@ -161,11 +167,11 @@ class Transactions:
         return await self._bridge.request(self.sync.in_doubt, timeout)
 
     async def blocked(self) -> list[TransactionStatus]:
-        """Return the three-phase commits for which this member reaches no majority of the participants."""
+        """Return the three-phase commits for which this member cannot reach a majority of the participants."""
         return await self._bridge.query(self.sync.blocked)
 
     async def status(self, id: str, *, timeout: float | None = None) -> TransactionStatus:
-        """Return what the group knows of a transaction."""
+        """Return a transaction's status as recorded by the group."""
         return await self._bridge.request(partial(self.sync.status, id), timeout)
 
     async def resolve(

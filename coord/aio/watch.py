@@ -38,7 +38,7 @@ class Watch(Subscription):
         callback: Callable[[Event], object] | None = None,
         on_end: Callable[[CoordError | None], object] | None = None,
     ) -> None:
-        """Use `ConfigMap.watch`. begin: opens the synchronous watch, given the function that announces events."""
+        """Use `ConfigMap.watch` instead. `begin` opens the synchronous watch, given a notification function."""
         for fn, what in ((callback, "watch(callback=...)"), (on_end, "watch(on_end=...)")):
             if fn is not None:
                 check_callable(fn, what)

@@ -1,1 +1,1 @@
-"""The objects that users work with, one file for each kind."""
+"""The user-facing handles, with one module per kind of handle."""

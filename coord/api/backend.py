@@ -12,7 +12,8 @@ STOP_SECONDS = 5.0
 
 
 class Backend(Protocol):
-    """Gives a coordinator's `Caller` a running loop and a view. Each method implements the public one of its name."""
+    """Provides a coordinator's `Caller` with a running loop and a view. Each method implements the public method of the
+    same name."""
 
     @property
     def stop_seconds(self) -> float:

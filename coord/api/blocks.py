@@ -1,7 +1,7 @@
-"""The open `with` blocks of locks in this process: which hold each one has, and which one an `__exit__` ends.
+"""Tracks the open `with` blocks of locks in this process, so that each `__exit__` releases the right hold.
 
-Several blocks can be open on one handle, and Python passes `__exit__` nothing that tells them apart. The caller's frame
-does: see `coord.system.scopes`. No mutex guards the registry, because finalizers and signal handlers use it too.
+Several blocks can be open on one handle, and the arguments of `__exit__` do not identify the block. The caller's frame
+does (see `coord.system.scopes`). No mutex guards the registry, because finalizers and signal handlers use it too.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ in_tasks: dict[Any, tuple[tuple[object, str], Callable[[], bool]]] = {}
 
 
 def add(block: Block, is_released: Callable[[Any], bool]) -> None:
-    """Register a block. is_released: returns whether the application has released a hold."""
+    """Register a block. `is_released` returns whether the application has released a hold."""
     if block.scope.is_in_exit_stack and len(_open) > _RELEASED_MAX:
         # After `ExitStack.pop_all()` and `release()`, the `__exit__` of a block may never come.
         released = [old for old in _open.copy() if old.scope.is_in_exit_stack and is_released(old.hold)]
@@ -49,7 +49,7 @@ def add(block: Block, is_released: Callable[[Any], bool]) -> None:
 
 
 def remove(block: Block) -> None:
-    """Idempotent."""
+    """Unregister a block. Idempotent."""
     _open.pop(block, None)
 
 
@@ -69,8 +69,10 @@ def of_handle(handle: object) -> list[Block]:
 
 
 def ending(handle: object, caller: FrameType, acquired: bool) -> Block | None:
-    """Return the block that ends when `caller` calls `handle.__exit__`. None if there is none, or it is not certain.
-    acquired: the handle also has a hold from `acquire`, which the call may be meant for."""
+    """Return the block that ends when `caller` calls `handle.__exit__`, or None if there is no unambiguous match.
+
+    acquired: the handle also has a hold from `acquire`, which the call may refer to.
+    """
     blocks = of_handle(handle)
     for block in reversed(blocks):
         if block.scope.is_left_by(caller):

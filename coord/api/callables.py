@@ -33,9 +33,10 @@ class Decorated:
     def __init__(
         self, fn: Any, decorator: str, injected: Sequence[str], name: Name = "", *, asynchronous: bool = False
     ) -> None:
-        """Check `fn`; TypeError if the decorator cannot run it. Warn if `name` looks like a template.
+        """Validate `fn`, and raise TypeError if the decorator cannot run it. Warn if `name` looks like a template.
 
-        decorator: its name, for messages. injected: the parameters that it supplies, if `fn` has them.
+        decorator: the decorator's name, for messages.
+        injected: the parameters that the decorator supplies if `fn` declares them.
         asynchronous: the wrapper uses `call_async`, so `fn` may be a coroutine function.
         """
         self._method_type = type(fn) if isinstance(fn, classmethod | staticmethod) else None
@@ -82,8 +83,10 @@ class Decorated:
         return check_result(result, f"{self._decorator}(name=...)")
 
     def call(self, arguments: Sequence[Any], keywords: Mapping[str, Any], **values: Any) -> Any:
-        """Call the function, with `values` for the injected parameters. TypeError if it returns an awaitable or a
-        generator."""
+        """Call the function with `values` for the injected parameters.
+
+        Raises TypeError if it returns an awaitable or a generator.
+        """
         return check_result(self.invoke(arguments, keywords, values), self._decorator)
 
     async def call_async(self, arguments: Sequence[Any], keywords: Mapping[str, Any], **values: Any) -> Any:
@@ -128,8 +131,11 @@ class Decorated:
 
 
 class _MethodJob(partial[Any]):
-    """A job in a class body. A plain function would not do: Python binds it, but not its attribute `run`. This is a
-    `partial` so that `inspect` still recognizes a coroutine function."""
+    """A job defined in a class body.
+
+    Python would bind a plain function but not its `run` attribute. This class extends `partial` so that `inspect` still
+    recognizes a coroutine function.
+    """
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         return self.func if instance is None else _bind_job(self.func, instance)
@@ -160,7 +166,7 @@ class _BoundJob(partial[Any]):
         return run
 
 
-#: By job and id of the target, for as long as the target lives: equality of methods and `WeakMethod` need one object.
+#: Cached by job and target id while the target lives, because method equality and `WeakMethod` need a single object.
 _bound_jobs: dict[tuple[object, int], _BoundJob] = {}
 
 
@@ -193,15 +199,17 @@ def _signature(fn: Callable[..., Any], *, follow_wrapped: bool = True) -> Signat
 
 
 def _injection_points(declared: Signature, names: Sequence[str], label: str) -> dict[str, int | None]:
-    """Return those of `names` that are parameters, in their declared order. Each has its position if a positional
-    argument of the caller can follow it, and otherwise None."""
+    """Map each of `names` that is a parameter to its position, in declaration order.
+
+    The position is None unless one of the caller's positional arguments can follow the parameter.
+    """
     parameters = list(declared.parameters.values())
     points: dict[str, int | None] = {}
     for position, parameter in enumerate(parameters):
         if parameter.name not in names or parameter.kind == Parameter.VAR_KEYWORD:
             continue
         if parameter.kind not in _NAMED:
-            raise TypeError(f"{label}: its parameter `{parameter.name}` cannot be given by name")
+            raise TypeError(f"{label}: its parameter `{parameter.name}` cannot be passed by keyword")
         followed = any(later.kind in _POSITIONAL and later.name not in names for later in parameters[position:])
         points[parameter.name] = position if followed else None
     return points

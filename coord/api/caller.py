@@ -1,7 +1,4 @@
-"""How all handles ask the group: a caller's thread sends a request, waits, and learns what the answer means.
-
-What must not live here: how a member runs (`coord.node`, `coord.engine.loop`), what one kind of handle offers.
-"""
+"""The request path shared by all handles: the caller's thread sends a request, waits, and interprets the response."""
 
 from __future__ import annotations
 
@@ -38,8 +35,8 @@ class Registration(Protocol):
     def _carry_over(self, forked: bool) -> None:
         """Drop the state of the previous run, and pass whatever continues to `Caller.when_started`.
 
-        forked: this is the fork hook of a child, where the locks of other threads may be held forever. The method must
-            not block or call the application then. False: the coordinator was stopped.
+        forked: true in a child's fork hook, and false after a stop. In the fork hook, locks of other threads may be
+            held forever, so the method must not block or call the application.
         """
 
 
@@ -47,26 +44,26 @@ class Starter(Protocol):
     """Starts a coordinator that can run more than once: see `coord.api.lifecycle`."""
 
     def start_if_waiting(self) -> None:
-        """Start the coordinator if it waits for its first use. ClosedError if it was stopped instead."""
+        """Start the coordinator if it is waiting for its first use. Raises ClosedError if it was stopped."""
 
     def attach_soon(self) -> None:
         """In a forked child that has not attached yet, attach in the background. Never blocks."""
 
     def continue_in_child(self) -> None:
-        """Prepare the run of a forked child, if the child is to have one. Called by the fork hook."""
+        """Prepare the coordinator's run in a forked child, if it continues there. Called by the fork hook."""
 
 
 class Jobs:
-    """The jobs of `coord.api.once` that run now."""
+    """The currently running jobs of `coord.api.once`."""
 
     def __init__(self) -> None:
-        #: Guards the others.
+        #: Guards the other attributes.
         self.condition = threading.Condition()
-        #: Ids of the threads that run them.
+        #: The ids of the threads that are running jobs.
         self.threads: list[int] = []
         #: For each run, the name of its lock, and the thread or task that executes its function.
         self.executing: set[tuple[str, object]] = set()
-        #: The coordinator is being stopped, so no other job begins.
+        #: The coordinator is stopping, so no new job may start.
         self.over = False
 
     @contextmanager
@@ -84,17 +81,18 @@ class Jobs:
 
 
 class Caller:
-    """Asks the group for the handles of one coordinator, and keeps what they share."""
+    """Sends requests to the group on behalf of a coordinator's handles, and stores their shared state."""
 
-    #: What handles read the group's state through; set once there is a loop.
+    #: The view through which handles read the group's state. Set once there is a loop.
     view: View
-    #: A client's way to send a write; see `coord.api.side_caller`.
+    #: On a client, the function that sends a write inline. See `coord.api.side_caller`.
     side_write: steps.InlineCall | None = None
 
     def __init__(
         self, name: str, group: str, options: Options, status: Callable[[], Status], owner: str | None = None
     ) -> None:
-        """status: returns the coordinator's status. owner: the name of its sessions' owner; None: `name`."""
+        """Create a caller. `status` returns the coordinator's status. `owner` names the session owner (default
+        `name`)."""
         self.group = group
         self.options = options
         self.default_timeout = options.default_timeout
@@ -122,11 +120,11 @@ class Caller:
         self._reset()
 
     def rename(self, name: str, owner: str) -> None:
-        """Change its name, and the name of its sessions' owner. Only before the start."""
+        """Set the coordinator's name and its session owner's name. Call this only before the coordinator starts."""
         self.name, self.owner = name, owner
 
     def register(self, registration: Registration, *, keep: bool = False) -> None:
-        """Have `registration` carried over into each later run. It is referenced weakly unless `keep` is set."""
+        """Carry `registration` over into each later run. It is referenced weakly unless `keep` is set."""
         self._registrations.add(registration)
         if keep:
             self._kept.add(registration)
@@ -143,7 +141,7 @@ class Caller:
         self.loop: Loop | None = None
         #: Functions to call once there is a loop, each with its `activity`.
         self._waiting_for_start: deque[tuple[Callable[[Loop], None], str]] = deque()
-        #: Handles that stand for election, or lead, by the election's name.
+        #: The candidates that are campaigning or leading, by election name.
         self.elections: dict[str, list[Any]] = {}
         #: Shared by the recipes of one coordinator: its memberships in parties, by key, and the numbers for its seats.
         self.memberships: dict[str, Any] = {}
@@ -190,11 +188,11 @@ class Caller:
             self.starter.start_if_waiting()
 
     def outlive(self) -> None:
-        """The session has something that is to last, though nobody may refer to this coordinator any more."""
+        """Keep the coordinator running even if it is unreferenced, because its session owns state that must persist."""
         self.when_started(lambda loop: setattr(loop, "keeps", self))
 
     def started(self) -> None:
-        """Do what has waited for the start. Called once the loop runs."""
+        """Call the functions that were waiting for startup. Called once the loop is running."""
         self.waits = False
         loop = self.running_loop()
         while self._waiting_for_start:
@@ -202,7 +200,7 @@ class Caller:
                 self._waiting_for_start.popleft()[0](loop)
 
     def running_loop(self) -> Loop:
-        """The loop; ForkedError or ClosedError if there is none to ask."""
+        """Return the loop. Raises ForkedError or ClosedError if there is no usable loop."""
         if self.waits or self.loop is None or os.getpid() != self.pid:
             self.start_if_waiting()
             if os.getpid() != self.pid:
@@ -213,13 +211,16 @@ class Caller:
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(
-            f"{self.name!r}, and what it has made, belongs to this process and cannot be pickled or copied; pass names "
-            "or Hold.sequencer on, and make a coordinator of its own in the other process"
+            f"{self.name!r} and its handles belong to this process and cannot be pickled or copied. Pass names or "
+            "Hold.sequencer instead, and create a separate coordinator in the other process."
         )
 
     def _let_go_in_child(self) -> None:
-        """Let go of the loop in a forked child, which has no background thread, but all descriptors: the port must not
-        stay taken after the parent's end. `loop.check` then raises ForkedError, too."""
+        """Release the loop in a forked child, after which `loop.check` raises ForkedError.
+
+        The child inherits all file descriptors but no background thread, and must not keep the port bound after the
+        parent exits.
+        """
         loop = self.loop
         if loop is not None:
             loop.disown(self._forked())
@@ -228,9 +229,9 @@ class Caller:
 
     def _forked(self) -> ForkedError:
         return ForkedError(
-            f"{self.name!r} was made in process {self.pid} and is used in its forked child {os.getpid()}, which "
-            "has no background thread; nothing was sent. Have coord.open(..., on_fork='attach') do it, or start one in "
-            "each child: gunicorn has the hook post_fork for that, Celery worker_process_init"
+            f"{self.name!r} was created in process {self.pid} and is used in its forked child {os.getpid()}, which "
+            "has no background thread; nothing was sent. Use coord.open(..., on_fork='attach'), or start a coordinator "
+            "in each child, for example in gunicorn's post_fork hook or Celery's worker_process_init."
         )
 
     def require(self, feature: Feature) -> None:
@@ -275,9 +276,9 @@ class Caller:
         return seconds
 
     def config(self) -> Reader:
-        """The config map, for plain reads."""
-        # Without `running_loop`, which asks the system for the process's number: that takes longer than the read
-        # itself. In a forked child `check` raises ForkedError. A `starter` may have to run first.
+        """Return the config map for plain reads."""
+        # Skip `running_loop`, whose `getpid` call takes longer than the read itself. In a forked child, `check` raises
+        # ForkedError. A `starter` may have to run first.
         loop = self.loop if self.starter is None else None
         (loop or self.running_loop()).check()
         return self.view.config
@@ -289,7 +290,7 @@ class Caller:
         max_age: float | None = None,
         min_revision: int | None = None,
     ) -> Reader:
-        """The config map for the reads of `ConfigMap.get`, which has the same arguments."""
+        """Return the config map for a read with the consistency options of `ConfigMap.get`."""
         if not linearizable and timeout is None and max_age is None and min_revision is None:
             return self.config()
         loop = self.running_loop()
@@ -302,15 +303,17 @@ class Caller:
         return self.view.config_as_of(linearizable, timeout, max_age, min_revision)
 
     def propose(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None) -> Any:
-        """Send a command, and return the machine's reply. Unavailable: the command certainly never takes effect.
-        OutcomeUnknown: it was sent, and no answer came in time."""
+        """Send a command and return the state machine's reply.
+
+        Raises Unavailable if the command will never take effect, and OutcomeUnknown if it was sent but timed out.
+        """
         loop = self.running_loop()
         replies: list[Any] = []
         steps.run(steps.write(self, loop, maker, arguments, timeout, replies, loop.waiter, self.side_write, False))
         return replies[-1]
 
     def write(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None) -> Any:
-        """`propose` a write of the config map; while intents hold its keys, wait for them and propose it again."""
+        """Propose a config write. If transaction intents lock its keys, wait for them and propose it again."""
         loop = self.running_loop()
         replies: list[Any] = []
         steps.run(steps.write(self, loop, maker, arguments, timeout, replies, loop.waiter, self.side_write))
@@ -319,7 +322,8 @@ class Caller:
     def propose_async(
         self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None, convert: Callable[[Any], Any]
     ) -> Future[Any]:
-        """`propose` without the wait. `convert` turns the reply into the result, or raises, on the loop's thread."""
+        """Propose a command and return a future. `convert` runs on the loop's thread and turns the reply into the
+        result."""
         loop = self.running_loop()
         future, seconds = loop.future(), self._seconds(timeout)
         done = _Completion(self, future, convert, timeout)
@@ -331,14 +335,14 @@ class Caller:
         return future
 
     def confirm_reads(self, timeout: float | None) -> None:
-        """Wait until the local state is as new as the group's was when this was called."""
+        """Wait until the local state includes every write that was committed before this call."""
         loop = self.running_loop()
         # A leader's lease makes most of these reads immediate, so they skip even the generator.
         if loop.clock() >= loop.engine.reads_until:
             steps.run(steps.confirm_reads(self, loop, timeout, loop.waiter))
 
     def no_answer(self, unsent: bool, timeout: float | None) -> CoordError:
-        """The exception for a call that got no answer. unsent: the call certainly had no effect."""
+        """Return the exception for a call that got no response. `unsent` means that it definitely had no effect."""
         error = self.view.no_answer(unsent, self.default_timeout if timeout is None else timeout)
         if timeout == 0 and isinstance(error, Unavailable) and self.view.is_ready():
             return Unavailable(_NO_TIME, leader=error.leader)
@@ -348,7 +352,7 @@ class Caller:
         return error
 
     def queue_full(self) -> QueueFull:
-        """Return the exception for a write that found no room in this process."""
+        """Return the exception for a write that exceeds this process's limit on pending writes."""
         waiting, most = self.running_loop().engine.unanswered, self.options.max_pending
         limit = f"max_pending={most}" if most <= WINDOW else f"{WINDOW}, counted from the oldest pending write"
         return QueueFull(
@@ -359,8 +363,11 @@ class Caller:
 
 @dataclass(slots=True, eq=False, repr=False)
 class _Completion:
-    """Completes a future with a reply, on the loop's thread. One object, where a `partial` is four: with many writes
-    under way the garbage collector goes through all of them again and again."""
+    """Completes a future with a reply, on the loop's thread.
+
+    This is one object where a `partial` would be four, which reduces garbage collection time when many writes are in
+    flight.
+    """
 
     caller: Caller
     future: Future[Any]
@@ -391,14 +398,14 @@ class _AtEachStart:
 
 
 class HandleMaker(Protocol):
-    """A coordinator, as far as its handles need to know it."""
+    """The part of a coordinator that its handles use."""
 
     @property
     def _caller(self) -> Caller: ...
 
 
 def caller_of(coordinator: HandleMaker | Caller) -> Caller:
-    """The caller. Users make handles with a coordinator, and handles make other handles with its caller."""
+    """Return the `Caller`. Users create handles from a coordinator, while handles create others from its caller."""
     return coordinator if isinstance(coordinator, Caller) else coordinator._caller
 
 

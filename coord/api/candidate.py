@@ -1,12 +1,10 @@
-"""A candidate in an election: how it stands, leads, and ends its work, as decided on the loop's thread.
+"""The state machine of an election candidate, which campaigns, leads and steps down on the loop's thread.
 
-It is a state machine that follows its request for the election's lock; it has no thread of its own before its first
-hook is called. A term of office ends for good when the lease does, even if the session comes back. The work stops
-first, and then the lock is released: while a hook or the body of `run` or `lead` is running, the candidate keeps the
-lock, and does not stand for another term.
+The candidate follows its request for the election's lock, and starts no thread until its first hook is called. A
+leadership term ends permanently when the lease expires, even if the session recovers.
 
-What must not live here: the calls of users, and their waiting (`coord.api.election`); requests for locks
-(`coord.engine.lock_requests`).
+The work stops before the lock is released. While a hook or the body of `run` or `lead` is running, the candidate keeps
+the lock and does not campaign for another term. The user-facing calls are in `coord.api.election`.
 """
 
 from __future__ import annotations
@@ -50,11 +48,11 @@ RESIGNED, CLOSED, FAILED = "resigned", "closed", "failed"
 
 #: Exit status of a process that ends because its leader's work did not stop; EX_SOFTWARE.
 _EXIT_STATUS = 70
-#: Seconds that a candidate waits after a refusal, such as a full queue, before it stands again.
+#: Seconds that a candidate waits after a rejection, such as a full queue, before it campaigns again.
 _REFUSED_SECONDS = 1.0
 #: Seconds that `on_stuck="abort"` waits for its last message to reach the log.
 _LAST_WORDS_SECONDS = 1.0
-#: The longest wait in seconds, and the value that stands for no limit.
+#: The maximum duration of one wait in seconds, and the value that means no limit.
 _WAIT_SECONDS_MAX, FOR_EVER = 1e6, float("inf")
 
 #: Guards the `elections` of every `Caller`.
@@ -72,9 +70,9 @@ class Handle(Protocol):
 class Candidate:
     """The state machine that an `Election` holds."""
 
-    #: The words for the start and the end of a term in the log.
+    #: The verbs used to log the start and the end of a term.
     _start_verb, _end_verb = "elected leader of", "leads"
-    #: The word for the holder in the log, if its work does not stop.
+    #: The noun used for the holder when logging that its work did not stop.
     _noun = "leader"
 
     def __init__(
@@ -88,7 +86,7 @@ class Candidate:
         lock_delay: float | None,
         ttl: float | None,
     ) -> None:
-        """`handle` is listed in `caller.elections` while this candidate campaigns or leads."""
+        """Create a candidate. `handle` is listed in `caller.elections` while it campaigns or leads."""
         self.name = handle.name
         self._handle = handle
         self._caller = caller
@@ -100,25 +98,26 @@ class Candidate:
         self.elected_hooks: list[ElectedHook] = []
         self.revoked_hooks: list[RevokedHook] = []
         self.jeopardy_hooks: list[ElectedHook] = []
-        #: `volunteer` was called, so `leader_only` does not stand for election by itself.
+        #: `volunteer` was called, so `leader_only` does not start its own campaign.
         self.volunteered = False
         self._reset()
 
     def _reset(self) -> None:
         """Set the state that a forked child does not inherit."""
         self._loop: Loop | None = None
-        #: Guards all below. The loop's thread takes the decisions; other threads say what they want, and wait.
+        #: Guards all attributes below. The loop's thread makes the decisions, while other threads make requests and
+        #: wait.
         self.condition = threading.Condition()
-        #: What the session calls when its lease has changed.
+        #: The callback that the session calls when its lease changes.
         self._watcher = partial(self._decide, self._lease_changed)
         self.wanted = False
         self.term: Term | None = None
-        #: It has to wait a while before it stands again.
+        #: The candidate is backing off before it campaigns again.
         self._cooling = False
-        #: Why the group last refused it, and why its member has stopped.
+        #: The group's latest rejection, and the error that stopped the member.
         self.refusal: CoordError | None = None
         self.error: CoordError | None = None
-        #: The threads that run its hooks now.
+        #: The threads that are currently running hooks.
         self._working: list[int] = []
         self._executors: dict[str, Dispatcher] = {}
 
@@ -171,12 +170,13 @@ class Candidate:
             return condition()
 
     def await_answer(self, loop: Loop, seconds: float) -> None:
-        """Wait until the group has answered whether this candidate leads, or has to wait in the queue."""
+        """Wait until the group has either elected or queued this candidate."""
 
         def answered() -> bool | None:
             term = self.term
             if term is None:
-                # It has yet to ask, unless it rests after a refusal, or never will.
+                # No request has been sent yet. Keep waiting, unless the candidate is backing off or will never send
+                # one.
                 return self._cooling or not self.wanted or self.error is not None or None
             return term.elected or request_of(term.leadership).state == WAITING or None
 
@@ -197,7 +197,7 @@ class Candidate:
             self.wanted = False
             term, loop = self.term, self._loop
             if term is not None and term.elected:
-                # Set at once, so that the work begins nothing new.
+                # Set immediately, so that the leader starts no new work.
                 term.leadership.stopping.set()
             if loop is None:
                 self._unregister()
@@ -207,28 +207,29 @@ class Candidate:
         return loop, term
 
     def _wait_out(self, loop: Loop, term: Term, patience: float) -> bool:
-        """Wait until nothing is left of the term. False after `patience` seconds, or immediately if its own work calls
-        this."""
+        """Wait until the term has fully ended. Return False on timeout, or immediately if called by the term's work."""
         if self._is_called_by_work(term):
             return False
         if self.wait_for(loop, lambda: self.term is not term, patience):
             return True
         if not term.finished:
-            self._say_stuck(term, f"goes on {patience:g} s after it was to stop, so the lock is kept", loop.name)
+            self._say_stuck(term, f"did not stop within {patience:g} s, so the lock is kept", loop.name)
         return False
 
     def has_stopped(self, term: Term | None, patience: float, waited: float = 0.0) -> bool:
-        """Wait until the work has stopped; the release of the lock is then on its way. False if that takes too long.
-        waited: the seconds that the caller has already waited for other work, for the log."""
+        """Wait until the work has stopped and the lock's release is in flight. Return False on timeout.
+
+        waited: the seconds that the caller has already waited for other work, for the log.
+        """
         loop = self._loop
         if term is None or loop is None or not term.elected:
             return True
         if self._is_called_by_work(term) or loop.engine.failure is not None:
-            # Do not wait if this thread does the work, nor if the member has stopped: its lock is lost anyway.
+            # Do not wait if this thread is doing the work, or if the member has stopped and the lock is lost anyway.
             return term.finished
         if self.wait_for(loop, lambda: term.finished, max(0.0, patience)):
             return True
-        self._say_stuck(term, f"goes on {waited + patience:g} s after it was to stop, so the lock is kept", loop.name)
+        self._say_stuck(term, f"did not stop within {waited + patience:g} s, so the lock is kept", loop.name)
         return False
 
     def leave_body(self, loop: Loop, term: Term) -> None:
@@ -240,7 +241,7 @@ class Candidate:
         loop.post(partial(self._decide, self._task_done, term))
 
     def renounce_now(self, loop: Loop, term: Term) -> None:
-        """Mark the term at once, so that `run` does not serve in it again before the loop's thread has ended it."""
+        """Mark the term as stopping now, so that `run` does not reuse it before the loop's thread has ended it."""
         term.leadership.stopping.set()
         loop.post(partial(self._decide, self._renounce, term))
 
@@ -255,11 +256,14 @@ class Candidate:
         frames, body = sys._current_frames(), term.body
         threads = self._working if body is None else [*self._working, body.thread.ident]
         stacks = ["".join(traceback.format_stack(frames[thread])) for thread in threads if thread in frames]
-        _log.error("%s: the work of %s %r %s; it is here:\n%s", member, self._noun, self.name, what, "\n".join(stacks))
+        _log.error("%s: the work of %s %r %s. Its stack:\n%s", member, self._noun, self.name, what, "\n".join(stacks))
 
     def _decide(self, act: Callable[..., None], *arguments: Any, patience: float = BRIEFLY) -> None:
-        """On the loop's thread: call `act`, which has the condition for itself throughout. If a signal handler has
-        interrupted the thread that holds it, and waits for this thread, then a little later."""
+        """Call `act` with the condition held. Runs on the loop's thread.
+
+        If the condition is busy, retry later, because a signal handler may have interrupted its holder and be waiting
+        for this thread.
+        """
         loop = self._loop
         if loop is None or (arguments and isinstance(arguments[0], Term) and arguments[0].inherited):
             return  # under gevent, the parent's loop and hooks continue in a forked child until they end
@@ -269,17 +273,17 @@ class Candidate:
             finally:
                 self.condition.release()
         elif loop.engine.failure is not None:
-            # Nothing comes later any more.
+            # The loop has stopped and runs no more timers.
             loop.dispatcher.run(partial(self._decide, act, *arguments, patience=-1))
         else:
-            # From now on without waiting: several of these would leave the thread no time for anything else.
+            # Retries do not block, because several blocking retries would starve the loop.
             loop.later(BRIEFLY, partial(self._decide, act, *arguments, patience=0))
 
     # ----------------------------------------------------------------------------------------------------------------
-    # On the loop's thread: standing.
+    # On the loop's thread: campaigning.
 
     def _advance(self) -> None:
-        """Stand for election if that is wanted, and tidy up if it is not. Does nothing while there is a term."""
+        """Campaign if `wanted` is set, and clean up otherwise. Does nothing while there is a term."""
         with self.condition:
             if self.term is not None:
                 return
@@ -315,7 +319,7 @@ class Candidate:
         self.give_up(RESIGNED, "")
 
     def _answered(self, term: Term, request: Request) -> None:
-        """The request for the lock was answered: it is granted, or refused, and then nothing is held."""
+        """Handle the response to the lock request, which was either granted or rejected."""
         if request.outcome != GRANTED:
             self._refused(term, request.error)
             return
@@ -351,12 +355,12 @@ class Candidate:
                 self.error = loop.engine.failure
             self.condition.notify_all()
         if self.error is None:
-            _log.warning("%s: refused as a candidate for %r, and will try again: %s", loop.name, self.name, error)
+            _log.warning("%s: refused as a candidate for %r, and will retry: %s", loop.name, self.name, error)
             self._cool(_REFUSED_SECONDS)
         self._advance()
 
     def _withdraw(self, term: Term | None, reason: str, successor: str) -> None:
-        """A caller has resigned: end the term, or the candidacy if the term has not begun."""
+        """Handle a resignation by ending the term, or the campaign if the term has not started."""
         if term is not None and term is self.term:
             if term.elected:
                 if not term.ending:
@@ -367,7 +371,7 @@ class Candidate:
         self._advance()
 
     def _abandon(self, term: Term) -> None:
-        """Drop a term that has not begun, and its request."""
+        """Drop a term that has not started, together with its request."""
         self._the_loop.engine.requests.abandon(request_of(term.leadership))
         retire(term.leadership)
         with self.condition:
@@ -388,7 +392,7 @@ class Candidate:
         self._advance()
 
     def _unregister(self) -> None:
-        """Strike this candidate from its coordinator's list: it neither stands nor leads."""
+        """Remove this candidate from its coordinator's list, because it is neither campaigning nor leading."""
         loop, seconds = self._loop, -1.0 if self._loop is None else BRIEFLY
         lock = registering.lock
         if not lock.acquire(timeout=seconds):
@@ -401,7 +405,7 @@ class Candidate:
             handles = elections.get(self.name, [])
             if self._handle in handles:
                 handles.remove(self._handle)
-            # An empty list tells `leader_only` that this process has volunteered for the election, and resigned.
+            # An empty list signals to `leader_only` that this process volunteered for the election and then resigned.
             if not handles and not self.volunteered:
                 elections.pop(self.name, None)
         finally:
@@ -416,7 +420,7 @@ class Candidate:
         return self._loop
 
     # ----------------------------------------------------------------------------------------------------------------
-    # On the loop's thread: in office.
+    # On the loop's thread: leading.
 
     def _lease_changed(self, lease: Lease, state: str) -> None:
         term = self.term
@@ -437,7 +441,7 @@ class Candidate:
                 self._over(term, SUSPENDED)
 
     def _over(self, term: Term, reason: str) -> None:
-        """End a term whose lease is over: another candidate may lead from now on."""
+        """End a term whose lease has expired. Another candidate may lead from now on."""
         if term.over or term.finished:
             return
         term.over = True
@@ -447,7 +451,7 @@ class Candidate:
             self._watch(term)
 
     def _end_term(self, term: Term, reason: str) -> None:
-        """Tell the work to stop; `_finish` follows once it has."""
+        """Signal the work to stop. `_finish` runs once it has stopped."""
         with self.condition:
             if term.ending:
                 return
@@ -467,7 +471,7 @@ class Candidate:
             self._finish(term)
 
     def _finish(self, term: Term) -> None:
-        """All work has stopped: release the lock."""
+        """Release the lock after all work has stopped."""
         with self.condition:
             if term.finished:
                 return
@@ -476,20 +480,20 @@ class Candidate:
         leadership, requests = term.leadership, self._the_loop.engine.requests
         retire(leadership)
         if term.over:
-            # If only the lease was lost, the session may have come back, and hold the lock again.
+            # If only the lease expired, the session may have recovered and still hold the lock.
             requests.abandon(request_of(leadership))
             self._left(term)
         else:
             requests.release(request_of(leadership), lambda reply: self._decide(self._left, term), term.successor)
 
     def _left(self, term: Term) -> None:
-        """The lock is released or lost, so the term is over: stand again if that is wanted."""
+        """Clean up after the lock was released or lost, and campaign again if `wanted` is set."""
         loop = self._the_loop
         watchers = loop.engine.own.watchers
         if self._watcher in watchers:
             watchers.remove(self._watcher)
         arguments = loop.name, self._end_verb, self.name, term.ending
-        _log.info("%s: %s %r no more: %s", *arguments, election=self.name, reason=term.ending)
+        _log.info("%s: no longer %s %r: %s", *arguments, election=self.name, reason=term.ending)
         with self.condition:
             if self.term is not term:
                 return
@@ -513,7 +517,7 @@ class Candidate:
         executor.run(partial(self._work, term, call))
 
     def _work(self, term: Term, call: Callable[[Term], None]) -> None:
-        """On the hooks' thread."""
+        """Run `call` as one of the term's tasks. Runs on the hook thread."""
         thread, working, loop = threading.get_ident(), self._working, self._the_loop
         with self.condition:
             working.append(thread)
@@ -541,7 +545,7 @@ class Candidate:
             self._call_all(self.jeopardy_hooks, term.leadership)
 
     def _call_all(self, hooks: list[Any], *arguments: Any) -> bool:
-        """Call the hooks in order. False: one raised, and the rest were not called."""
+        """Call the hooks in order. If one raises an exception, skip the rest and return False."""
         for hook in hooks:
             try:
                 check_ignored(hook(*arguments), "an election hook")
@@ -550,7 +554,7 @@ class Candidate:
             except BaseException:
                 self._handle.failures += 1
                 self._the_loop.engine.counters.hook_failed()
-                _log.exception("%s: a hook of election %r raised", self._the_loop.name, self.name)
+                _log.exception("%s: a hook of election %r raised an exception", self._the_loop.name, self.name)
                 return False
         return True
 
@@ -560,11 +564,11 @@ class Candidate:
         if loop.engine.failure is None:
             loop.later(self._stop_timeout, partial(self._watch_apart, term, 0.0))
         elif (self._working or term.body) and not self._is_called_by_work(term):
-            # The member stops, so nothing can be called later: wait now, on another thread.
+            # The member is stopping and runs no more timers, so start waiting now on another thread.
             self._watch_apart(term, self._stop_timeout)
 
     def _watch_apart(self, term: Term, patience: float) -> None:
-        """Wait on a thread for this alone: the hooks' thread may hang, and the loop's thread must not wait."""
+        """Wait for the work on a dedicated thread, because the hook thread may hang and the loop must not block."""
         if not term.finished:
             executor = self._the_loop.executor(f"election {self.name} stopping")
             executor.run(partial(self._watch_on, term, patience))
@@ -576,7 +580,7 @@ class Candidate:
 
     def _check_stopped(self, term: Term) -> None:
         loop, on_stuck = self._the_loop, self._on_stuck
-        self._say_stuck(term, f"goes on {self._stop_timeout:g} s after the leadership was lost", loop.name)
+        self._say_stuck(term, f"is still running {self._stop_timeout:g} s after the leadership was lost", loop.name)
         if on_stuck == "abort":
             logs.flush(_LAST_WORDS_SECONDS)
             os._exit(_EXIT_STATUS)
@@ -588,4 +592,4 @@ def _call_stuck(on_stuck: Callable[[Leadership], object], leadership: Leadership
     try:
         check_ignored(on_stuck(leadership), "on_stuck")
     except Exception:
-        _log.exception("on_stuck of election %r raised", leadership.name)
+        _log.exception("on_stuck of election %r raised an exception", leadership.name)

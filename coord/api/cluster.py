@@ -1,7 +1,6 @@
-"""`coordinator.cluster`: the members of the group, its leader, and how to change both.
+"""`coordinator.cluster`: inspects and changes the group's membership and leader.
 
-What must not live here: the rules for changes (`coord.raft.membership_changes`), carrying one out
-(`coord.member.membership_requests`).
+`coord.raft.membership_changes` has the rules for changes, and `coord.member.membership_requests` carries them out.
 """
 
 from __future__ import annotations
@@ -22,70 +21,77 @@ if TYPE_CHECKING:
     from coord.engine.view import View
 
 
-#: For so long the group knows that a session is to end: each new leader counts the ttl anew, and that has up to 300 s.
+#: How long the request to end a session is stored. Each new leader restarts the session's TTL, which can be 300 s.
 _ENDING_SECONDS = 1200.0
 
 
 class Cluster:
-    """The group, seen from one coordinator."""
+    """A coordinator's handle on the group's membership and leader."""
 
     def __init__(self, coordinator: HandleMaker | Caller) -> None:
         self._caller = caller_of(coordinator)
 
     def members(self) -> list[Member]:
-        """All members, by name."""
+        """Return all members, sorted by name."""
         self._caller.require("cluster")
         return list(self._caller.status().members)
 
     def leader(self) -> str | None:
-        """The leader's name; None while none is known. It may be out of date the moment it is returned."""
+        """Return the leader's name, or None if no leader is known. The result may already be out of date."""
         return self._view().leader()
 
     # -- changing the members
 
     def add(self, name: str, address: str, *, learner: bool = False, timeout: float | None = None) -> None:
-        """Add a new member, which the others dial at `address`. Blocks until the change is committed.
+        """Add a new member that the others can reach at `address`. Blocks until the change is committed.
 
-        Start the new member before or after that: a `coord.Node` of that name with an empty data directory, `peers`
-        that name the present members and itself, and `join=True`, so that two members that wait to be added do not
-        found a group of their own. It gets the group's data, and votes as soon as it has caught up; with `learner` it
-        stays without a vote until `promote`. Until it votes, the group needs no more members than before.
+        Start the new member before or after this call. It must be a `coord.Node` with this name, an empty data
+        directory, and `peers` that list the current members and itself. Pass `join=True`, so that two members waiting
+        to be added cannot bootstrap their own group.
 
-        Raises MembershipError if there is a member of that name, or another change is under way for the whole
-        `timeout`; Unavailable if nothing was done; OutcomeUnknown if it may have been: look at `members()` before
-        repeating it.
+        The new member receives the group's data and becomes a voter once it has caught up. With `learner`, it stays a
+        non-voter until `promote` is called. The quorum size does not change until it votes.
+
+        Raises MembershipError if the name is taken, or if another change is in progress for the whole `timeout`. Raises
+        Unavailable if nothing changed, and OutcomeUnknown if the change may have been applied. In that case, check
+        `members()` before retrying.
         """
         _check(name)
         parse_peer(address, "address")
         self._view_to_change(timeout).change(ADD, name, address, learner, False, timeout)
 
     def promote(self, name: str, *, timeout: float | None = None) -> None:
-        """Give a learner a vote as soon as it has caught up. Blocks until that is committed. Errors as for `add`."""
+        """Make a learner a voter once it has caught up. Blocks until the change is committed. See `add` for errors."""
         _check(name)
         self._view_to_change(timeout).change(PROMOTE, name, "", False, False, timeout)
 
     def demote(self, name: str, *, timeout: float | None = None) -> None:
-        """Make a voter a learner, until `promote`. Blocks until its vote counts no more. A leader then hands over.
+        """Make a voter a learner until it is promoted again. Blocks until its vote no longer counts.
 
-        MembershipError if fewer than three voters would be left, or too few of them answer. Errors as for `add`.
+        A demoted leader transfers leadership. Raises MembershipError if fewer than three voters would remain, or if too
+        few of them are reachable. See `add` for other errors.
         """
         _check(name)
         self._view_to_change(timeout).change(DEMOTE, name, "", True, False, timeout)
 
     def remove(self, name: str, *, force: bool = False, timeout: float | None = None) -> None:
-        """Remove a member; it stops by itself when it hears of that. Blocks until it is no member any more. A leader
-        hands over before it stops. The data directory of a removed member cannot be used again.
+        """Remove a member, and block until it is no longer part of the group.
 
-        MembershipError if too few of the remaining voters answer; `force` removes the member all the same. Even then a
-        majority has to agree: if a majority is lost for good, use `coord recover`. Errors as for `add`.
+        The member stops when it learns of its removal. A leader transfers leadership first. The data directory of a
+        removed member cannot be reused.
+
+        Raises MembershipError if too few of the remaining voters are reachable, unless `force` is set. A majority must
+        still commit the change, so use `coord recover` if the majority is permanently lost. See `add` for other errors.
         """
         _check(name)
         self._view_to_change(timeout).change(REMOVE, name, "", False, force, timeout)
 
     def replace(self, name: str, address: str, *, force: bool = False, timeout: float | None = None) -> None:
-        """Replace a member whose disk is lost with a new one of the same name, which has an empty data directory.
-        Blocks until the old one counts no more. The new one votes as soon as it has caught up; until then the group
-        needs as many of the other members as before, so it is never less safe than it was. Errors as for `remove`."""
+        """Replace a member that has lost its disk with a new member that has the same name and an empty data directory.
+
+        Blocks until the old member no longer counts. The new member votes once it has caught up. Until then, the group
+        needs as many of the other members as before, so safety is never reduced. See `remove` for errors.
+        """
         _check(name)
         parse_peer(address, "address")
         self._view_to_change(timeout).change(REPLACE, name, address, False, force, timeout)
@@ -93,12 +99,16 @@ class Cluster:
     # -- ending sessions
 
     def end_session(self, session: int, *, timeout: float | None = None) -> None:
-        """Let a session run out whose owner lives, as that of a program that hangs while it holds a lock. The group
-        renews it no more. So its owner learns that nothing counts as held before anybody else is granted it: after
-        the ttl of the session and the lock-delay, as if the owner had been cut off. Then it opens a new session.
+        """Force the session of a live process to expire, for example because the process hangs while holding a lock.
 
-        `session`: as in `lock.describe().holders`. Blocks until the group knows of it. A client needs the right
-        `admin`. Errors as for `config.put`, but a full config map does not refuse it.
+        The group stops renewing the session, as if its owner were partitioned. The owner's locks therefore stop
+        counting as held before they pass to another process, which happens after the session TTL plus the lock-delay.
+        The owner then opens a new session.
+
+        session: the session id, as shown in `lock.describe().holders`.
+
+        Blocks until the group has recorded the request. A client needs the `admin` permission. Raises the same errors
+        as `config.put`, but works even if the config map is full.
         """
         self._caller.require("cluster")
         if not isinstance(session, int) or isinstance(session, bool) or not 0 <= session < 1 << 64:
@@ -108,11 +118,13 @@ class Cluster:
             )
         ConfigMap(self._caller).put(ending_key(session), True, ttl=_ENDING_SECONDS, timeout=timeout)
 
-    # -- who leads
+    # -- leadership
 
     def history(self, timeout: float | None = None) -> list[LeaderChange]:
-        """Who has led the group, oldest first, as far back as this member's log and memory go. A member answers at
-        once; a client asks its home."""
+        """Return the group's leader changes, oldest first, as far back as this member's log and memory reach.
+
+        A member returns immediately. A client queries the member that it is attached to.
+        """
         now = time.time()
         return [
             LeaderChange(None if ago is None else now - ago, term, leader, reason)
@@ -120,18 +132,19 @@ class Cluster:
         ]
 
     def transfer_leadership(self, to: str | None = None, timeout: float | None = None) -> None:
-        """Hand leadership to member `to`, or to the best follower. A member can do this only while it leads; a client
-        asks the leader. Blocks until it is done.
+        """Transfer leadership to member `to`, or to the best follower. Blocks until the transfer is complete.
 
-        Raises Unavailable if this member does not lead, the target cannot take over, or it takes too long; the leader
-        then leads on, unless the group has elected another meanwhile.
+        A member can call this only while it is the leader. A client sends the request to the leader.
+
+        Raises Unavailable if this member is not the leader, the target cannot take over, or the transfer times out. The
+        leader then stays in place, unless the group has elected another in the meantime.
         """
         self._view_to_change(timeout).transfer(to, timeout)
 
-    # -- within
+    # -- internal
 
     def _view(self) -> View:
-        """The view to ask through. ClosedError or ForkedError if this coordinator does not run."""
+        """Return the coordinator's view. Raises ClosedError or ForkedError if the coordinator is not running."""
         self._caller.require("cluster")
         self._caller.running_loop().check()
         return self._caller.view
@@ -144,5 +157,5 @@ class Cluster:
 def _check(name: str) -> None:
     if not isinstance(name, str) or not is_name(name) or "~" in name:
         raise ConfigurationError(
-            f"name={name!r}: expected 1 to 253 visible ASCII characters without space or '~', as 'd'"
+            f"name={name!r}: expected 1 to 253 visible ASCII characters without spaces or '~', such as 'd'"
         )

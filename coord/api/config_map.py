@@ -1,10 +1,7 @@
-"""`coordinator.config`: the replicated map, as a user holds it.
+"""`coordinator.config`: the user's handle on the replicated map.
 
-Reads look into the coordinator's view of the state, in the caller's thread. Writes become commands, and their values
-are encoded once, in that thread, too.
-
-What must not live here: what a command does (`coord.machine`), sending it (`coord.api.caller`), where the state is
-(`coord.engine.view`).
+Reads access the coordinator's view of the state (`coord.engine.view`) on the caller's thread. Writes are encoded on
+that thread too, then sent as commands (`coord.api.caller`) and applied by `coord.machine`.
 """
 
 from __future__ import annotations
@@ -48,34 +45,37 @@ if TYPE_CHECKING:
 
 _log = blocking_logger("coord.config")
 
-#: For the `revision` of `compare_and_set` or `require_revision`: the key must be absent.
+#: Pass this as the `revision` of `compare_and_set` or `require_revision` to require that the key does not exist.
 ABSENT = commands.ABSENT
 
-#: Callers of `update` queue for a lock whose name is this and the last letters of the key, as many as always fit.
+#: Callers of `update` queue on a lock whose name is this prefix plus as many of the key's last characters as always
+#: fit.
 _QUEUE, _QUEUE_LETTERS = "update:", 62
-#: Seconds after which a caller writes without its turn in that queue: the holder may be dead.
+#: Seconds after which a caller stops waiting in that queue and writes anyway, because the holder may be dead.
 _TURN_SECONDS = 1.0
-#: Seconds for which `update` queues at once for a key that others were quicker to change; for so many keys at most.
+#: After a conflict, `update` queues immediately for that key for this many seconds. At most this many keys are tracked.
 _MODEST_SECONDS, _MODEST_KEYS = 10.0, 100
-#: The least time, in seconds, for reading the entry that was found instead.
+#: The minimum timeout, in seconds, for reading the current entry after a conflict.
 _LOOK_SECONDS = 0.1
 
 
 class ConfigMap(MutableMapping[str, Any]):
-    """A replicated dict: str keys; values None, bool, int, float, str, bytes, and lists and dicts of them.
+    """A replicated dict with string keys. Values can be None, bool, int, float, str, bytes, or lists and dicts of
+    these.
 
-    Plain reads never go back in time, always see what this coordinator wrote, and may lag the group by `age()` seconds.
-    On a member they read its own copy, and block only after a start, until it has data. A client asks a member, except
-    for keys that it caches. With `linearizable=True` a read first asks a quorum. Writes block until a quorum has them
+    Plain reads are monotonic and include this coordinator's own writes, but may lag the group by `age()` seconds. A
+    member reads its local copy, and blocks only at startup until it has data. A client queries a member, except for
+    cached keys. With `linearizable=True`, a read first contacts a quorum. Writes block until a quorum has stored them
     on disk.
 
-    Writes raise `Unavailable` (no answer in time, certainly no effect), `OutcomeUnknown` (no answer in time, may have
-    happened), `QuotaExceeded`, `QueueFull`; all calls may raise `ClosedError`, `ForkedError`, `StorageError`.
+    A write that times out raises `Unavailable` if it definitely had no effect, and `OutcomeUnknown` if it may have
+    taken effect. Writes can also raise `QuotaExceeded` and `QueueFull`. Any call can raise `ClosedError`, `ForkedError`
+    or `StorageError`.
     """
 
     def __init__(self, coordinator: HandleMaker | Caller) -> None:
         self._caller = caller_of(coordinator)
-        #: Keys that others were quicker to update, and until when `update` queues at once for them.
+        #: Keys with a recent conflict, mapped to the time until which `update` queues for them immediately.
         self._contested: dict[str, float] = {}
 
     # -- reading
@@ -105,13 +105,13 @@ class ConfigMap(MutableMapping[str, Any]):
         max_age: float | None = None,
         min_revision: int | None = None,
     ) -> Any:
-        """The value of `key`, or `default`.
+        """Return the value of `key`, or `default` if the key does not exist. By default this is a plain read.
 
-        A plain read unless told otherwise. `linearizable`: as new as any write that finished before this call began;
-        may block, Unavailable without a quorum. `max_age`: include every write that finished more than this many
-        seconds before the call. If `age()` is higher, the read waits up to `max_age` seconds for the leader to confirm
-        the copy, then raises TooStale. `min_revision`: wait until the local copy includes that revision; Unavailable if
-        it does not in time.
+        linearizable: include every write that finished before this call started. The call may block, and raises
+            Unavailable without a quorum.
+        max_age: include every write that finished more than this many seconds before the call. If `age()` is higher,
+            the read waits up to `max_age` seconds for the leader to confirm the local copy, then raises TooStale.
+        min_revision: wait until the local copy includes this revision. Raises Unavailable on timeout.
         """
         encoded = self._caller.config_as_of(linearizable, timeout, max_age, min_revision).value(key)
         return default if encoded is None else decode_value(encoded)
@@ -125,15 +125,17 @@ class ConfigMap(MutableMapping[str, Any]):
         max_age: float | None = None,
         min_revision: int | None = None,
     ) -> Entry | None:
-        """The `Entry` of `key`, with its value and revision; None when absent. Arguments as for `get`."""
+        """Return the `Entry` of `key`, with its value and revision, or None. See `get` for the arguments."""
         record = self._caller.config_as_of(linearizable, timeout, max_age, min_revision).get(key)
         if record is None:
             return None
         return entry_of(key, record, self._caller.view.group_time() if record.expires_at else 0)
 
     def entries(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[Entry]:
-        """The `Entry` of each key that starts with `prefix`, in order, all at one revision. `linearizable`, `timeout`:
-        as for `get`."""
+        """Return the `Entry` of each key that starts with `prefix`, sorted by key and read at a single revision.
+
+        See `get` for `linearizable` and `timeout`.
+        """
         records = self._caller.config_as_of(linearizable, timeout).range(check_prefix(prefix))[1]
         now = self._caller.view.group_time()
         found: list[Entry] = []
@@ -146,14 +148,16 @@ class ConfigMap(MutableMapping[str, Any]):
     def keys(  # type: ignore[override]
         self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
     ) -> list[str]:
-        """The keys that start with `prefix`, in order. `linearizable`, `timeout`: as for `get`."""
+        """Return the sorted keys that start with `prefix`. See `get` for `linearizable` and `timeout`."""
         return self._caller.config_as_of(linearizable, timeout).keys(check_prefix(prefix))
 
     def items(  # type: ignore[override]
         self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
     ) -> list[tuple[str, Any]]:
-        """The keys that start with `prefix` and their values, in order, all at one revision. `linearizable`, `timeout`:
-        as for `get`."""
+        """Return a (key, value) pair for each key that starts with `prefix`, sorted and read at a single revision.
+
+        See `get` for `linearizable` and `timeout`.
+        """
         found: list[tuple[str, Any]] = []
         for piece in self._pieces(check_prefix(prefix), linearizable, timeout):
             found += piece
@@ -162,11 +166,11 @@ class ConfigMap(MutableMapping[str, Any]):
     def values(  # type: ignore[override]
         self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
     ) -> list[Any]:
-        """The values of the keys that start with `prefix`, in order of the keys. Arguments as for `items`."""
+        """Return the values of the keys that start with `prefix`, sorted by key. See `items` for the arguments."""
         return [value for _, value in self.items(prefix, linearizable=linearizable, timeout=timeout)]
 
     def snapshot(self) -> Mapping[str, Any]:
-        """The whole map at one revision, as a mapping of its own that never changes."""
+        """Return a read-only copy of the whole map at a single revision."""
         found: dict[str, Any] = {}
         for piece in self._pieces("", False, None):
             found.update(piece)
@@ -174,7 +178,7 @@ class ConfigMap(MutableMapping[str, Any]):
 
     @property
     def revision(self) -> int:
-        """The revision of the newest change in the local copy; 0 while there was none. Never falls."""
+        """The revision of the latest change in the local copy, or 0 before the first change. It never decreases."""
         return self._caller.config().revision
 
     def age(self) -> float:
@@ -195,11 +199,12 @@ class ConfigMap(MutableMapping[str, Any]):
     def put(
         self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None, timeout: float | None = None
     ) -> int:
-        """Set `key`; returns the revision. `ephemeral`: the key is deleted when this coordinator's session ends. `ttl`:
-        it is deleted some time after so many seconds, by the group's own clock. A put without `ttl` clears an earlier
-        one.
+        """Set `key` to `value` and return the new revision.
 
-        Conflict if the key is ephemeral and belongs to another live session.
+        ephemeral: delete the key when this coordinator's session ends.
+        ttl: delete the key after at least this many seconds of cluster time. A put without `ttl` clears an earlier TTL.
+
+        Raises Conflict if the key is ephemeral and belongs to another live session.
         """
         return self._write(commands.put, prepare_put(self._caller, key, value, ephemeral, ttl), timeout)[1]
 
@@ -213,36 +218,41 @@ class ConfigMap(MutableMapping[str, Any]):
         ttl: float | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Set `key` if its revision is `revision` (`coord.ABSENT`: if the key is absent); returns the new revision.
-        Otherwise Conflict, with the entry found."""
+        """Set `key` only if it is at `revision`, and return the new revision.
+
+        Pass `coord.ABSENT` to require that the key does not exist. On a mismatch, raises Conflict with the current
+        entry.
+        """
         arguments = (*prepare_put(self._caller, key, value, ephemeral, ttl), check_revision(revision))
         return self._write(commands.put, arguments, timeout)[1]
 
     def delete(self, key: str, *, revision: int | None = None, timeout: float | None = None) -> bool:
-        """Delete `key`; True if it was there. With `revision`, only if the key is at that revision, else Conflict."""
+        """Delete `key` and return whether it existed. Raises Conflict if `revision` is set and does not match."""
         return bool(self._write(commands.delete, delete_arguments(key, revision), timeout)[2])
 
     def delete_prefix(self, prefix: str, *, timeout: float | None = None) -> int:
-        """Delete all keys that start with `prefix`, at one revision; returns how many. ValueError for an empty prefix.
-        QuotaExceeded, and none is deleted, if they are more than 10,000."""
+        """Atomically delete all keys that start with `prefix`, and return how many were deleted.
+
+        Raises ValueError for an empty prefix. If more than 10,000 keys match, raises QuotaExceeded and deletes nothing.
+        """
         return self._write(commands.delete_prefix, prefix_arguments(prefix), timeout)[2]
 
     def renew(self, key: str, ttl: float, *, revision: int | None = None, timeout: float | None = None) -> None:
-        """Let `key` live for `ttl` seconds from now, be that longer or shorter than before. Its value and revision
-        stay, and watches get no event.
+        """Make `key` expire `ttl` seconds from now, which may extend or shorten its TTL.
 
-        Conflict if the key is absent, is not at `revision`, or is ephemeral and belongs to another live session.
+        The value and revision do not change, and watches get no event. Raises Conflict if the key does not exist, is
+        not at `revision`, or is ephemeral and belongs to another live session.
         """
         self._write(commands.renew_key, renew_arguments(key, ttl, revision), timeout)
 
     def update(  # type: ignore[override]
         self, key: str, fn: Callable[[Any], Value], *, default: Any = None, timeout: float | None = None
     ) -> Any:
-        """Set `key` to `fn(value)`, where `value` is what it holds (`default` if absent); returns the new value.
+        """Atomically set `key` to `fn(value)` and return the new value. `fn` receives `default` if the key is absent.
 
-        `fn` may be called more than once, when somebody else writes in between; it must have no other effect. Callers
-        that update the same key queue, so each of them gets its turn. Unavailable if writers that do not queue were
-        quicker each time until the timeout.
+        `fn` is called again after a concurrent write, so it must have no side effects. Callers that update the same key
+        wait in a queue, which prevents starvation. Raises Unavailable if other writers keep changing the key until the
+        timeout expires.
         """
         commands.check_key(key)
         check_sync(fn, "update")
@@ -260,12 +270,12 @@ class ConfigMap(MutableMapping[str, Any]):
                 revision = ABSENT if entry is None else entry.revision
                 left = deadline - loop.clock()
                 if left <= 0:
-                    raise Unavailable(f"{key!r} was changed by others each time before it could be updated; try again")
+                    raise Unavailable(f"{key!r} was changed by others during every update attempt. Try again.")
                 try:
                     self.compare_and_set(key, value, revision=revision, timeout=left)
                     return value
                 except Conflict:
-                    # A plain read includes the write that came first, as it never goes back behind an answer.
+                    # A plain read sees the conflicting write, because it is never older than the last response.
                     entry = self._entry_by(key, deadline)
                     if entry is not None and entry.revision == revision:
                         raise  # no other write came first: the key belongs to another session
@@ -280,11 +290,14 @@ class ConfigMap(MutableMapping[str, Any]):
                 give_up(turn)
 
     def transaction(self, *, timeout: float | None = None) -> Transaction:
-        """Collect changes that all happen at one revision, or not at all: `with cfg.transaction() as t: ...`."""
+        """Start a transaction, whose changes apply atomically at one revision: `with cfg.transaction() as t: ...`."""
         return Transaction(self, timeout)
 
     def pop(self, key: str, *default: Any) -> Any:
-        """Delete `key` and return what it held; `default` if it is absent, or KeyError. Only one caller gets it."""
+        """Delete `key` and return its value. Only one of several concurrent callers gets the value.
+
+        If the key does not exist, returns `default`, or raises KeyError if no default was passed.
+        """
         if len(default) > 1:
             raise TypeError(f"pop expected at most 2 arguments, got {1 + len(default)}")
         while (entry := self.entry(key) or self.entry(key, linearizable=True)) is not None:
@@ -298,7 +311,7 @@ class ConfigMap(MutableMapping[str, Any]):
         raise KeyError(key)
 
     def setdefault(self, key: str, default: Any = None) -> Any:
-        """Return what `key` holds; if it is absent, set it to `default` and return that."""
+        """Return the value of `key`. If the key does not exist, set it to `default` first."""
         try:
             self.compare_and_set(key, default, revision=ABSENT)
             return default
@@ -306,7 +319,7 @@ class ConfigMap(MutableMapping[str, Any]):
             return self[key] if conflict.entry is None else conflict.entry.value
 
     def popitem(self) -> tuple[str, Any]:
-        """Delete the first key and return it with what it held; KeyError when there is none."""
+        """Delete the first key and return it with its value. Raises KeyError if the map is empty."""
         while keys := self.keys() or self.keys(linearizable=True):
             try:
                 return keys[0], self.pop(keys[0])
@@ -316,16 +329,18 @@ class ConfigMap(MutableMapping[str, Any]):
 
     def clear(self) -> None:
         """Always raises TypeError, since it would delete the configuration of all processes. Delete keys one by one."""
-        raise TypeError("clear() would delete everybody's configuration; delete keys one by one, or in a transaction")
+        raise TypeError("clear() would delete the whole group's config. Delete keys one by one, or in a transaction.")
 
     # -- writing, without waiting
 
     def put_async(
         self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None, timeout: float | None = None
     ) -> Future[int]:
-        """As `put`, but returns at once, with a future of the revision. Calls of one thread take effect in order.
-        Blocks only while too many writes are under way. It does not wait for a key that a two-phase commit holds, as
-        later writes would overtake it: its future raises Unavailable."""
+        """Start a `put` and return a future of the revision. Calls from one thread take effect in order.
+
+        Blocks only while too many writes are in flight. If a two-phase commit has locked the key, the future raises
+        Unavailable instead of waiting, because later writes would otherwise overtake this one.
+        """
         return self._caller.propose_async(
             commands.put, prepare_put(self._caller, key, value, ephemeral, ttl), timeout, self._revision_in
         )
@@ -340,12 +355,12 @@ class ConfigMap(MutableMapping[str, Any]):
         ttl: float | None = None,
         timeout: float | None = None,
     ) -> Future[int]:
-        """As `compare_and_set`, with a future of the new revision."""
+        """Start a `compare_and_set` and return a future of the new revision."""
         arguments = (*prepare_put(self._caller, key, value, ephemeral, ttl), check_revision(revision))
         return self._caller.propose_async(commands.put, arguments, timeout, self._revision_in)
 
     def delete_async(self, key: str, *, revision: int | None = None, timeout: float | None = None) -> Future[bool]:
-        """As `delete`, with a future of whether it was there."""
+        """Start a `delete` and return a future of whether the key existed."""
         return self._caller.propose_async(commands.delete, delete_arguments(key, revision), timeout, self._was_there)
 
     # -- watching
@@ -362,18 +377,21 @@ class ConfigMap(MutableMapping[str, Any]):
         exact: bool = False,
         on_end: Callable[[CoordError | None], object] | None = None,
     ) -> Watch:
-        """Watch the keys that start with `prefix`: an iterator of events in order of revision, without a gap.
+        """Watch the keys that start with `prefix`. Returns an iterator of events in revision order, without gaps.
 
-        First it reports the present keys, as puts (not with `initial=False`), then every change. `conflate`: a slow
-        reader gets only the latest change of each key, and if the member had to catch up from a snapshot, only the
-        differences that this made; False: every single change, or `Compacted` if that is not possible. `from_revision`:
-        instead of the present keys, the changes since that revision, itself included; `Compacted` if they are no longer
-        kept. `timeout`: the iteration ends after so many seconds without an event. `callback`: called with each event,
-        on a thread for callbacks, one at a time; an exception is logged and the watch goes on.
-
-        `exact`: only the key `prefix` itself. `on_end`: called once when the watch has ended, on the thread for
-        callbacks, after the last `callback`: with None after `close`, or once nobody keeps a watch that has no
-        `callback`; else with the reason, such as `Compacted` or `ClosedError`. It is not called if this call raises.
+        initial: first report the existing keys as put events, then the changes.
+        conflate: if true, a slow reader gets only the latest change of each key. If the member had to catch up from a
+            snapshot, the reader gets only the resulting differences. If false, the watch delivers every change, or
+            raises `Compacted` if it cannot.
+        from_revision: report the changes from this revision on (inclusive) instead of the existing keys. Raises
+            `Compacted` if that history is no longer available.
+        timeout: end the iteration after this many seconds without an event.
+        callback: called with each event, one at a time, on a callback thread. Exceptions are logged and the watch
+            continues.
+        exact: watch only the key `prefix` itself.
+        on_end: called once on the callback thread when the watch has ended, after the last `callback`. It receives
+            None after `close`, or when a watch without a `callback` is garbage-collected. Otherwise it receives the
+            error, such as `Compacted` or `ClosedError`. It is not called if `watch` itself raises.
         """
         return watch_keys(
             self._caller,
@@ -387,11 +405,13 @@ class ConfigMap(MutableMapping[str, Any]):
             on_end=on_end,
         )
 
-    # -- within
+    # -- internal
 
     def _pieces(self, prefix: str, linearizable: bool, timeout: float | None) -> Iterator[list[tuple[str, Any]]]:
-        """The keys with `prefix` and their values, all at one revision, some at a time. A million of them take seconds,
-        so this lets other threads go on in between."""
+        """Yield the keys with `prefix` and their values in chunks, all at one revision.
+
+        Decoding a million keys takes seconds, so the GIL is yielded between chunks.
+        """
         reader = self._caller.config_as_of(linearizable, timeout)
         if isinstance(reader, ConfigStore):
             encoded = reader.values(prefix)
@@ -410,19 +430,21 @@ class ConfigMap(MutableMapping[str, Any]):
                 breathe()
 
     def _entry_by(self, key: str, deadline: float) -> Entry | None:
-        """The entry of `key` by a plain read, which may take until `deadline`."""
+        """Return the entry of `key` with a plain read that may block until `deadline`."""
         return self.entry(key, timeout=max(_LOOK_SECONDS, deadline - self._caller.running_loop().clock()))
 
     def _wait_for_turn(self, queue: Lock, deadline: float) -> Hold | None:
-        """Queue behind others that update the same key, for a while. This only spares repeated attempts: revisions
-        alone decide who may write. So a caller that gets no turn, because the holder is dead or the queue is full,
-        writes all the same."""
+        """Wait for a limited time behind other callers that update the same key.
+
+        The queue only reduces retries, and correctness depends on revisions alone. A caller therefore still writes if
+        it cannot get the lock, for example because the holder is dead or the queue is full.
+        """
         left = deadline - self._caller.running_loop().clock()
         seconds = min(_TURN_SECONDS, left / 2)  # leaves time for the write
         try:
             return queue.acquire(timeout=seconds) if seconds > 0 else None
         except CoordError as error:
-            _log.info("no turn in %r: %s", queue.name, error)
+            _log.info("Could not acquire the update lock %r: %s", queue.name, error)
             return None
 
     def _write(
@@ -449,10 +471,10 @@ def prepare_put(
 
 
 class Transaction:
-    """Changes that all happen at one revision, or not at all; at most 128, and one for each key.
+    """A set of changes that apply atomically at one revision. It can hold up to 128 changes, one per key.
 
-    In a `with` statement it is committed at the end, unless the block raised. Conflict if something required of a key
-    is not so; LockLost or LeadershipLost if a required hold has ended.
+    A `with` statement commits at the end, unless the block raised an exception. The commit raises Conflict if a
+    requirement on a key is not met, and LockLost or LeadershipLost if a required hold has ended.
     """
 
     def __init__(self, config: ConfigMap, timeout: float | None) -> None:
@@ -460,23 +482,26 @@ class Transaction:
         self._timeout = timeout
         self._compares: list[Any] = []
         self._operations: dict[str, Any] = {}
-        #: Once committed, the revision at which everything happened.
+        #: The revision of the changes, or None before the commit.
         self.revision: int | None = None
         self._done = False
 
     def require_revision(self, key: str, revision: int) -> None:
-        """Require that `key` is at `revision`; `coord.ABSENT`: that it is absent."""
+        """Require that `key` is at `revision`. Pass `coord.ABSENT` to require that the key does not exist."""
         commands.check_key(key)
         self._require(commands.compare_revision(key, check_revision(revision)))
 
     def require_exists(self, key: str) -> None:
-        """Require that `key` exists, whatever it holds."""
+        """Require that `key` exists, with any value."""
         commands.check_key(key)
         self._require(commands.compare_exists(key))
 
     def require_value(self, key: str, value: Value) -> None:
-        """Require that `key` holds `value`, as it is stored: 1, 1.0 and True differ, and so do dicts whose keys are in
-        another order. A value that was read from the key always fits."""
+        """Require that `key` has the value `value`.
+
+        The encoded values are compared, so 1, 1.0 and True differ, as do dicts whose keys are in a different order. A
+        value that was read from the key always matches.
+        """
         commands.check_key(key)
         self._require(commands.compare_value(key, encode_value(value, f'config["{key}"]')))
 
@@ -486,24 +511,29 @@ class Transaction:
         self._require(commands.compare_empty(prefix))
 
     def require(self, hold: Hold) -> None:
-        """Require that `hold`, of a lock or a leadership, still stands: the group itself checks that at the moment of
-        the change. So a holder that was paused or cut off cannot change anything any more. LockLost or LeadershipLost,
-        now or at the commit, if the hold has ended."""
+        """Require that `hold`, a lock hold or a leadership, is still valid.
+
+        The group checks this when it applies the changes, so a holder that lost the lock while paused or partitioned
+        cannot write. If the hold has ended, this call or the commit raises LockLost or LeadershipLost.
+        """
         self._require(requirement(hold))
 
     def put(self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None) -> None:
-        """Set `key`, as `ConfigMap.put`."""
+        """Set `key`. See `ConfigMap.put` for the arguments."""
         arguments = prepare_put(self._config._caller, key, value, ephemeral, ttl)
         self._add(key, commands.put_operation(*arguments))
 
     def delete(self, key: str) -> None:
-        """Delete `key`, if it is there."""
+        """Delete `key` if it exists."""
         commands.check_key(key)
         self._add(key, commands.delete_operation(key))
 
     def commit(self) -> int:
-        """Make the changes; returns the revision. Errors as for `ConfigMap.put`, and Conflict; LockLost or
-        LeadershipLost if a required hold has ended."""
+        """Apply the changes and return the revision.
+
+        Raises the errors of `ConfigMap.put`, Conflict if a requirement is not met, and LockLost or LeadershipLost if a
+        required hold has ended.
+        """
         self.revision = self._config._write(commands.transaction, changes_of(self), self._timeout)[1]
         return self.revision
 
@@ -519,9 +549,9 @@ class Transaction:
     def _add(self, key: str, operation: Any) -> None:
         self._check_open()
         if key in self._operations:
-            raise ValueError(f"transaction changes {key!r} twice; each key at most once")
+            raise ValueError(f"transaction changes {key!r} twice. Each key can be changed only once.")
         if len(self._operations) >= commands.OPERATIONS_MAX:
-            raise ValueError(f"a transaction has at most {commands.OPERATIONS_MAX} changes; use several")
+            raise ValueError(f"a transaction can have at most {commands.OPERATIONS_MAX} changes. Split it up.")
         self._operations[key] = operation
 
     def _require(self, compare: Any) -> None:
@@ -532,11 +562,11 @@ class Transaction:
 
     def _check_open(self) -> None:
         if self._done:
-            raise RuntimeError("this transaction has been committed or rolled back; begin another")
+            raise RuntimeError("this transaction has been committed or rolled back. Start a new one.")
 
 
 def changes_of(transaction: Transaction) -> tuple[Any, ...]:
-    """The arguments of the transaction's command. After this, nothing can be added to it."""
+    """Close the transaction to further changes, and return the arguments of its command."""
     transaction._check_open()
     transaction._done = True
     return tuple(transaction._compares), tuple(transaction._operations.values())

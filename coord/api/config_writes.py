@@ -1,7 +1,6 @@
-"""Writes of the config map: the arguments of their commands, and what the replies mean.
+"""Builds the command arguments for config writes and interprets the replies.
 
-What must not live here: sending commands, and waiting (`coord.api.config_map`, `coord.aio`); what a command does
-(`coord.machine`).
+`coord.api.config_map` and `coord.aio` send the commands, and `coord.machine` applies them.
 """
 
 from __future__ import annotations
@@ -25,21 +24,21 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, frozen=True)
 class Entry:
-    """What a key holds. `value` is a copy: changing it does not change the map."""
+    """A key's value and metadata. `value` is a copy, so modifying it does not change the map."""
 
     key: str
     value: Any
-    #: Revision of its last write: the log index of the entry that did it.
+    #: The revision of the last write, which is the index of that write's log entry.
     revision: int
-    #: Revision of the write that created it.
+    #: The revision of the write that created the key.
     created: int
-    #: 1 when created, one more with each write; starts again after a delete.
+    #: Starts at 1 and increases with each write. A delete resets it.
     version: int
-    #: The session whose end deletes an ephemeral key; 0 for other keys.
+    #: The session that owns an ephemeral key, or 0 for other keys.
     session: int
-    #: Seconds after which a key with a `ttl` may be deleted, by the group's own clock, which stands still while nobody
-    #: leads. None: it has no `ttl`; or this entry comes with a `Conflict`, or to a client that has only just started.
-    #: A client's cache does not hear when others renew a key; a linearizable read does.
+    #: Seconds until the key expires, in cluster time, which pauses while there is no leader. None if the key has no
+    #: TTL, if this entry comes from a `Conflict`, or if the client has only just started. A client's cache does not
+    #: reflect renewals by other processes, but a linearizable read does.
     expires: float | None = field(default=None, compare=False)
 
 
@@ -62,7 +61,7 @@ def _nanoseconds(ttl: float) -> int:
 
 def prefix_arguments(prefix: str) -> tuple[str]:
     if prefix == "":
-        raise ValueError("an empty prefix would delete everybody's configuration; give the prefix of your own keys")
+        raise ValueError("an empty prefix would delete the whole group's config. Pass the prefix of your own keys.")
     commands.check_key(prefix)
     return (prefix,)
 
@@ -91,32 +90,32 @@ def check_revision(revision: int) -> int:
 
 
 def entry_of(key: str, record: Record, now: int = 0) -> Entry:
-    """now: cluster time, nanoseconds; 0: not known."""
+    """Convert a record to an `Entry`. `now` is the cluster time in nanoseconds, or 0 if unknown."""
     value, revision, created, version, session, expires_at, _ = record
     expires = max(0.0, (expires_at - now) / NANOSECONDS) if expires_at and now else None
     return Entry(key, decode_value(value), revision, created, version, session, expires)
 
 
 def outcome(reply: Any, config: Reader) -> tuple[int, int, int]:
-    """Return the machine's reply if the write has succeeded, else raise the exception that the reply means."""
+    """Return the state machine's reply if the write succeeded. Otherwise raise the corresponding exception."""
     status = reply[0]
     if status == replies.OK:
         return (status, reply[1], reply[2])
     if status == replies.CONFLICT:
         _, key, current = reply
         if current is None:
-            raise Conflict(f"{key!r} is absent, which is not what was asked for; nothing was changed", key=key)
+            raise Conflict(f"comparison failed: {key!r} is absent; nothing was changed", key=key)
         value, revision, created, version, session, _ = current
         found: Entry | None
         if value is not None:
             found = Entry(key, decode_value(value), revision, created, version, session)
         else:
-            # The value is too large for the group to keep with the reply. A member's own copy has it, or a newer one; a
-            # client fetches it before it reports the conflict.
+            # The value is too large to be stored with the reply. A member's local copy has this value or a newer one. A
+            # client fetches it before reporting the conflict.
             record = config.get(key)
             found = None if record is None else entry_of(key, record)
         raise Conflict(
-            f"{key!r} is at revision {revision}, which is not what was asked for; nothing was changed",
+            f"comparison failed: {key!r} is at revision {revision}; nothing was changed",
             entry=found,
             key=key,
         )
@@ -141,9 +140,9 @@ def outcome(reply: Any, config: Reader) -> tuple[int, int, int]:
     if status == replies.NOT_ALLOWED:
         raise not_allowed(reply[1])
     if status == replies.STALE:
-        raise OutcomeUnknown("the group no longer remembers this request; read before repeating it")
+        raise OutcomeUnknown("the group no longer has a record of this request. Check its effect before retrying.")
     if to := replies.moved_to(reply):
         raise moved(to)
     if replies.is_too_new(reply):
-        raise CoordError("this write can be used once all members run a release that knows it; nothing was changed")
+        raise CoordError("this write requires all members to run a release that supports it; nothing was changed")
     raise CoordError(f"the group refused the write: {' '.join(map(str, reply[1:]))}; nothing was changed")

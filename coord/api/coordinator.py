@@ -1,4 +1,4 @@
-"""The coordinator: a user's handle on a group, which makes all other handles."""
+"""The coordinator: the user's handle on a group, and the factory for all other handles."""
 
 from __future__ import annotations
 
@@ -43,14 +43,16 @@ CoordinatorT = TypeVar("CoordinatorT", bound="Coordinator")
 
 
 class Coordinator:
-    """A handle on a group: `config`, `lock()`, `election()`, `session`, `cluster`, `status()` and the recipes. It is
-    either a `coord.Node` or a `coord.Client`. Safe for use by any thread.
+    """A thread-safe handle on a group, and the base class of `coord.Node` and `coord.Client`.
 
-    Not to be used after a fork: the child has no background thread, so every call raises `ForkedError` there.
+    It provides `config`, `lock()`, `election()`, `session`, `cluster`, `status()` and the recipes.
+
+    A forked child has no background thread, so every call there raises `ForkedError`. The exception is a coordinator
+    from `coord.open(on_fork="attach")`.
     """
 
     def __init__(self, caller: Caller | None = None) -> None:
-        """A `Node` or a `Client` gives its caller. Without one, this is a coordinator that is never started."""
+        """Create the handles. `Node` and `Client` pass their `caller`. Without one, the coordinator cannot start."""
         forks.set_hooks()
         if caller is None:
             caller = Caller("", "coord", Options(), self.status)
@@ -64,7 +66,7 @@ class Coordinator:
 
     @property
     def name(self) -> str:
-        """The name by which others see it."""
+        """The name that identifies this coordinator to other processes."""
         return self._caller.name
 
     @property
@@ -77,7 +79,7 @@ class Coordinator:
 
     @property
     def default_timeout(self) -> float:
-        """Seconds that a call waits if it is given no other timeout. May be set."""
+        """The timeout in seconds for calls that do not specify one. This property is writable."""
         return self._caller.default_timeout
 
     @default_timeout.setter
@@ -89,14 +91,16 @@ class Coordinator:
     def start(self: CoordinatorT, timeout: float = 30.0) -> CoordinatorT:
         """Start the background thread and return this coordinator. Raises Unavailable after `timeout` seconds.
 
-        A `Node` opens its data directory, recovers and listens. It does not wait for other members: each later call
-        does, within its own timeout. A group of one is ready on return. Raises ConfigurationError, IdentityError or
-        StorageError.
+        A `Node` opens its data directory, recovers its state and starts listening. It does not wait for other members.
+        Instead, later calls wait for them within their own timeouts. A single-member group is ready on return. Raises
+        ConfigurationError, IdentityError or StorageError.
 
-        A `Client` attaches to a member. Its Unavailable lists the addresses tried and why each one failed. Raises
-        IdentityError if the members belong to another group, and AuthenticationError if either side rejects the other's
-        key. The client of `coord.open` also raises the errors of a `Node`. Only that client can be started again after
-        `stop`, and ignores this call while it is running.
+        A `Client` attaches to a member. If that times out, the Unavailable error lists the addresses tried and why each
+        one failed. Raises IdentityError if the members belong to another group, and AuthenticationError if either side
+        rejects the other's key.
+
+        A client from `coord.open` also raises the errors of a `Node`. It is the only coordinator that can be restarted
+        after `stop`, and it ignores this call while it is running.
         """
         backend_of(self).start(_bounded(timeout))
         return self
@@ -108,8 +112,8 @@ class Coordinator:
         Idempotent. Returns within about `timeout` seconds. Waiting calls raise an error, and later calls raise
         `ClosedError`. Locks that are still held are released, so first stop the work that they protect.
 
-        With `voters=`, the last process of a host also makes the member leave the group. The default timeout is 20 s
-        then, and otherwise 5 s.
+        With `voters=`, stopping the last process on a host also removes the member from the group. The default timeout
+        is 20 s in that case, and 5 s otherwise.
         """
         backend = backend_of(self)
         backend.stop(backend.stop_seconds if timeout is None else _bounded(timeout))
@@ -135,7 +139,11 @@ class Coordinator:
         return backend_of(self).status()
 
     def health(self) -> Health:
-        """Checks for probes: `alive()`, `ready()` and `leads()` return "" or why not, within about a second."""
+        """Return the health checks for probes.
+
+        `alive()`, `ready()` and `leads()` each return within about a second: "" on success, or the reason for the
+        failure.
+        """
         return backend_of(self).health()
 
     def wait_ready(self, timeout: float | None = None) -> bool:
@@ -152,9 +160,13 @@ class Coordinator:
         return view.is_ready() and own.refusal is None
 
     def wait(self, timeout: float | None = -1) -> bool:
-        """Block until this coordinator has stopped. Returns True once `stop` was called, by another thread or a signal
-        handler; False if it still runs after `timeout` seconds (-1: for ever; None: `default_timeout`). Raises the
-        reason if it stopped by itself; ClosedError if it was never started."""
+        """Block until this coordinator has stopped.
+
+        Returns True once another thread or a signal handler has called `stop`, and False if the coordinator is still
+        running after `timeout` seconds. A timeout of -1 waits forever, and None uses `default_timeout`.
+
+        If the coordinator stopped because of an error, raises that error. Raises ClosedError if it was never started.
+        """
         loop, seconds = self._caller.running_loop(), patience(timeout, self.default_timeout)
         if not loop.outlast(None if seconds == float("inf") else seconds):
             return False
@@ -175,11 +187,12 @@ class Coordinator:
     def transaction(
         self, *, protocol: str = "2pc", participants: Sequence[str] = (), timeout: float | None = None
     ) -> DistributedTransaction | ThreePhaseTransaction:
-        """Change databases and the config map, all or nothing: `with here.transaction() as tx: tx.enlist(...)`.
+        """Update databases and the config map atomically: `with here.transaction() as tx: tx.enlist(...)`.
 
-        protocol: "2pc": the group's log decides. "3pc": the members named in `participants` and this one decide, and
-            the config map takes no part. ConfigurationError if they cannot.
-        timeout: seconds for which its first `enlist`, and its commit, wait for the group; None: `default_timeout`.
+        protocol: with "2pc", the outcome is recorded in the group's log. With "3pc", this member and the members named
+            in `participants` decide the outcome, and the config map cannot take part. Raises ConfigurationError if
+            those members cannot run a three-phase commit.
+        timeout: how many seconds the first `enlist` and the commit wait for the group. None uses `default_timeout`.
         """
         if protocol != "2pc" or participants:
             self._caller.require("transactions")
@@ -192,9 +205,11 @@ class Coordinator:
     def run_transaction(
         self, fn: Callable[[DistributedTransaction], T], attempts: int = 5, *, timeout: float | None = None
     ) -> T:
-        """Call `fn(tx)` in a `transaction()`, commit, and return the function's result. If the transaction fails for a
-        transient reason, roll it back and call `fn` again with a new one. So `fn` must enlist its resources and do its
-        reads itself, and must have no effect outside the transaction.
+        """Call `fn(tx)` in a `transaction()`, commit, and return the function's result.
+
+        If the transaction fails for a transient reason, it is rolled back and `fn` is called again with a new one. `fn`
+        must therefore enlist its resources and do its reads itself, and must have no side effects outside the
+        transaction.
 
         It retries after a `TransactionAborted` that is `retryable`; after a database's deadlock, serialization failure,
         timeout or lost connection in `fn`; and if the commit of the map alone raises Conflict, Unavailable or
@@ -212,19 +227,23 @@ class Coordinator:
     # -- registers
 
     def register(self, name: str) -> Register:
-        """A handle on one value that can be read and written while the group has no leader. Sends nothing yet."""
+        """Return a handle on a single value that can be read and written even without a leader. Sends no request."""
         self._caller.require("registers")
         return Register(self._caller, name)
 
     def registers(self, prefix: str = "", *, decisions: bool = False, timeout: float | None = None) -> list[str]:
-        """The names of the registers, or of the `decisions`, with `prefix`, in order. Asks a majority page by page, so
-        writes under way may show or not."""
+        """Return the sorted names of the registers that start with `prefix`, or of the decisions if `decisions` is
+        true.
+
+        The names are read from a majority in pages, so the result may or may not reflect concurrent writes.
+        """
         self._caller.require("registers")
         return registers.names(self._caller, prefix, decisions, timeout)
 
     def decide(self, name: str, value: Any, *, ttl: float | None = None, timeout: float | None = None) -> Any:
-        """Propose `value`, and return the value that is decided for `name`: the first that was proposed. Idempotent.
-        Errors as for `Register`.
+        """Propose `value`, and return the value decided for `name`. The first proposal wins.
+
+        The call is idempotent, and raises the same errors as `Register`.
 
         ttl: if this proposal wins, the decision is removed after this many seconds, at least 0.1, and never earlier.
             With None, it stays until `forget`, and each process caches a value of up to 4 KiB for a minute.
@@ -233,13 +252,15 @@ class Coordinator:
         return self._decisions.decide(name, value, timeout, ttl)
 
     def decided(self, name: str, default: Any = None, *, timeout: float | None = None) -> Any:
-        """The value that is decided for `name`, or `default`. Proposes nothing."""
+        """Return the value decided for `name`, or `default`, without proposing a value."""
         self._caller.require("registers")
         return self._decisions.decided(name, default, timeout)
 
     def forget(self, name: str, *, timeout: float | None = None) -> bool:
-        """Remove a decision; True if there was one. Other processes may go on answering with it for a minute, so do not
-        use the name again before that."""
+        """Remove a decision, and return whether it existed.
+
+        Other processes may keep returning the cached value for a minute, so do not reuse the name until then.
+        """
         self._caller.require("registers")
         return self._decisions.forget(name, timeout)
 
@@ -258,22 +279,24 @@ class Coordinator:
         timeout: float | None = -1,
         ttl: float | None = None,
     ) -> Lock:
-        """A handle on the lock `name`, which sends nothing to the group before `acquire`. A handle holds the lock once
-        at a time; two handles exclude each other, also within one process.
+        """Return a handle on the lock `name`. No request is sent until `acquire` is called.
 
-        shared: hold the lock together with other shared holders, but with no exclusive one.
-        permits: how many may hold the lock at a time, each in a numbered slot with tokens of its own; all who use the
-            lock must give the same number.
-        priority: higher ones are granted first; -1000 to 1000.
-        lock_delay: seconds for which the lock stays closed if its holder was lost before it released it; 0 to 60. None:
-            `session_ttl`, or `ttl` if that is less; 0 if `fenced`.
-        fenced: every resource that the lock protects compares tokens, so there is no need for a delay.
-        reclaim: this member, recognised by its name, need not wait for a delay that its own loss has caused.
-        timeout: seconds for which `with` waits for the lock, then LockTimeout; -1: for ever; None: `default_timeout`.
-        ttl: seconds, at least 0.1, after which a hold is lost unless you call `hold.renew()`. It also ends with the
-            session, as every hold does.
+        A handle is not re-entrant. Two handles exclude each other, even within one process.
 
-        ConfigurationError for an invalid name or number.
+        shared: take a shared lock, which admits other shared holders but no exclusive holder.
+        permits: the number of concurrent holders, as in a semaphore. Each holder gets a numbered slot with its own
+            sequence of tokens. All users of the lock must pass the same number.
+        priority: a number from -1000 to 1000. Requests with a higher priority are granted first.
+        lock_delay: how long the lock stays unavailable after its holder is lost without releasing it, from 0 to 60
+            seconds. Defaults to the smaller of `session_ttl` and `ttl`, or to 0 if `fenced` is true.
+        fenced: declare that every protected resource checks fencing tokens, so no lock-delay is needed.
+        reclaim: skip a lock-delay that was caused by the loss of a holder with this coordinator's name.
+        timeout: how many seconds a `with` statement waits for the lock before it raises LockTimeout. -1 waits forever,
+            and None uses `default_timeout`.
+        ttl: the hold expires after this many seconds (at least 0.1) unless you call `hold.renew()`. Like every hold,
+            it also ends when the session ends.
+
+        Raises ConfigurationError for an invalid name or number.
         """
         return Lock(
             self._caller,
@@ -302,15 +325,15 @@ class Coordinator:
         reclaim: bool = False,
         ttl: float | None = None,
     ) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
-        """Decorator: each call of the function holds the lock. A parameter named `hold` is given the `Hold`.
+        """Decorate a function so that each call holds the lock. A parameter named `hold` receives the `Hold`.
 
         name: a literal name, or a function of the call's arguments: `lambda customer: f"customer/{customer}"`.
-        on_busy: what to do if the lock is taken. "wait" for it up to `timeout` seconds (-1: for ever), then
-            LockTimeout; "skip" the call, which returns None; "raise" LockTimeout. The last two wait only if a `timeout`
-            is given.
+        on_busy: what to do if the lock is taken. "wait" waits up to `timeout` seconds (-1 waits forever) and then
+            raises LockTimeout. "skip" returns None without calling the function. "raise" raises LockTimeout. "skip"
+            and "raise" wait only if `timeout` is set.
 
-        The other arguments are those of `lock`. LockLost if the lock was lost during the call. TypeError for a
-        coroutine or generator function, or if the function returns an awaitable or a generator.
+        The other arguments are the same as for `lock`. A call raises LockLost if the lock was lost while it ran. Raises
+        TypeError for a coroutine or generator function, or if the function returns an awaitable or a generator.
         """
         return locks.locked(
             self._caller,
@@ -337,26 +360,30 @@ class Coordinator:
         retry: float = 60.0,
         keep: float = 172_800.0,
     ) -> Callable[[Callable[..., T]], Job[T]]:
-        """Decorator: make the function a job that runs once in each period, however many workers call it. A call runs
-        the function unless the job is done under the period's key. If a worker dies after the work and before the group
-        has recorded it, the job runs again: make it idempotent, or pass `attempts=1`.
+        """Decorate a function as a job that runs once per period, no matter how many workers call it.
+
+        A call runs the function unless the job has already completed for the period key. If a worker dies after doing
+        the work but before the group has recorded it, the job runs again. Make the job idempotent, or pass
+        `attempts=1`.
 
         A call returns the function's result, or None if it did not run. `job.run(...)` returns a `JobRun` with the
         reason. `job(key="...")` runs another period, as for a backfill. Parameters named `key` and `hold` receive the
         period's key and the `Hold` of the job's lock.
 
         name: the job's name, or a function of the call's arguments that returns it. A string is never formatted.
-        key: the current period, such as "2026-12-20", or a function that returns it, or None to skip the call. It
-            has 1 to 200 bytes in UTF-8, and must never come back after a different key.
-        on_busy: while another worker runs the job, "skip" the call, or "wait" up to `timeout` seconds (-1: forever).
-        attempts: give up a period after this many starts, including those of workers that died. None: no limit.
-        retry: seconds after a failed run before the job may start again. The caller gets the exception.
+        key: the period key, such as "2026-12-20", or a function that returns it. The function may return None to skip
+            the call. A period key has 1 to 200 bytes in UTF-8, and must not be reused after a different key.
+        on_busy: what to do while another worker runs the job: "skip" the call, or "wait" up to `timeout` seconds (-1
+            waits forever).
+        attempts: the maximum number of starts per period, including those of workers that died. None means no limit.
+        retry: seconds to wait after a failed run before the job may start again. The caller gets the exception.
         keep: seconds for which the records of explicit keys and of the last 1,000 periods are kept. The current
             period's record does not expire.
 
-        TypeError if the function or `key` is a coroutine or generator function, or returns an awaitable or a generator.
-        A call raises LockLost if this process was paused or partitioned beyond its lease: the work is done, but another
-        worker repeats it. Unavailable, QuotaExceeded and similar errors before the work mean that it did not start.
+        Raises TypeError if the function or `key` is a coroutine or generator function, or returns an awaitable or a
+        generator. A call raises LockLost if this process was paused or partitioned for longer than its lease. The
+        function has then run, but another worker will run it again. Unavailable, QuotaExceeded and similar errors
+        raised before the function is called mean that the job did not start.
         """
         return jobs.once(
             self._caller,
@@ -379,29 +406,35 @@ class Coordinator:
         attempts: int | None = None,
         retry: float = 60.0,
     ) -> Callable[[Callable[..., T]], Job[T]]:
-        """Decorator: run the function on a timetable, once across all processes that declare it. Does not block, and
-        takes effect when the coordinator has started. Each run has its own thread, and is a call of `once` with the due
-        time as its key. Runs never overlap, only the newest due time runs, and exceptions are logged.
+        """Decorate a function to run on a schedule, once across all processes that declare it.
+
+        Does not block, and takes effect once the coordinator has started. Each run has its own thread, and works like a
+        call of `once` with the due time as its period key. Runs never overlap, only the latest due time runs, and
+        exceptions are logged.
 
         Parameters named `due` and `hold` receive the due time, as an aware datetime in `tz`, and the `Hold` of the
-        job's lock. `job()` runs the newest due time by hand unless it is done, and `job(due=...)` an older one.
+        job's lock. To run the job manually, call `job()` for the latest due time or `job(due=...)` for an older one. A
+        due time that has already completed does not run again.
 
-        when: a cron expression with five fields, or an interval of at least 1 second, counted from 1970.
+        when: a five-field cron expression, or an interval of at least 1 second, aligned to the Unix epoch.
         tz: the IANA name of the time zone, such as "Europe/Berlin".
-        grace: seconds after a due time in which its run or a retry may begin. None: until the next due time.
-        attempts: give up a due time after this many starts, including those of workers that died. None: no limit.
-        retry: seconds after a failed run before it may start again.
+        grace: how many seconds after a due time a run or retry may still start. None means until the next due time.
+        attempts: the maximum number of starts per due time, including those of workers that died. None means no limit.
+        retry: seconds to wait after a failed run before the job may start again.
 
-        ConfigurationError for an invalid argument, or if this coordinator has another schedule of that name. TypeError
-        if the function has other required parameters, or is a coroutine or generator function.
+        Raises ConfigurationError for an invalid argument, or if this coordinator has another schedule with that name.
+        Raises TypeError if the function has other required parameters, or is a coroutine or generator function.
         """
         return schedules.schedule(self._caller, name, when, tz=tz, grace=grace, attempts=attempts, retry=retry)
 
     def check_sequencer(self, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
-        """Whether the hold that `text`, a `Hold.sequencer`, names still stands. ValueError if `text` is no sequencer.
+        """Return whether the hold identified by `text`, a `Hold.sequencer`, is still valid.
 
-        `linearizable`: asks a quorum, so the answer is that of now; else it is that of the local copy, which may lag.
-        Either way the hold may end right after the answer: only the resource can refuse a late write, by its token.
+        With `linearizable`, the check goes through a quorum and is up to date. Otherwise it uses the local copy, which
+        may lag. In both cases the hold may end right after the check. Only the resource itself can reject a late write,
+        by checking the fencing token.
+
+        Raises ValueError if `text` is not a sequencer.
         """
         return locks.check_sequencer(self._caller, text, linearizable=linearizable, timeout=timeout)
 
@@ -416,14 +449,16 @@ class Coordinator:
         lock_delay: float | None = None,
         ttl: float | None = None,
     ) -> Election:
-        """A candidate for the election `name`; it does not stand before `volunteer`, `run` or `lead`.
+        """Return a candidate for the election `name`. It does not campaign until you call `volunteer`, `run` or `lead`.
 
-        value: published while it leads, see `Election.leader`; anything the config map can hold, up to 4096 bytes.
-        priority: higher ones are elected first, but a leader is never deposed for one.
-        stop_timeout: seconds that a leader's work has to stop in, once it is told to.
-        on_stuck: what to do if the work goes on for longer after the leadership was lost: "log" an error, "abort" the
-            process, or a function to call.
-        lock_delay, ttl: as for `lock`. A leader that fails to call `leadership.renew()` within `ttl` stands again.
+        value: a value to publish while this candidate is the leader (see `Election.leader`). It can be any config
+            value of up to 4096 bytes.
+        priority: candidates with a higher priority are elected first, but never preempt the current leader.
+        stop_timeout: how many seconds the leader's work has to stop after `leadership.stopping` is set.
+        on_stuck: what to do if the work is still running `stop_timeout` seconds after leadership was lost: "log" an
+            error, "abort" the process, or call the given function.
+        lock_delay, ttl: as for `lock`. A leader that does not call `leadership.renew()` within `ttl` seconds loses
+            leadership and campaigns again.
         """
         return Election(
             self._caller,
@@ -439,17 +474,23 @@ class Coordinator:
     def leader_only(
         self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | None = None
     ) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
-        """Decorator: the function runs only in the process that leads the election `name`. In all others a call returns
-        None, or raises NotHeld if `otherwise` is "raise". A parameter named `leadership` is given the `Leadership`.
+        """Decorate a function so that it runs only in the process that leads the election `name`.
 
-        The first call stands for election, unless the process does already, and waits up to 5 s until somebody leads.
-        For a job that is to be done once in each period there is `once`. lock_delay: as for `lock`.
-        TypeError as for `locked`."""
+        In all other processes a call returns None, or raises NotHeld if `otherwise` is "raise". A parameter named
+        `leadership` receives the `Leadership`.
+
+        The first call starts a campaign, unless the process already has a candidate, and waits up to 5 s for a leader
+        to be elected. For a job that must run once per period, use `once` instead.
+
+        `lock_delay` is the same as for `lock`. Raises TypeError in the same cases as `locked`.
+        """
         return elections.leader_only(self._caller, name, otherwise=otherwise, lock_delay=lock_delay)
 
     def on_leader(self, fn: Callable[..., T]) -> Callable[..., T]:
-        """Decorator: stand for the election "leader", and call `fn(leadership)` whenever elected. TypeError for a
-        coroutine or generator function."""
+        """Campaign in the election named "leader", and call `fn(leadership)` each time this process is elected.
+
+        Use this method as a decorator. Raises TypeError for a coroutine or generator function.
+        """
         return elections.on_leader(self._caller, fn)
 
     # -- recipes
@@ -464,7 +505,7 @@ class Coordinator:
         on_stuck: Literal["log", "abort"] | Callable[..., object] = "log",
         lock_delay: float | None = None,
     ) -> Shards:
-        """Return a handle on items that are divided among the live workers: see `coord.Shards`. Sends nothing.
+        """Return a handle on items that are divided among the live workers. Sends no request. See `coord.Shards`.
 
         name: 1 to 100 bytes in UTF-8, without "/".
         count: the items are the numbers 0 to `count - 1`; at most 1,024.
@@ -472,7 +513,7 @@ class Coordinator:
             is logged.
         stop_timeout, on_stuck, lock_delay: as for `election`, for each item.
 
-        ConfigurationError for an invalid argument, or unless exactly one of `count` and `prefix` is given.
+        Raises ConfigurationError for an invalid argument, or unless exactly one of `count` and `prefix` is set.
         """
         return Shards(
             self._caller,
@@ -485,19 +526,19 @@ class Coordinator:
         )
 
     def party(self, name: str, value: Any = None, *, member: str | None = None) -> Party:
-        """A list of the processes that are here: see `coord.Party`."""
+        """Return a handle on a named set of live processes. See `coord.Party`."""
         return Party(self._caller, name, value, member=member)
 
     def barrier(self, name: str) -> Barrier:
-        """A barrier at which processes wait until it is removed: see `coord.Barrier`."""
+        """Return a barrier that blocks processes until it is removed. See `coord.Barrier`."""
         return Barrier(self._caller, name)
 
     def double_barrier(self, name: str, count: int) -> DoubleBarrier:
-        """A barrier for `count` participants, which begin together and end together: see `coord.DoubleBarrier`."""
+        """Return a barrier that makes `count` participants start and finish together. See `coord.DoubleBarrier`."""
         return DoubleBarrier(self._caller, name, count)
 
     def counter(self, name: str, default: int = 0) -> Counter:
-        """A number that every process may add to: see `coord.Counter`."""
+        """Return a shared counter that any process can increment. See `coord.Counter`."""
         return Counter(self._caller, name, default)
 
 
@@ -520,5 +561,5 @@ def backend_of(coordinator: Coordinator) -> Backend:
 
 
 def set_backend(coordinator: Coordinator, backend: Backend) -> None:
-    """Give a coordinator that is not running its backend."""
+    """Set the backend of a coordinator that is not running."""
     coordinator._backend = backend

@@ -1,10 +1,7 @@
-"""`coordinator.election(...)`: a candidate, as its user sees it, and functions that only a leader runs.
+"""`coordinator.election(...)`: the user's handle on a candidate, and the decorators for leader-only functions.
 
-An election is an exclusive lock. The code here runs in callers' threads, which say what they want and wait for it; the
-loop's thread decides what follows.
-
-What must not live here: how a term of office begins and ends (`coord.api.candidate`), the objects that an election
-gives its users (`coord.api.leadership`).
+An election is an exclusive lock. This code runs on callers' threads, which record the desired state and wait for it.
+`coord.api.candidate` starts and ends terms on the loop's thread.
 """
 
 from __future__ import annotations
@@ -60,17 +57,19 @@ _FIRST_SECONDS = 5.0
 
 
 class Election:
-    """A candidate for one election. Two candidates in one process exclude each other. Usable by any thread.
+    """A thread-safe candidate for one election. Two candidates exclude each other, even within one process.
 
-    Hooks run one after the other on a thread of their own: those for `on_elected` when a term of office begins, and
-    those for `on_revoked` when it has ended, each exactly once for each term. Both methods can be used as decorators. A
-    hook may work for the whole term, as long as it stops soon after `leadership.stopping` is set. If a hook for
-    `on_elected` raises, the term ends: another candidate may then lead, and this one stands again after `session_ttl`.
-    Coroutine and generator functions are rejected with TypeError. A hook that returns a coroutine or generator fails.
+    Hooks run sequentially on a dedicated thread. The `on_elected` hooks run when a leadership term starts and the
+    `on_revoked` hooks after it ends, each exactly once per term. Both methods can be used as decorators. A hook may run
+    for the whole term, as long as it returns soon after `leadership.stopping` is set.
 
-    When the lock is lost, the term ends at once, whatever its work does; if the work still runs `stop_timeout` seconds
-    later, `on_stuck` says what happens. After a resignation, the candidate keeps the lock until its work has stopped,
-    however long that takes, so nobody else leads meanwhile; only the end of the session takes the lock away earlier.
+    If an `on_elected` hook raises an exception, the term ends. Another candidate can then take over, and this candidate
+    campaigns again after `session_ttl`. Coroutine and generator functions are rejected with TypeError, and a hook that
+    returns a coroutine or generator fails.
+
+    If the lock is lost, the term ends immediately, even if the leader's work is still running. If that work has not
+    stopped `stop_timeout` seconds later, the `on_stuck` action is taken. After resigning, the candidate keeps the lock
+    until its work has stopped or its session ends, so no other candidate leads in the meantime.
     """
 
     def __init__(
@@ -92,7 +91,7 @@ class Election:
         check_ttl(ttl)
         check_stopping(stop_timeout, on_stuck)
         self.priority = priority
-        #: How many hooks have raised.
+        #: The number of hook calls that raised an exception.
         self.failures = 0
         self._caller = caller_of(coordinator)
         self._candidate = Candidate(
@@ -108,9 +107,9 @@ class Election:
         self._closed = False
         #: A thread is in `run` or `lead`.
         self._occupied = False
-        #: The coordinator has closed this candidate because it stops. A restart opens it again.
+        #: The coordinator closed this candidate during shutdown. A restart reopens it.
         self._halted = False
-        #: It stands again after each restart of the coordinator.
+        #: The candidate campaigns again after each restart of the coordinator.
         self._lasting = False
         self._caller.register(self)
 
@@ -118,7 +117,7 @@ class Election:
     # Hooks.
 
     def on_elected(self, fn: ElectedHook) -> ElectedHook:
-        """Call `fn(leadership)` at the beginning of each term, from the next one on. Returns `fn`."""
+        """Call `fn(leadership)` at the start of each future term. Returns `fn`."""
         check_sync(fn, "on_elected")
         self._candidate.elected_hooks.append(fn)
         return fn
@@ -127,26 +126,32 @@ class Election:
         """Call `fn(leadership, reason)` at the end of each term, once its `on_elected` hooks have returned. Returns
         `fn`.
 
-        Reasons: "resigned"; "closed"; "failed": a hook raised; "suspended": the lease ran out; or a reason of
-        `Hold.on_lost`.
+        `reason` is "resigned", "closed", "failed" (a hook raised an exception), "suspended" (the lease expired), or one
+        of the reasons of `Hold.on_lost`.
         """
         check_sync(fn, "on_revoked")
         self._candidate.revoked_hooks.append(fn)
         return fn
 
     def on_jeopardy(self, fn: ElectedHook) -> ElectedHook:
-        """Call `fn(leadership)`, on another thread than the other hooks, when the group has acknowledged no renewal for
-        some time. Nobody else can lead for another `leadership.remaining()` seconds. Returns `fn`."""
+        """Call `fn(leadership)` when the group has not acknowledged a session renewal for some time. Returns `fn`.
+
+        No other candidate can lead for another `leadership.remaining()` seconds. `fn` runs on a different thread from
+        the other hooks.
+        """
         check_sync(fn, "on_jeopardy")
         self._candidate.jeopardy_hooks.append(fn)
         return fn
 
     # ----------------------------------------------------------------------------------------------------------------
-    # Standing for election.
+    # Campaigning.
 
     def volunteer(self) -> None:
-        """Stand for election until `resign` or `close`; if the coordinator is not started yet, from its start on, and
-        again after each restart. Idempotent. Does not block; ClosedError after `close`."""
+        """Campaign until `resign` or `close` is called. Idempotent, and does not block.
+
+        If the coordinator has not started yet, the candidate campaigns once it starts, and again after each restart.
+        Raises ClosedError after `close`.
+        """
         candidate = self._candidate
         if self._caller.loop is not None:
             self._caller.running_loop().check()
@@ -161,12 +166,14 @@ class Election:
         self._caller.when_started(candidate.attach, f"election {self.name!r}")
 
     def resign(self, to: str | None = None) -> bool:
-        """Stop leading, and do not stand again until `volunteer` is called. `to`: the member whose candidate is to lead
-        next, if it has one waiting.
+        """Stop leading, and do not campaign again until `volunteer` is called.
 
-        Blocks until the work has stopped and the lock is released, and then returns True. False after `stop_timeout`
-        seconds: the work goes on, and the lock is kept until it stops or the session ends. If the work itself calls
-        this, it returns False at once, and the lock is released when the work has returned.
+        to: the name of the member that should lead next, if it has a waiting candidate.
+
+        Blocks until the leader's work has stopped and the lock is released, then returns True. Returns False if the
+        work is still running after `stop_timeout` seconds. The lock is then kept until the work stops or the session
+        ends. When called from the work itself, returns False immediately, and the lock is released when the work
+        returns.
         """
         if to is not None:
             to = check_name(to, "member", OWNER_BYTES_MAX)
@@ -174,18 +181,19 @@ class Election:
         return self._candidate.give_up(RESIGNED, to or "")
 
     def close(self) -> bool:
-        """Resign for good; otherwise as `resign`. Idempotent. `run` then returns, but not before its function."""
+        """Resign permanently (see `resign`). Idempotent. A call of `run` returns once its function has returned."""
         self._closed, self._lasting = True, False
         return self._candidate.give_up(CLOSED, "")
 
     def run(self, fn: Callable[..., T], *args: Any, **kwargs: Any) -> T | None:
-        """Stand for election, and call `fn(leadership, *args, **kwargs)` in this thread when elected. If the leadership
-        was lost before `fn` ended, stand again, whatever `fn` returned or raised.
+        """Campaign, and call `fn(leadership, *args, **kwargs)` on this thread once elected. Blocks until it is done.
 
-        Returns what `fn` returned, or None if another thread closes or resigns the election while this one waits.
-        Raises what `fn` raised, Moved, or the error that stopped the member. This candidate has resigned by then.
-        `fn` should return soon after `leadership.stopping` is set. Blocks for as long as all that takes.
-        TypeError if `fn` is a coroutine or generator function, or returns an awaitable or a generator.
+        `fn` should return soon after `leadership.stopping` is set. If leadership was lost before `fn` ended, its result
+        or exception is discarded and the candidate campaigns again.
+
+        Returns the result of `fn`, or None if another thread calls `close` or `resign` while this thread waits. Raises
+        the exception from `fn`, Moved, or the error that stopped the member. In all cases the candidate has resigned.
+        Raises TypeError if `fn` is a coroutine or generator function, or returns an awaitable or a generator.
         """
         check_sync(fn, "Election.run")
         loop = self._occupy()
@@ -200,11 +208,12 @@ class Election:
 
     @contextmanager
     def lead(self, timeout: float | None = -1) -> Iterator[Leadership]:
-        """`with election.lead() as leadership`: enters when elected, resigns at the end.
+        """Lead for the duration of a block: `with election.lead() as leadership` waits to be elected and resigns on
+        exit.
 
-        timeout: seconds to wait for that, and then LockTimeout; -1: for ever; None: `default_timeout`.
+        timeout: how many seconds to wait before raising LockTimeout. -1 waits forever, and None uses `default_timeout`.
 
-        Raises LeadershipLost at the end if the leadership was lost, unless the block itself has raised.
+        Raises LeadershipLost on exit if leadership was lost, unless the block raised its own exception.
         """
         seconds = patience(timeout, self._caller.default_timeout)
         loop = self._occupy()
@@ -230,31 +239,38 @@ class Election:
             self._vacate(loop)
 
     # ----------------------------------------------------------------------------------------------------------------
-    # Who leads.
+    # The current leader.
 
     @property
     def is_leader(self) -> bool:
-        """Whether this candidate leads now, by the clock. False from `resign` on, in a forked child, before the
-        coordinator's start and after its end. Never blocks."""
+        """Whether this candidate is the leader now, checked against the lease and the local clock. Never blocks.
+
+        False after `resign`, in a forked child, and while the coordinator is not running.
+        """
         return self._candidate.leadership() is not None
 
     def leader(self) -> Leader | None:
-        """Who leads, as far as this member knows; None if nobody does. May block for a turn of the background thread,
-        or on a client until a member answers; Unavailable after `default_timeout`."""
+        """Return the current leader according to this member's copy of the state, or None if there is no leader.
+
+        May block for one iteration of the background loop or, on a client, until a member responds. Raises Unavailable
+        after `default_timeout`.
+        """
         self._caller.running_loop().check()
         return read(self._caller.view.sighting(ELECTION + self.name))
 
     def observe(self, callback: Callable[[Leader | None], object] | None = None) -> Observation:
-        """Observe who leads: first the present `Leader`, or None if nobody leads, then each change. Iterate over the
-        result, or give a `callback`, which is called on the thread for callbacks. `close()` ends it. This process need
-        not stand for election."""
+        """Report the current `Leader` (None if there is no leader), and then each change.
+
+        Iterate over the result, or pass a `callback`, which runs on the callback thread. Call `close()` on the result
+        to stop. This process does not have to be a candidate.
+        """
         loop = self._caller.running_loop()
         loop.check()
         return Observation(loop, self._caller.view, ELECTION + self.name, callback, self._caller)
 
     def __repr__(self) -> str:
         closed = self._closed or self._halted
-        idle = "stands" if self._candidate.wanted else "does not stand"
+        idle = "campaigning" if self._candidate.wanted else "not campaigning"
         state = "leads" if self.is_leader else "closed" if closed else idle
         return f"<coord.Election {self.name!r} of {self._caller.name!r}, {state}>"
 
@@ -267,7 +283,7 @@ class Election:
 
     def _check_open(self) -> None:
         if self._closed or self._halted:
-            raise ClosedError(f"election {self.name!r}: this candidate was closed; make another")
+            raise ClosedError(f"election {self.name!r}: this candidate was closed. Create a new one.")
 
     def _occupy(self) -> Loop:
         loop = self._caller.running_loop()
@@ -275,14 +291,14 @@ class Election:
         with self._candidate.condition:
             self._check_open()
             if self._occupied:
-                raise AlreadyHeld(f"election {self.name!r}: this candidate is in run() or lead() already; make another")
+                raise AlreadyHeld(f"election {self.name!r}: this candidate is already in run() or lead(). Use another.")
             self._occupied = True
             self._candidate.want()
         self._candidate.attach(loop)
         return loop
 
     def _vacate(self, loop: Loop) -> None:
-        """`run` or `lead` ends, for whatever reason: resign, and leave nothing behind."""
+        """Resign and clean up when `run` or `lead` ends for any reason."""
         candidate = self._candidate
         with candidate.condition:
             self._occupied = False
@@ -292,8 +308,10 @@ class Election:
         candidate.renounce_all(RESIGNED, "")
 
     def _await_term(self, loop: Loop, seconds: float) -> Term | None:
-        """Wait until this candidate is elected, and return its term; None if that takes too long, or if it was
-        resigned. Raises Moved, or the error that stopped the member."""
+        """Wait until this candidate is elected, and return its term. Return None on timeout or after a resignation.
+
+        Raises Moved, or the error that stopped the member.
+        """
         candidate = self._candidate
 
         def known() -> bool:
@@ -332,7 +350,7 @@ class Election:
     def _serve(
         self, loop: Loop, term: Term, fn: Callable[..., T], args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> tuple[bool, T | None]:
-        """Call `fn` as the leader. Returns whether to stand again, and what `fn` returned."""
+        """Call `fn` as the leader. Return whether to campaign again, and the result of `fn`."""
         try:
             try:
                 result = check_result(fn(term.leadership, *args, **kwargs), "Election.run")
@@ -352,17 +370,21 @@ class Election:
             self._candidate.leave_body(loop, term)
 
     def _ended_meanwhile(self, term: Term) -> bool:
-        """Whether the function that `run` called has ended because the term did, and not the other way round."""
+        """Return whether the term ended before the function that `run` called did."""
         return not term.leadership.held() or (bool(term.ending) and self._candidate.wanted)
 
     def _finish_body(self, loop: Loop, term: Term) -> None:
-        """The body has done its work: resign, and wait for the release of the lock."""
+        """Resign after the body has finished, and wait until the lock is released."""
         self._candidate.leave_body(loop, term)
         self._candidate.give_up(RESIGNED, "")
 
     def _carry_over(self, forked: bool) -> None:
-        """A candidate that stood or led in the parent stands in a forked child too, except for `run` and `lead`, which
-        are the parent's calls. After a restart, only a lasting candidate stands."""
+        """Resume campaigning after a fork or a restart.
+
+        A candidate that campaigned or led in the parent also campaigns in a forked child, unless it was in `run` or
+        `lead`, because those calls belong to the parent. After a restart, a candidate campaigns only if `_lasting` is
+        set.
+        """
         candidate = self._candidate
         stands = candidate.wanted and not self._occupied if forked else self._lasting
         if forked:
@@ -394,7 +416,7 @@ def check_stopping(stop_timeout: object, on_stuck: object) -> None:
 def leader_only(
     caller: Caller, name: str, *, otherwise: str = "skip", lock_delay: float | None = None
 ) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
-    """See `Coordinator.leader_only`. A parameter named `leadership` is given the `Leadership`."""
+    """Implement `Coordinator.leader_only`."""
     if otherwise not in ("skip", "raise"):
         raise ConfigurationError(f'otherwise={otherwise!r}: expected "skip" or "raise"')
     own = Election(caller, name, lock_delay=lock_delay)
@@ -457,12 +479,12 @@ def on_leader(caller: Caller, fn: Callable[..., T]) -> Callable[..., T]:
     return fn
 
 
-#: The election that `on_leader` stands for.
+#: The name of the election that `on_leader` uses.
 ON_LEADER = "leader"
 
 
 class _Shared(Election):
-    """The candidate that all functions of `on_leader` share."""
+    """The candidate shared by all `on_leader` functions."""
 
 
 def is_campaigning(election: Election) -> bool:
@@ -471,8 +493,10 @@ def is_campaigning(election: Election) -> bool:
 
 
 def close_all(caller: Caller, timeout: float) -> bool:
-    """Close every candidate: leaders stop their work, and then release their locks. Blocks until all work has stopped.
-    False if some goes on after `timeout` seconds, or if such work calls this."""
+    """Close every candidate, and block until all leaders have stopped their work and released their locks.
+
+    Returns False if some work is still running after `timeout` seconds, or if the caller is part of that work.
+    """
     with registering.lock:
         elections = [election for handles in caller.elections.values() for election in handles]
     loop = caller.running_loop()

@@ -1,4 +1,4 @@
-"""The state of one term of office. `coord.api.candidate` starts and ends terms."""
+"""The state of one leadership term. `coord.api.candidate` starts and ends terms."""
 
 from __future__ import annotations
 
@@ -10,22 +10,22 @@ if TYPE_CHECKING:
 
 
 class Term:
-    """A term of office, from standing for election to the end of all its work. Guarded by the candidate's condition."""
+    """A leadership term, from the campaign until all its work has stopped. Guarded by the candidate's condition."""
 
     def __init__(self) -> None:
         self.leadership: Leadership
         self.elected = False
-        #: Why it has ended, or is ending.
+        #: The reason why the term has ended or is ending.
         self.ending = ""
-        #: The lease is over, so another candidate may lead.
+        #: The lease has expired, so another candidate may lead.
         self.over = False
-        #: How many tasks run or are queued: calls of hooks, and the body of `run` or `lead`.
+        #: The number of running or queued tasks, including hook calls and the body of `run` or `lead`.
         self.tasks = 0
-        #: That body, while it runs.
+        #: The scope of the body of `run` or `lead`, while it is running.
         self.body: Scope | None = None
         #: The term ended before its first hook was called, so no hook is called.
         self.skipped = False
-        #: A hook for `on_elected` raised.
+        #: An `on_elected` hook raised an exception.
         self.failed = False
         self.successor = ""
         #: All work has stopped, and the lock is released or lost.

@@ -1,11 +1,11 @@
-"""The resource's side of fencing: it remembers the newest token seen for each resource, and refuses older ones.
+"""The resource's side of fencing: it stores the newest token for each resource and rejects older tokens.
 
-A lock is a lease: its holder may be paused until after the end of the lease, and write then. Only the resource that is
-written to can refuse that write. The rule is one line: accept a token that is not less than the newest seen, and store
-it in one step with the write. `docs/guides/fencing.md` says how, with a guard from here or without one.
+A lock is a lease, so its holder may be paused past the end of the lease and then write. Only the resource itself can
+reject that write. It must accept a token only if the token is at least the newest seen, and store the token atomically
+with the write. `docs/guides/fencing.md` shows how to do this with or without a guard.
 
-What must not live here: locks, sessions, clocks, or anything that asks the group. A guard needs neither a node nor a
-network, and decides by the tokens alone. `sqlite3` is imported only by the functions that use it.
+A guard decides by tokens alone, and needs no coordinator, clock or network. `sqlite3` is imported only by the functions
+that use it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     import sqlite3
 
 RESOURCE_BYTES_MAX = 255
-#: A token fits a signed BIGINT, which every database has.
+#: Tokens fit in a signed BIGINT, which every database supports.
 TOKEN_MAX = 2**63 - 1
 #: Seconds that a guard with its own SQLite connection waits while other connections lock the database.
 TIMEOUT = 10.0
@@ -33,10 +33,10 @@ TIMEOUT_MAX = 86_400.0
 
 _TABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*(\.[A-Za-z_][A-Za-z0-9_]*){0,2}")
 _TABLE_LENGTH_MAX = 128
-#: `accepted` changes with each acceptance, so that an UPDATE always changes the row, even if the token is the same.
-#: MySQL counts the rows that an UPDATE has changed, other databases those that it has found.
+#: `accepted` is incremented on each acceptance, so that an UPDATE changes the row even if the token is the same. This
+#: matters because MySQL counts changed rows, while other databases count matched rows.
 _SCHEMA = "{table} (resource {text} NOT NULL PRIMARY KEY, token BIGINT NOT NULL, accepted BIGINT NOT NULL)"
-#: How each of the parameter styles of PEP 249 writes a parameter.
+#: The placeholder syntax of each PEP 249 parameter style.
 _MARKS: dict[str, Callable[[str, int], str]] = {
     "qmark": lambda name, position: "?",
     "numeric": lambda name, position: f":{position}",
@@ -45,20 +45,23 @@ _MARKS: dict[str, Callable[[str, int], str]] = {
     "pyformat": lambda name, position: f"%({name})s",
 }
 _BY_NAME = ("named", "pyformat")
-#: How often to try. The second time finds a row that another transaction has inserted meanwhile; the third is for the
-#: case that this row was rolled back with a savepoint.
+#: The number of attempts. The second finds a row that another transaction inserted concurrently. The third covers the
+#: case where that row was rolled back to a savepoint.
 _LOOKS = 3
 
 
 class FenceGuard:
-    """Remembers the newest fencing token of each resource, and refuses older ones.
+    """Stores the newest fencing token of each resource, and rejects older tokens.
 
-    `FenceGuard()` remembers in this process, and forgets when the process ends: use it for a resource that only this
-    process writes. `FenceGuard.sqlite` and `FenceGuard.sql` remember in the database that is written. The same token is
-    accepted any number of times. Nothing is ever deleted, so each resource costs one row, or one entry of a dict. A
-    guard in memory or with a path may be used by any thread; one with a connection, wherever that may be used.
+    `FenceGuard()` keeps tokens in memory until the process exits. Use it for a resource that only this process writes
+    to. `FenceGuard.sqlite` and `FenceGuard.sql` store tokens in the database that they protect.
 
-    Resources: str of 1 to 255 bytes of UTF-8. Tokens: int, 1 to 2**63 - 1. Anything else is a TypeError or ValueError.
+    The same token is accepted any number of times. Tokens are never deleted, so each resource costs one row or dict
+    entry. An in-memory or path-based guard is thread-safe. A connection-based guard can be used wherever its connection
+    can.
+
+    A resource is a str of 1 to 255 bytes in UTF-8, and a token is an int from 1 to 2**63 - 1. Other values raise
+    TypeError or ValueError.
     """
 
     __slots__ = ("_memory",)
@@ -74,47 +77,46 @@ class FenceGuard:
         *,
         timeout: float | None = None,
     ) -> FenceGuard:
-        """Remember in an SQLite database, in `table`, which is created by the first use.
+        """Create a guard that stores tokens in `table` of an SQLite database. The table is created on first use.
 
-        With a connection, checks are part of its transaction, so the check and the write are one step. The guard begins
-        a transaction if none is open, but neither commits nor rolls back. Check before anything else in the
-        transaction: if it has read first, SQLite may refuse the check at once when another process writes, however long
-        the connection would wait. A connection that commits each statement by itself is refused, unless a transaction
-        is open.
+        If `database` is a connection, checks run in its transaction, so the check and the write are atomic. The guard
+        begins a transaction if none is open, but never commits or rolls back. Make the check the first statement of the
+        transaction. After a read, SQLite may fail the check immediately if another process is writing, regardless of
+        the connection's timeout. A connection in autocommit mode is rejected unless a transaction is open.
 
-        With a path, `accept` and `check` are transactions of their own, so a newer holder may come between the check
-        and your write; `writing` has no such gap. `timeout` (seconds, 10 by default) limits the wait for other
-        processes. A connection has its own timeout, so there it must be None.
+        If `database` is a path, `accept` and `check` run in their own transactions, so a newer holder may write between
+        the check and your write. Use `writing` to close that gap. `timeout` limits the wait for other processes, and
+        defaults to 10 seconds. It must be None for a connection, which has its own timeout.
 
-        Raises ConfigurationError for a bad table name, path or timeout. Does no I/O.
+        Raises ConfigurationError for an invalid table name, path or timeout. Does no I/O.
         """
         import sqlite3
 
         guard = cls()
         if isinstance(database, sqlite3.Connection):
             if timeout is not None:
-                raise ConfigurationError("timeout: a connection has its own; give it to sqlite3.connect()")
+                raise ConfigurationError("timeout cannot be used with a connection. Pass it to sqlite3.connect().")
             guard._memory = _SqliteConnection(database, table)
         elif isinstance(database, (str, os.PathLike)):
             guard._memory = _SqliteFile(database, table, TIMEOUT if timeout is None else timeout)
         else:
             raise TypeError(
-                f"database is a path or a sqlite3.Connection, not {type(database).__name__}; "
-                "FenceGuard.sql() takes the connections of other drivers"
+                f"database must be a path or a sqlite3.Connection, not {type(database).__name__}. "
+                "Use FenceGuard.sql() for other drivers."
             )
         return guard
 
     @classmethod
     def sql(cls, connection: Any, *, paramstyle: str, table: str = "coord_fence") -> FenceGuard:
-        """Remember in the database behind a DB-API 2 connection (PEP 249), in `table`, which must exist: see `schema`.
+        """Create a guard that stores tokens through a DB-API 2 (PEP 249) connection. `table` must exist (see `schema`).
 
-        `paramstyle` is that of the driver's module, as in `psycopg.paramstyle`. Checks are part of the connection's
-        transaction, which the guard neither commits nor rolls back. The driver must not commit each statement by itself
-        (autocommit) unless a transaction was begun. The first use of a resource also needs SAVEPOINT, which PostgreSQL,
-        MySQL, MariaDB and SQLite have; it does not if the resource already has a row with the token 0.
+        `paramstyle` is the driver's parameter style, such as `psycopg.paramstyle`. Checks run in the connection's
+        transaction, which the guard never commits or rolls back. In autocommit mode, you must begin a transaction
+        first. The first use of a resource also needs SAVEPOINT, which PostgreSQL, MySQL, MariaDB and SQLite support. To
+        avoid this, insert the resource's row with token 0 in advance.
 
-        Raises ConfigurationError for a bad table name or style. Does no I/O. The driver's exceptions come through
-        unchanged: roll back, and repeat the transaction if they say so (deadlock, serialization failure).
+        Raises ConfigurationError for an invalid table name or style. Does no I/O. The driver's exceptions propagate
+        unchanged. Roll back after one, and retry the transaction if it was a deadlock or a serialization failure.
         """
         guard = cls()
         guard._memory = _Sql(connection, _Table(table, paramstyle))
@@ -122,48 +124,48 @@ class FenceGuard:
 
     @staticmethod
     def schema(table: str = "coord_fence", *, text: str = "VARCHAR(255)") -> str:
-        """The CREATE TABLE statement of the table that `FenceGuard.sql` needs.
+        """Return the CREATE TABLE statement for the table that `FenceGuard.sql` needs.
 
-        `text` is the type of the column for resources. It must distinguish capitals from small letters: on MySQL
-        "VARBINARY(255)".
+        `text` is the type of the resource column, and must be case-sensitive. On MySQL, use "VARBINARY(255)".
         """
         if not re.fullmatch(r"[A-Za-z]+( ?\([0-9]+\))?", text):
-            raise ConfigurationError(f"text={text!r}: not a type of a column, such as 'VARCHAR(255)'")
+            raise ConfigurationError(f"text={text!r}: expected a column type, such as 'VARCHAR(255)'")
         return "CREATE TABLE " + _SCHEMA.format(table=_checked_table(table), text=text)
 
     def accept(self, resource: str, token: int) -> bool:
-        """Whether `token` is at least as new as any seen for `resource`; if so, it is the newest from now on.
+        """Return whether `token` is at least as new as any seen for `resource`, and if so, store it as the newest.
 
-        With a connection, this is part of its transaction, and undone with it. In memory it never blocks, unless
-        another thread is `writing` to this resource. Raises Unavailable if other connections keep an SQLite database
-        locked; nothing was written then.
+        With a connection, the update is part of its transaction and is rolled back with it. An in-memory guard blocks
+        only while another thread is in `writing` for this resource. Raises Unavailable, without writing anything, if
+        other connections keep an SQLite database locked.
         """
         resource, token = _checked(resource, token)
         return self._memory.raise_to(resource, token) <= token
 
     def check(self, resource: str, token: int) -> None:
-        """As `accept`, but raises StaleToken where that returns False."""
+        """Check `token` like `accept`, but raise StaleToken instead of returning False."""
         resource, token = _checked(resource, token)
         newest = self._memory.raise_to(resource, token)
         if newest > token:
             _refuse(resource, token, newest)
 
     def newest(self, resource: str) -> int:
-        """The newest token accepted for `resource`; 0 if none was. For people and metrics: it protects nothing."""
+        """Return the newest token accepted for `resource`, or 0. Use this for monitoring only, as it does not fence."""
         return self._memory.newest(_checked(resource, 1)[0])
 
     def writing(self, resource: str, token: int) -> AbstractContextManager[Any]:
-        """`with guard.writing("reports", hold.token) as connection: connection.execute(...)`: check and write in one.
+        """Check `token` and write atomically: `with guard.writing("reports", hold.token) as connection: ...`.
 
-        With an SQLite path: takes the database's write lock (BEGIN IMMEDIATE), checks, gives the connection, commits at
-        the end. An exception undoes everything. Nobody else can write to the database meanwhile, so do not nest it. Do
-        not commit or roll back inside (`executescript` commits): that raises RuntimeError at the end.
+        With an SQLite path, this takes the database's write lock (BEGIN IMMEDIATE), checks the token, yields the
+        connection, and commits on exit. An exception rolls everything back. No other connection can write in the
+        meantime, so do not nest these blocks. Committing or rolling back inside the block raises RuntimeError on exit.
+        Note that `executescript` commits.
 
-        In memory: gives None, and keeps other threads' checks of this resource waiting until the end. The token stays
-        accepted after an exception.
+        An in-memory guard yields None, and blocks other threads' checks of this resource until the block ends. The
+        token stays accepted after an exception.
 
-        Raises StaleToken before the body is entered, Unavailable as `accept` does, and TypeError for a guard that was
-        given a connection, whose transactions are yours.
+        Raises StaleToken before the block is entered, and Unavailable in the same cases as `accept`. Raises TypeError
+        for a connection-based guard, because the caller manages its transactions.
         """
         return self._memory.writing(*_checked(resource, token))
 
@@ -172,10 +174,10 @@ class FenceGuard:
 
 
 class _Memory(Protocol):
-    """Where a guard remembers tokens. The arguments are already checked."""
+    """The token storage of a guard. Arguments have already been validated."""
 
     def raise_to(self, resource: str, token: int) -> int:
-        """Accept `token`, unless a newer one was seen. Returns the newest: `token` if accepted, else a greater one."""
+        """Accept `token` unless a newer one was seen. Return `token` if it was accepted, or else a greater token."""
         ...
 
     def newest(self, resource: str) -> int: ...
@@ -187,23 +189,23 @@ class _Memory(Protocol):
 
 def _checked(resource: str, token: int) -> tuple[str, int]:
     if not isinstance(resource, str):
-        raise TypeError(f"a resource is a str, not {type(resource).__name__}")
-    # Lone surrogates, which no database stores, are a ValueError here.
+        raise TypeError(f"resource must be a str, not {type(resource).__name__}")
+    # `encode` raises ValueError for lone surrogates, which no database can store.
     if not 1 <= len(resource.encode()) <= RESOURCE_BYTES_MAX:
-        raise ValueError(f"a resource has 1 to {RESOURCE_BYTES_MAX} bytes, not {len(resource.encode())}")
+        raise ValueError(f"resource must have 1 to {RESOURCE_BYTES_MAX} bytes, not {len(resource.encode())}")
     if not isinstance(token, int) or isinstance(token, bool):
-        raise TypeError(f"a token is an int, not {type(token).__name__}")
+        raise TypeError(f"token must be an int, not {type(token).__name__}")
     if not 1 <= token <= TOKEN_MAX:
-        raise ValueError(f"a token is between 1 and 2**63 - 1, not {token}")
+        raise ValueError(f"token must be between 1 and 2**63 - 1, not {token}")
     return plain(resource), int(token)
 
 
 def _checked_table(table: str) -> str:
-    """Return `table`, checked, since it becomes part of a statement's text."""
+    """Validate and return `table`, which is interpolated into SQL statements."""
     if not isinstance(table, str) or len(table) > _TABLE_LENGTH_MAX or not _TABLE.fullmatch(table):
         raise ConfigurationError(
-            f"table={table!r}: a table's name has letters, digits and underscores, begins with no digit, "
-            f"and may have a schema's name and a dot before it; at most {_TABLE_LENGTH_MAX} characters"
+            f"table={table!r}: expected letters, digits and underscores, not starting with a digit, "
+            f"with an optional schema prefix and at most {_TABLE_LENGTH_MAX} characters in total"
         )
     return plain(table)
 
@@ -211,7 +213,7 @@ def _checked_table(table: str) -> str:
 def _refuse(resource: str, token: int, newest: int) -> NoReturn:
     raise StaleToken(
         f"{resource!r}: token {token} is stale, the newest seen is {newest}; nothing was written. "
-        "Somebody else holds the lock now: stop the protected work",
+        "Another holder has the lock now. Stop the protected work.",
         resource=resource,
         token=token,
         newest=newest,
@@ -230,7 +232,7 @@ class _Seen:
 
 
 class _InProcess:
-    """Remembers in a dict. Safe for use by any thread."""
+    """Thread-safe token storage in a dict."""
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
@@ -282,12 +284,13 @@ class _Statement:
 
 
 class _Table:
-    """The statements on one table, and the decision. For any DB-API connection; its transaction is the caller's."""
+    """The SQL statements and token check for one table. Works with any DB-API connection, in the caller's
+    transaction."""
 
     def __init__(self, table: str, paramstyle: str) -> None:
         if paramstyle not in _MARKS:
             raise ConfigurationError(
-                f"paramstyle={paramstyle!r}: PEP 249 has {', '.join(_MARKS)}; the driver's module tells its own"
+                f"paramstyle={paramstyle!r}: expected one of {', '.join(_MARKS)}. Pass the driver module's paramstyle."
             )
         self.name = _checked_table(table)
         self._raise = _Statement(
@@ -301,9 +304,9 @@ class _Table:
         self._select = _Statement(f"SELECT token FROM {self.name} WHERE resource = {{resource}}", paramstyle)
 
     def raise_to(self, connection: Any, resource: str, token: int) -> int:
-        """As `_Memory.raise_to`. The first statement writes, so that it takes the lock on the row.
+        """Implement `_Memory.raise_to`. The first statement is a write, so that it locks the row.
 
-        Only the UPDATE accepts: a SELECT may show the state at the beginning of the transaction, with an older token.
+        Only the UPDATE can accept a token, because a SELECT may read an older token from the transaction's snapshot.
         """
         values = {"resource": resource, "token": token}
         found: int | None = None
@@ -318,7 +321,7 @@ class _Table:
                 failure = self._inserted(connection, values)
                 if failure is None:
                     return token
-            # Another transaction has inserted the first row meanwhile, so it is there now.
+            # Another transaction inserted the row concurrently, so the next attempt will find it.
         if found is None:
             assert failure is not None, "no row was found, and inserting one did not fail"
             raise failure
@@ -330,8 +333,8 @@ class _Table:
             cursor.execute(self._raise.text, self._raise.bind(values))
             if cursor.rowcount < 0:
                 raise ConfigurationError(
-                    "this driver does not tell how many rows an UPDATE touched (cursor.rowcount), so no token can be "
-                    "checked with it; roll back"
+                    "this driver does not report how many rows an UPDATE affected (cursor.rowcount), so it cannot "
+                    "check tokens. Roll back the transaction."
                 )
             return bool(cursor.rowcount)
 
@@ -352,8 +355,8 @@ class _Table:
             with closing(connection.cursor()) as cursor:
                 cursor.execute(self._insert.text, self._insert.bind(values))
         except Exception as error:
-            # By name, as every driver has its own class. Not all drivers call a duplicate an IntegrityError. But a
-            # deadlock, a lost connection or a serialization failure ends the transaction, so its owner must know.
+            # Match by name, because every driver has its own class and not all raise IntegrityError for a duplicate. A
+            # deadlock, lost connection or serialization failure ends the transaction, so it must reach the caller.
             if any(kind.__name__ == "OperationalError" for kind in type(error).__mro__):
                 raise
             failure = error
@@ -361,14 +364,14 @@ class _Table:
             try:
                 _execute(connection, "ROLLBACK TO SAVEPOINT coord_fence")
             except Exception as error:
-                # The database has rolled back everything: what came before in this transaction is gone as well.
+                # The database has rolled back the whole transaction, including its earlier statements.
                 raise failure from error
         _execute(connection, "RELEASE SAVEPOINT coord_fence")
         return failure
 
 
 def _first(row: Any) -> int:
-    """The only column of `row`. The connection may be set to return each row as a dict, or as a plain value."""
+    """Return the only column of `row`, which may be a sequence, a dict or a plain value."""
     if isinstance(row, Mapping):
         return int(row["token"])
     return row if isinstance(row, int) else int(row[0])
@@ -380,7 +383,7 @@ def _execute(connection: Any, statement: str) -> None:
 
 
 class _Sql:
-    """Remembers in a table, through a connection whose transactions belong to the user."""
+    """Token storage in a table, accessed through a connection whose transactions the user manages."""
 
     def __init__(self, connection: Any, table: _Table) -> None:
         self._connection = connection
@@ -394,8 +397,8 @@ class _Sql:
 
     def writing(self, resource: str, token: int) -> AbstractContextManager[Any]:
         raise TypeError(
-            "this guard was given a connection, whose transactions are yours: begin one, call check() first, write, "
-            "and commit; as in `with connection: guard.check(resource, token); connection.execute(...)`"
+            "writing() is not available for a guard with a connection. Begin a transaction, call check() first, write, "
+            "and commit, as in `with connection: guard.check(resource, token); connection.execute(...)`"
         )
 
     def describe(self) -> str:
@@ -403,7 +406,7 @@ class _Sql:
 
 
 class _SqliteConnection(_Sql):
-    """The same for SQLite: it also begins the transaction, and creates the table."""
+    """A variant of `_Sql` for SQLite that also begins the transaction and creates the table."""
 
     def __init__(self, connection: sqlite3.Connection, table: str) -> None:
         super().__init__(connection, _Table(table, "qmark"))
@@ -411,15 +414,15 @@ class _SqliteConnection(_Sql):
     def raise_to(self, resource: str, token: int) -> int:
         connection = self._connection
         if not connection.in_transaction:
-            # `autocommit` came with Python 3.12; where it is not True or False, `isolation_level` decides.
+            # `autocommit` was added in Python 3.12. Unless it is True or False, `isolation_level` applies.
             autocommit = getattr(connection, "autocommit", -1)
             if autocommit is True or (autocommit is not False and connection.isolation_level is None):
                 raise ConfigurationError(
-                    "this connection commits each statement by itself and no transaction is open, so the check would "
-                    "not be one with the write; execute BEGIN IMMEDIATE first, or connect without isolation_level=None "
-                    "and autocommit=True"
+                    "this connection is in autocommit mode and no transaction is open, so the check and the write "
+                    "would not be atomic. Execute BEGIN IMMEDIATE first, or connect without isolation_level=None "
+                    "and autocommit=True."
                 )
-        with _locked_is_unavailable("the database", "roll back, then repeat the transaction; check before reading"):
+        with _locked_is_unavailable("the database", "roll back and retry, with the check before any read"):
             if not connection.in_transaction:
                 _execute(connection, "BEGIN IMMEDIATE")
             return _raise_in_sqlite(self._table, connection, resource, token)
@@ -430,20 +433,19 @@ class _SqliteConnection(_Sql):
 
 
 class _SqliteFile:
-    """Remembers in an SQLite database that is given by its path. Each use opens a connection, so any thread may use it,
-    also after a fork."""
+    """Token storage in an SQLite file. Each use opens a new connection, so it is thread-safe and fork-safe."""
 
     def __init__(self, path: str | os.PathLike[str], table: str, timeout: float) -> None:
         if os.fspath(path) in ("", ":memory:"):
             raise ConfigurationError(
-                f"database={os.fspath(path)!r} is another database for each connection: use FenceGuard(), or give a "
-                "connection"
+                f"database={os.fspath(path)!r} would open a separate database for each connection. Use FenceGuard(), "
+                "or pass a connection."
             )
         if not isinstance(timeout, (int, float)) or isinstance(timeout, bool):
-            raise TypeError(f"timeout is a number of seconds, not {type(timeout).__name__}")
+            raise TypeError(f"timeout must be a number of seconds, not {type(timeout).__name__}")
         if not 0 <= timeout <= TIMEOUT_MAX:
             raise ConfigurationError(f"timeout={timeout!r}: must be 0 to {TIMEOUT_MAX:g} seconds, such as {TIMEOUT:g}")
-        #: Absolute, so that it stays this file when the process changes its directory.
+        #: An absolute path, so that it is not affected by a change of the working directory.
         self._path = os.path.abspath(expand_path(path))
         self._timeout = timeout
         self._table = _Table(table, "qmark")
@@ -458,16 +460,15 @@ class _SqliteFile:
 
     @contextmanager
     def _begun(self) -> Iterator[sqlite3.Connection]:
-        """Give a connection in a transaction of its own, committed at the end. Closing the connection undoes what was
-        not committed."""
+        """Yield a connection in a new transaction, and commit on exit. After an error, closing it rolls back."""
         with self._open() as connection:
             with self._waiting():
                 connection.execute("BEGIN IMMEDIATE")
             yield connection
             if not connection.in_transaction:
                 raise RuntimeError(
-                    "the transaction was ended inside writing(), by commit, rollback or executescript: what was "
-                    "written after that was not guarded"
+                    "the transaction was ended inside writing() by commit, rollback or executescript. Writes after "
+                    "that point were not guarded."
                 )
             with self._waiting():
                 connection.execute("COMMIT")
@@ -493,9 +494,9 @@ class _SqliteFile:
 
 
 def _raise_in_sqlite(table: _Table, connection: sqlite3.Connection, resource: str, token: int) -> int:
-    """As `_Table.raise_to`, in an open transaction; creates the table if need be.
+    """Run `_Table.raise_to` in an open transaction, and create the table if it is missing.
 
-    It does not look first whether the table exists: a transaction that has read cannot wait for the write lock.
+    This does not check for the table first, because a transaction that has read cannot wait for the write lock.
     """
     if (newest := _unless_missing(lambda: table.raise_to(connection, resource, token))) is not None:
         return newest
@@ -508,7 +509,7 @@ def _newest_in_sqlite(table: _Table, connection: sqlite3.Connection, resource: s
 
 
 def _unless_missing(act: Callable[[], int | None]) -> int | None:
-    """What `act` returns; None if the table does not exist."""
+    """Return the result of `act`, or None if the table does not exist."""
     import sqlite3
 
     try:
@@ -526,9 +527,9 @@ def _locked_is_unavailable(what: str, remedy: str) -> Iterator[None]:
     try:
         yield
     except sqlite3.OperationalError as error:
-        # The messages are "database is locked", "database table is locked", ...: error codes came with Python 3.11.
+        # Match "database is locked", "database table is locked" and so on, because error codes need Python 3.11.
         if "locked" not in str(error):
             raise
         raise Unavailable(
-            f"{what} is in use by another connection, and nothing was written: {remedy}. SQLite says: {error}"
+            f"{what} is in use by another connection, and nothing was written: {remedy}. SQLite error: {error}"
         ) from error

@@ -1,6 +1,6 @@
-"""A program's own health check: its coordinator keeps what it holds only while the program says that it is healthy.
+"""The application's health check. A coordinator keeps its session only while the check passes.
 
-What must not live here: what a missed beat does (`coord.engine.session`), the checks for probes (`coord.health`).
+`coord.engine.session` handles missed heartbeats. The checks for HTTP probes are in `coord.health`.
 """
 
 from __future__ import annotations
@@ -23,8 +23,10 @@ _log = Log("coord.session")
 
 
 def watch_health(session: Session, loop: Loop, healthcheck: Callable[[], object]) -> None:
-    """Renew the session only while `healthcheck()` returns something true, and in time. It is called on a thread of its
-    own, until the loop ends."""
+    """Renew the session only while `healthcheck()` returns a true value in time.
+
+    The check runs on a dedicated thread until the loop ends.
+    """
     options = loop.engine.options
     ended = Event()
     loop.at_end.append(ended.set)
@@ -49,11 +51,11 @@ def watch_health(session: Session, loop: Loop, healthcheck: Callable[[], object]
 
 
 def _problem(healthcheck: Callable[[], object]) -> str:
-    """Why the program is not healthy; "" if it is."""
+    """Run the health check. Return the reason for its failure, or "" if it passed."""
     try:
         healthy = check_result(healthcheck(), "healthcheck")
         if isinstance(healthy, Future):
             return "the health check returned a future instead of its result"
-        return "" if healthy else "the health check says no"
+        return "" if healthy else "the health check failed"
     except Exception as error:
         return f"the health check raised {error!r}"

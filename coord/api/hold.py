@@ -1,9 +1,7 @@
-"""A hold, which is what `acquire` returns: whether it stands, and how it ends. A leadership is a hold, too.
+"""`Hold`, the result of `acquire`, which tracks whether a lock is still held. A leadership is also a hold.
 
-A hold stands as long as its session's lease, and its own if it has a ttl. The thread that asks compares them with the
-clock, so a hold ends in time even if no message arrives and no other thread runs.
-
-What must not live here: acquiring a hold (`coord.api.lock`), sending its release (`coord.engine.lock_requests`).
+A hold is valid as long as its session's lease and, if it has a TTL, its own lease. The calling thread compares these
+with the clock, so a hold expires on time even if no message arrives and no other thread runs.
 """
 
 from __future__ import annotations
@@ -44,33 +42,33 @@ if TYPE_CHECKING:
 
 _log = Log("coord.locks")
 
-#: How a hold has ended; "" while it is held, or still being acquired.
+#: The ways in which a hold can end. The state is "" while it is held or still being acquired.
 RELEASED, LOST, GIVEN_UP = "released", "lost", "given up"
 
-#: Why a hold was lost, in words, by the reason that callbacks are given.
+#: The message for each loss reason that callbacks receive.
 _WHY = {
-    "expired": "its session expired: the group had not heard of this process for too long, or somebody ended it",
-    "superseded": "another process has started under this member's name, and took over its session",
+    "expired": "its session expired, because the group did not hear from this process in time or it was ended manually",
+    "superseded": "another process started under this member's name and took over its session",
     "closed": "its member was stopped",
     "stopped": "its member has stopped",
-    "lapsed": "the group has not answered for the whole grace, and its session was given up",
-    "gone": "the group holds it for this process no more",
-    "suspended": "its lease ran out, because the group acknowledged no renewal",
+    "lapsed": "the group did not respond within session_grace, so its session was abandoned",
+    "gone": "the group no longer lists this process as its holder",
+    "suspended": "its lease ran out, because the group did not acknowledge a renewal",
     TTL: "its ttl ran out before a call of renew() was acknowledged",
 }
-#: The longest timer for a ttl, in seconds. A timer cannot be cancelled, and keeps a released hold in memory.
+#: The maximum duration of a TTL timer, in seconds. Timers cannot be cancelled, and keep a released hold in memory.
 _TIMER_SECONDS = 5.0
 
 
 class Hold:
-    """A lock that is held: what `acquire` returns. Usable by any thread; a `with` statement releases it at the end.
+    """A held lock, as returned by `acquire`. It is thread-safe, and a `with` statement releases it on exit.
 
-    It ends by itself when its session's lease does, and `held()` is false from that moment, whatever else hangs. That
-    does not stop a write that a thread has already begun: send `token` along with each write, and let the resource
-    refuse a token that is smaller than the newest it has seen.
+    The hold expires with its session's lease. `held()` returns False from that moment, even if other threads hang. This
+    does not stop a write that is already in flight. Send `token` with each write, and make the resource reject any
+    token that is lower than the newest it has seen.
     """
 
-    #: The exception that is raised once it is lost, and the word for it in messages.
+    #: The exception raised after the hold is lost, and the noun used in messages.
     _lost_error: type[CoordError] = LockLost
     _kind = "lock"
 
@@ -83,7 +81,7 @@ class Hold:
         ttl: float | None = None,
         **arguments: Any,
     ) -> None:
-        """Make a hold that is not requested yet. `ttl`: seconds. The other arguments are those of `Request`."""
+        """Create a hold that has not been requested yet. `ttl` is in seconds. See `Request` for the other arguments."""
         self._caller = caller_of(coordinator)
         self._loop = loop
         self._pid = os.getpid()
@@ -91,14 +89,14 @@ class Hold:
         if ttl is not None:
             self._request.own_lease = HoldLease(ttl, loop.clock(), loop.engine.options)
             self._request.notify = partial(self._notify_with_ttl, notify)
-        #: When the timer is due that looks at its ttl; those that were set for another time do nothing.
+        #: The due time of the current TTL timer. Timers that were set for another time do nothing.
         self._look_at = FOR_EVER
-        #: How it has ended, once it has. The end comes only once, so the first `setdefault` decides; a lock would keep
-        #: the loop's thread waiting while a signal handler has interrupted a caller that holds it.
+        #: How the hold ended. The first `setdefault` wins. A mutex could block the loop's thread if a signal handler
+        #: interrupted the thread that holds it.
         self._end: dict[str, list[str]] = {}
         self._reason = ""
         self._callbacks: deque[Callable[[str], object]] = deque()
-        #: Set when the hold was lost; its release does not set it.
+        #: Set when the hold is lost. A normal release does not set it.
         self.lost: threading.Event = loop.event()
 
     @property
@@ -111,42 +109,50 @@ class Hold:
 
     @property
     def slot(self) -> int:
-        """The number of its slot among the lock's permits, from 0."""
+        """The zero-based slot number of this hold among the lock's permits."""
         return self._request.slot
 
     @property
     def token(self) -> int:
-        """The fencing token: greater than that of every earlier exclusive hold of this lock, and at most 2**63 - 1.
-        Holders that share the lock have the same token. LockLost if it is not held."""
+        """The fencing token. It is greater than that of every earlier exclusive hold of this lock, and at most 2**63 -
+        1.
+
+        Holders that share the lock have the same token. Raises LockLost if the lock is not held.
+        """
         self.check()
         return self._request.token
 
     @property
     def sequencer(self) -> str:
-        """This hold as a text for other processes, which can check it with `Coordinator.check_sequencer`. LockLost if
-        it is not held."""
+        """A string that identifies this hold, which other processes can verify with `Coordinator.check_sequencer`.
+
+        Raises LockLost if the lock is not held.
+        """
         token, request, identity = self.token, self._request, self._loop.engine.identity
         mode = "s" if request.shared else "x"
         return f"v1:{identity.cluster_id}:{mode}:{token}:{request.session:x}:{request.id}:{request.name}"
 
     def held(self) -> bool:
-        """Whether it is held now, by the clock. Never blocks."""
+        """Return whether the lock is still held, by checking the lease against the local clock. Never blocks."""
         lease, now = self._request.lease, self._loop.clock()
         stands = not self._ended and lease is not None and lease.stands(now) and now < self._request.until
         return stands and os.getpid() == self._pid
 
     def remaining(self) -> float:
-        """Seconds for which it stays held even if the group does not answer any more; 0 if it is not held."""
+        """Return for how many seconds the hold stays valid even if the group stops responding, or 0 if it is not
+        held."""
         now = self._loop.clock()
         return max(0.0, min(self._lease().remaining(now), self._request.until - now)) if self.held() else 0.0
 
     def renew(self, ttl: float | None = None) -> None:
-        """Let the hold last for `ttl` seconds from now, while its session stands; None: for the ttl that it has. The
-        token stays. A shorter ttl counts at once, a longer one when the group has acknowledged it.
+        """Make the hold expire `ttl` seconds from now, unless its session ends first. None reuses the current TTL.
 
-        Blocks for `default_timeout` at most, and not beyond the end of the ttl. LockLost if it is not held, or ends
-        meanwhile. OutcomeUnknown if no answer came in time: `held()` and `remaining()` are still right, and the call
-        may be repeated. ConfigurationError for an invalid ttl, or if there is none.
+        The token does not change. A shorter TTL applies immediately, and a longer one once the group has acknowledged
+        it. Blocks for at most `default_timeout`, and never past the hold's expiry.
+
+        Raises LockLost if the lock is not held or is lost during the call. Raises OutcomeUnknown on timeout, in which
+        case `held()` and `remaining()` are still accurate and a retry is safe. Raises ConfigurationError if the TTL is
+        invalid or missing.
         """
         self._check_process()
         check_ttl(ttl)
@@ -154,7 +160,7 @@ class Hold:
         seconds = ttl or (FOR_EVER if request.own_lease is None else request.own_lease.ttl)
         if seconds == FOR_EVER:
             raise ConfigurationError(
-                f"{self._kind} {self.name!r} has no ttl, and lasts as long as its session; give one"
+                f"{self._kind} {self.name!r} has no ttl, so it lasts as long as its session. Pass a ttl to renew()."
             )
         self.check()
         waiter = loop.waiter()
@@ -164,8 +170,8 @@ class Hold:
         self.check()
         if answer is None:
             raise OutcomeUnknown(
-                f"no answer came in time to the renewal of {self._kind} {self.name!r}, which is certain for "
-                f"{self.remaining():.2f} s more; try again"
+                f"the renewal of {self._kind} {self.name!r} timed out. It is still valid for "
+                f"{self.remaining():.2f} s. Try again."
             )
         if isinstance(answer, CoordError):
             raise fresh(answer)
@@ -175,21 +181,22 @@ class Hold:
             raise refusal(request, answer)
 
     def check(self, min_remaining: float = 0.0) -> None:
-        """Raise LockLost unless it is held, and certain for at least `min_remaining` seconds more. Never blocks."""
+        """Raise LockLost unless the hold is valid for at least another `min_remaining` seconds. Never blocks."""
         if not self.held():
             raise self._why_not_held()
         if self.remaining() < min_remaining:
             raise self._lost_error(
-                f"{self._kind} {self.name!r} is certain for {self.remaining():.2f} s only, less than min_remaining="
-                f"{min_remaining:g}: the group has acknowledged no renewal lately; begin nothing that takes longer"
+                f"{self._kind} {self.name!r} is valid for only {self.remaining():.2f} s, less than min_remaining="
+                f"{min_remaining:g}. The group has not acknowledged a recent renewal. Do not start longer work."
             )
 
     def on_lost(self, fn: Callable[[str], object]) -> Callable[[str], object]:
-        """Call `fn(reason)` when the hold is lost, or at once if it already is; never if it is released first.
+        """Call `fn(reason)` when the hold is lost, or immediately if it already is. A release does not trigger `fn`.
 
-        `fn` runs on the thread for callbacks, and its exceptions are logged. Returns `fn`. Reasons: "expired",
-        "superseded", "lapsed", "closed", "stopped", "gone", "ttl"; for a leadership also "suspended". TypeError for a
-        coroutine or generator function.
+        `fn` runs on the callback thread, and its exceptions are logged. `reason` is "expired", "superseded", "lapsed",
+        "closed", "stopped", "gone" or "ttl". For a leadership it can also be "suspended".
+
+        Returns `fn`. Raises TypeError for a coroutine or generator function.
         """
         check_sync(fn, "on_lost")
         self._callbacks.append(fn)
@@ -198,14 +205,14 @@ class Hold:
         return fn
 
     def release(self) -> None:
-        """Release the lock. Blocks until the group has confirmed that, for `default_timeout` at most.
+        """Release the lock. Blocks until the group confirms the release, for at most `default_timeout`.
 
-        The hold ends with this call, and its release goes on in the background whatever this raises: NotHeld if it was
-        released or lost before; OutcomeUnknown if no answer came in time.
+        Raises NotHeld if the lock was already released or lost, and OutcomeUnknown on timeout. Even after an exception,
+        the hold has ended and the release continues in the background.
         """
         self._check_process()
         if is_awaited():
-            # A finalizer, which the garbage collector runs on a thread that must not wait.
+            # The garbage collector is running a finalizer on a thread that must not block.
             give_up(self)
             return
         waiter = self._loop.waiter()
@@ -219,15 +226,16 @@ class Hold:
         except NotHeld:
             raise
         except BaseException:
-            # KeyboardInterrupt, perhaps before the release was posted. Posting it twice does no harm.
+            # A KeyboardInterrupt may arrive before the release was posted. Posting it twice is safe.
             self._has_now(RELEASED)
             self._loop.post(partial(release, _nobody))
             raise
         answer = waiter.answer
         if answer is None:
             raise OutcomeUnknown(
-                f"no answer within {self._caller.default_timeout:g} s to the release of {self._kind} "
-                f"{self.name!r}; that goes on in the background, and the end of the session releases it at the latest"
+                f"no response within {self._caller.default_timeout:g} s to the release of {self._kind} "
+                f"{self.name!r}. The release continues in the background, and completes at the latest when the "
+                "session ends."
             )
         if isinstance(answer, CoordError):
             raise fresh(answer)
@@ -235,21 +243,23 @@ class Hold:
             raise NotHeld(f"{self._kind} {self.name!r} was lost before it was released: its lease had run out")
 
     def downgrade(self) -> int:
-        """Make an exclusive hold shared, without letting others take the lock in between; returns the new token. Other
-        shared requests may then be granted. Blocks for `default_timeout` at most; OutcomeUnknown if no answer came,
-        NotHeld if it is not held."""
+        """Atomically convert an exclusive hold to a shared hold, and return the new token.
+
+        Other shared requests may then be granted. Blocks for at most `default_timeout`. Raises OutcomeUnknown on
+        timeout, and NotHeld if the lock is not held.
+        """
         self._check_process()
         if self._request.permits != 1:
             raise ConfigurationError(
-                f"lock {self.name!r} has permits={self._request.permits}; only one with 1 is shared"
+                f"lock {self.name!r} has permits={self._request.permits}. Only a lock with permits=1 can be shared."
             )
         if self._ended:
             raise NotHeld(f"{self._kind} {self.name!r} cannot be downgraded: {self._what_became_of_it()}")
         if self.shared:
-            raise AlreadyHeld(f"{self._kind} {self.name!r} is held shared already; nothing was changed")
+            raise AlreadyHeld(f"{self._kind} {self.name!r} is already held in shared mode; nothing was changed")
         answer = self._ask("downgrade", self._loop.engine.requests.downgrade)
         if answer is None:
-            raise OutcomeUnknown(f"no answer came in time whether lock {self.name!r} is shared now; it is held still")
+            raise OutcomeUnknown(f"the downgrade of lock {self.name!r} timed out. It is still held, in either mode.")
         if answer[0] != replies.GRANTED:
             raise NotHeld(f"{self._kind} {self.name!r} was lost before it was downgraded")
         token: int = answer[1]
@@ -275,14 +285,14 @@ class Hold:
         state = f"token {self._request.token}" if self.held() else self._ended or "not held"
         return f"<coord.{type(self).__name__} {self.name!r}, {mode}, {state}>"
 
-    # -- within
+    # -- internal
 
     def _ask(self, what: str, begin: Callable[[Request, Callable[[Any], None]], None]) -> Any:
-        """Have the loop's thread call `begin` with the request, and wait for the reply; None if none came in time."""
+        """Call `begin` with the request on the loop's thread, and return the reply, or None on timeout."""
         waiter = self._loop.waiter()
         self._loop.post(partial(begin, self._request, waiter.done))
         if not waiter.wait(self._caller.default_timeout):
-            _log.info("%s: no answer in time to the %s of %s %r", self._loop.name, what, self._kind, self.name)
+            _log.info("%s: the %s of %s %r timed out", self._loop.name, what, self._kind, self.name)
         if isinstance(waiter.answer, CoordError):
             raise fresh(waiter.answer)
         return waiter.answer
@@ -296,7 +306,7 @@ class Hold:
         self._set_timer()
 
     def _set_timer(self) -> None:
-        """On the loop's thread: see to it that the holder is told when its ttl runs out."""
+        """Set a timer that notifies the holder when the TTL expires. Runs on the loop's thread."""
         now, request = self._loop.clock(), self._request
         if request.state != OVER and not self._ended and request.until < self._look_at:
             self._look_at = min(request.until, now + _TIMER_SECONDS)
@@ -309,7 +319,7 @@ class Hold:
             self._set_timer()
 
     def _was_lost(self, request: Request, reason: str) -> None:
-        """On the loop's thread."""
+        """Mark the hold as lost and run its callbacks. Runs on the loop's thread."""
         if self._ended:
             return
         self._reason = reason
@@ -329,12 +339,12 @@ class Hold:
 
     @property
     def _ended(self) -> str:
-        """How it has ended; "" while it is held, or still being acquired."""
+        """How the hold ended, or "" while it is held or still being acquired."""
         end = self._end
         return end["how"][0] if end else ""
 
     def _has_now(self, ended: str) -> bool:
-        """Note how it ends. False: it had ended before."""
+        """Record how the hold ended. Return False if it had already ended."""
         own = [ended]
         return self._end.setdefault("how", own) is own
 
@@ -347,7 +357,7 @@ class Hold:
         if os.getpid() != self._pid:
             raise ForkedError(
                 f"{self._kind} {self.name!r} is held by process {self._pid}, not by its forked child {os.getpid()}; "
-                "nothing was sent. Make and start a coordinator in the child, after the fork"
+                "nothing was sent. Create and start a coordinator in the child after the fork."
             )
 
     def _why_not_held(self) -> CoordError:
@@ -359,18 +369,18 @@ class Hold:
 
     def _what_became_of_it(self) -> str:
         if self._ended == LOST:
-            return f"it was lost, {_WHY.get(self._reason, self._reason)}. Somebody else may hold it"
+            return f"it was lost: {_WHY.get(self._reason, self._reason)}. Another process may hold it"
         if self._ended == RELEASED:
-            return "it was released before"
+            return "it was already released"
         if self._ended == GIVEN_UP or self._request.lease is None:
-            return "it was never granted, or given up"
+            return "it was never granted, or was withdrawn"
         if self._loop.clock() >= self._request.until:
-            return f"{_WHY[TTL]}. Somebody else may hold it"
-        return "its lease has run out, because the group has acknowledged no renewal. Somebody else may hold it"
+            return f"{_WHY[TTL]}. Another process may hold it"
+        return "its lease has run out, because the group did not acknowledge a renewal. Another process may hold it"
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# For the modules that acquire holds, and give them up.
+# Helpers for the modules that acquire and release holds.
 
 
 def request_of(hold: Hold) -> Request:
@@ -378,12 +388,12 @@ def request_of(hold: Hold) -> Request:
 
 
 def lease_of(hold: Hold) -> Lease:
-    """The lease of its session. Only for a hold that was granted."""
+    """Return the session lease of a hold that has been granted."""
     return hold._lease()
 
 
 def end_of(hold: Hold) -> str:
-    """How it has ended: RELEASED, LOST or GIVEN_UP; "" while it is held, or still being acquired."""
+    """Return RELEASED, LOST or GIVEN_UP if the hold has ended, or "" while it is held or still being acquired."""
     return hold._ended
 
 
@@ -392,7 +402,7 @@ def is_released(hold: Hold | None) -> bool:
 
 
 def reason_of(hold: Hold) -> str:
-    """Why it was lost: one of the reasons of `Hold.on_lost`."""
+    """Return why the hold was lost, as one of the reasons listed in `Hold.on_lost`."""
     return hold._reason
 
 
@@ -401,20 +411,20 @@ def why_not_held(hold: Hold) -> CoordError:
 
 
 def requirement(hold: Hold) -> commands.Command:
-    """The condition for a transaction that is to happen only while `hold` is held. LockLost if it is not held now."""
+    """Return a transaction condition that requires `hold` to be valid. Raises LockLost if it has already ended."""
     request = hold._request
     return commands.compare_hold(request.name, request.session, request.id, hold.token)
 
 
 def give_up(hold: Hold) -> None:
-    """Nobody uses this hold: withdraw its request, or release it, in the background. Harmless to repeat."""
+    """Withdraw or release an unused hold in the background. Idempotent."""
     hold._has_now(GIVEN_UP)
     if hold._request.state != OVER:
         hold._loop.post(partial(hold._loop.engine.requests.abandon, hold._request))
 
 
 def lapse(hold: Hold, reason: str) -> None:
-    """End a hold whose lease ran out, even if the group does not know that yet."""
+    """End a hold whose lease has expired, even if the group has not recorded the expiry yet."""
     Hold._was_lost(hold, hold._request, reason)
 
 
@@ -425,7 +435,7 @@ def retire(hold: Hold) -> None:
 
 
 def check_granted(hold: Hold) -> None:
-    """Before a `with` block starts: give the hold up and raise LockLost unless it is held."""
+    """Check the hold before a `with` block starts. If it is not held, abandon it and raise LockLost."""
     hold._check_process()
     if not hold.held():
         error = hold._why_not_held()
@@ -434,7 +444,8 @@ def check_granted(hold: Hold) -> None:
 
 
 def leave(hold: Hold, error: BaseException | None) -> None:
-    """End a `with` block: release the hold. LockLost if it was lost, unless the block has raised `error`."""
+    """Release the hold at the end of a `with` block. Raises LockLost if it was lost, unless the block raised
+    `error`."""
     held = False
     try:
         held = hold.held()
@@ -449,10 +460,10 @@ def leave(hold: Hold, error: BaseException | None) -> None:
         if held or not isinstance(problem, NotHeld | OutcomeUnknown):
             raise
         raise hold._lost_error(
-            f"{hold._kind} {hold.name!r} was not held any more at the end of its block: {problem}"
+            f"{hold._kind} {hold.name!r} was no longer held at the end of its block: {problem}"
         ) from problem
     except BaseException:
-        # KeyboardInterrupt, before the release was begun.
+        # A KeyboardInterrupt arrived before the release started.
         give_up(hold)
         raise
 
@@ -461,7 +472,7 @@ def _tell(fn: Callable[[str], object], kind: str, name: str, reason: str) -> Non
     try:
         check_ignored(fn(reason), "on_lost")
     except Exception:
-        _log.exception("the callback for the loss of %s %r raised", kind, name)
+        _log.exception("the on_lost callback of %s %r raised an exception", kind, name)
 
 
 def _nobody(reply: object) -> None:

@@ -28,7 +28,7 @@ T = TypeVar("T")
 
 #: How many records of superseded periods a job keeps, unless it has `attempts=1`: a deleted key could run again.
 PERIODS_MAX = 1000
-#: A cleanup lists the job's records, so on average only one period in this many has one.
+#: A cleanup lists all of the job's records, so on average it runs only once in this many periods.
 _PERIODS_PER_CLEANUP = 64
 #: Deletes per transaction. With their conditions, they must fit into etcd's limit on operations.
 _BATCH = 50
@@ -66,8 +66,11 @@ def commit_start(caller: Caller, period: Period, commit: Callable[[], T]) -> T:
 
 
 def _clean_up(caller: Caller, period: Period, *, full: bool) -> int:
-    """Delete expired records and excess periods, and return how many. With `full`, half of the superseded periods are
-    in excess. Spares `period`, the current period, and explicit keys within `keep`."""
+    """Delete expired records and excess periods, and return how many were deleted.
+
+    With `full`, half of the superseded periods count as excess. `period`, the current period, and explicit keys within
+    `keep` are never deleted.
+    """
     if period.explicit and period.attempts == 1 and not full:
         return 0  # The clock may have jumped, and a key whose record is deleted could run again.
     host = _only_host(caller) if _is_first_run(caller, period.name) else None

@@ -1,11 +1,11 @@
-"""Remembers the keys that a job's key function has returned, to recognise a key that comes back after another."""
+"""Tracks the period keys that a job's key function has returned, to detect a key that recurs after a different one."""
 
 from __future__ import annotations
 
 from enum import Enum
 from typing import Any
 
-#: More keys than a job has records of earlier periods, and so more than can come back and be found done.
+#: Exceeds the number of earlier periods that a job keeps, so it covers every recurring key that could still be done.
 _KEYS_MAX = 2000
 
 
@@ -28,7 +28,7 @@ class KeyHistory:
 
     def __init__(self) -> None:
         self._last: dict[str, str] = {}
-        #: Hashes of (name, key), for keys that another key has followed, each with whether its return was reported.
+        #: Maps the hash of each superseded (name, key) to whether its recurrence has been reported.
         self._left: dict[int, bool] = {}
 
     def observe(self, name: str, key: str) -> Seen:
@@ -47,7 +47,7 @@ class KeyHistory:
         self._left.pop(hash((name, key)), None)
 
     def reject(self, name: str, key: str) -> bool:
-        """Treat `key` as one that has come back. Return True the first time for each return."""
+        """Mark `key` as recurring. Return True if this recurrence has not been reported yet."""
         reported = self._left.get(hash((name, key)), False)
         _remember(self._left, hash((name, key)), True)
         return not reported

@@ -22,7 +22,7 @@ RAN, BUSY, RESTING, GIVEN_UP, NOT_NOW = "ran", "busy", "resting", "given_up", "n
 
 #: The defaults of `keep` and `retry`.
 KEEP_SECONDS, RETRY_SECONDS = 172_800.0, 60.0
-#: Bytes of a period key in UTF-8.
+#: The maximum size of a period key, in UTF-8 bytes.
 _KEY_BYTES_MAX = 200
 
 
@@ -32,12 +32,12 @@ def retry_path(name: str, key: str) -> str:
 
 
 def timestamp() -> float:
-    """Return the time in seconds since 1970, for commands. A coordinator uses `Loop.wall_clock`."""
+    """Return the current Unix timestamp, for CLI commands. A coordinator uses `Loop.wall_clock` instead."""
     return time.time()
 
 
 def check_key(key: object) -> str:
-    """Return the period key as a plain str. ConfigurationError if it is invalid."""
+    """Return the period key as a plain str. Raises ConfigurationError if it is invalid."""
     key = plain(key)
     with suppress(UnicodeEncodeError):  # a lone surrogate
         if isinstance(key, str) and 0 < len(key.encode()) <= _KEY_BYTES_MAX:

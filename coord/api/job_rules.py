@@ -33,7 +33,7 @@ Read = Callable[[str, bool], tuple[Any, int]]
 _ERROR_LENGTH_MAX = 200
 #: The config map rejects a TTL of 0.
 _TTL_MIN = 0.001
-#: A key counts as still in use if it is called again within this part of `keep` after it was superseded.
+#: A key counts as still in use if it is called again within this fraction of `keep` after it was superseded.
 _ABSENCE = 0.25
 
 
@@ -135,9 +135,9 @@ def came_back_warning(period: Period) -> str:
 
 
 def obstacle(period: Period, read: Read, record: dict[str, Any], host: str | None, now: float) -> str | None:
-    """Return why the period with `record` must not run: DONE, RESTING or GIVEN_UP; or None.
+    """Return why the period with `record` must not run (DONE, RESTING or GIVEN_UP), or None if it may run.
 
-    `host` is the name of the member on the caller's machine, if any. `now` is in seconds since 1970.
+    `host` is the name of the member on the caller's machine, if any. `now` is a Unix timestamp.
     """
     if record.get("state") == DONE:
         return DONE
@@ -147,7 +147,7 @@ def obstacle(period: Period, read: Read, record: dict[str, Any], host: str | Non
 
 
 def begin(period: Period, read: Read, by: str, now: float, host: str | None = None) -> Start | str:
-    """Return the start of a run, or its `obstacle`. `by` names the coordinator.
+    """Return the `Start` of a run, or the result of `obstacle` if it must not run. `by` names the coordinator.
 
     The caller holds the job's lock, and the transaction must require that hold. After a conflict, call this again:
     renewals change records without the lock.
@@ -205,7 +205,7 @@ def is_period(entry: Entry) -> bool:
 
 
 def has_expired(period: Period, entry: Entry, host: str, now: float) -> bool:
-    """Return whether the TTL of the record `entry` has passed by the clock of `host`, which reads `now`."""
+    """Return whether the TTL of the record `entry` has passed. `now` is the current time on `host`."""
     record = entry.value
     if entry.expires is None or summarize(entry.key, record) is None or not _is_written_on(host, record):
         return False
@@ -224,10 +224,10 @@ def _has_lapsed(period: Period, record: dict[str, Any], now: float) -> bool:
 
 
 def _is_resting(period: Period, read: Read, record: dict[str, Any], host: str | None, now: float) -> bool:
-    """Return whether the retry delay of a failed run continues.
+    """Return whether a failed run is still in its retry delay.
 
-    The delay ends with the TTL of its key, whatever the clocks say. That TTL stops while no member runs, so the host
-    that recorded the failure also measures the delay by its clock.
+    The delay ends when its key expires, regardless of wall clocks. That TTL pauses while no member is running, so the
+    host that recorded the failure also measures the delay with its own clock.
     """
     ended, retry = number_in(record.get("ended")), number_in(record.get("retry", period.retry))
     # The difference is negative if the clock was set back. Waiting for it to catch up could take years.
@@ -237,7 +237,7 @@ def _is_resting(period: Period, read: Read, record: dict[str, Any], host: str | 
 
 
 def _is_written_on(host: str | None, record: dict[str, Any]) -> bool:
-    """Return whether the times in `record` are by the clock of `host`. Assumed for records of older releases."""
+    """Return whether the times in `record` come from the clock of `host`. This is assumed for older releases."""
     return host is not None and record.get("host", host) == host
 
 
@@ -270,7 +270,7 @@ def _read_newest(period: Period, read: Read, newest: object) -> _Stored | None:
 
 
 def _history(before: _Stored) -> dict[str, Any]:
-    """Return the fields that a new run inherits from the run `before` it, whose record is replaced or will expire."""
+    """Return the fields that a new run inherits from the previous run `before`, whose record is replaced or expires."""
     summary = summarize(before.path, before.value)
     if summary is None:
         return {"last_success": None, "failures": 0}

@@ -1,7 +1,8 @@
 """The steps of one call of a job, shared by `Coordinator.once` and `coord.aio`.
 
-A lock keeps a job's runs apart. The start and the end of a run are recorded in transactions that require the hold, so a
-worker that was paused beyond its lease cannot record anything. `coord.api.job_rules` decides what is recorded.
+A lock prevents a job's runs from overlapping. The start and the end of a run are recorded in transactions that require
+the hold, so a worker that was paused beyond its lease cannot record anything. `coord.api.job_rules` decides what is
+recorded.
 """
 
 from __future__ import annotations
@@ -42,16 +43,19 @@ _log = Log("coord.jobs")
 _READY_SECONDS = 1.0
 #: Seconds between attempts to record a success.
 _PAUSE_SECONDS = 1.0
-#: More jobs than have metrics of their own, since patterns may group them.
+#: Higher than the limit on per-job metrics, because patterns may group several jobs.
 _DECLARED_MAX = 1000
 _TRANSIENT = (Unavailable, OutcomeUnknown, QueueFull, QuotaExceeded)
 
 
 class Run:
-    """One call of a job. The steps are: `is_done`; acquire the lock `lock_name`; `enter`; `begin`; the job's function;
-    `finish`. The caller does the two steps that may take arbitrarily long, on its thread or in its task.
+    """One call of a job.
 
-    Steps may run on different threads. Unless stated otherwise, they block until the group answers.
+    The steps are `is_done`, acquiring the lock `lock_name`, `enter`, `begin`, the job's function, and `finish`. The
+    caller acquires the lock and calls the function on its own thread or task, because these steps may take arbitrarily
+    long.
+
+    Steps may run on different threads. Unless stated otherwise, they block until the group responds.
     """
 
     #: Both are set by `enter`. A restart of the coordinator replaces its `Jobs`, so the run keeps the one it is in.
@@ -59,7 +63,7 @@ class Run:
     _jobs: Jobs
 
     def __init__(self, caller: Caller, period: job_rules.Period, history: KeyHistory | None = None) -> None:
-        """history: that of the key function which has just returned the period's key."""
+        """Create a run. `history` belongs to the key function that has just returned the period key."""
         self.key = period.key
         self.lock_name = LOCK + period.name
         #: The value for `JobRun.outcome`, given the steps so far.
@@ -101,14 +105,18 @@ class Run:
         return reason
 
     def grace(self) -> float:
-        """After the lock was refused, return the seconds to wait for it nevertheless: a new group refuses even free
-        locks for a moment. 0 if the lock is in use."""
+        """Return how many seconds to keep waiting after the lock was refused, or 0 if the lock is in use.
+
+        A new group briefly refuses even free locks.
+        """
         lock = Lock(self._caller, self.lock_name).describe()
         return 0.0 if lock.holders or lock.waiting or lock.delay else _READY_SECONDS
 
     def check_gate(self) -> None:
-        """After the lock was not granted, raise Unavailable if the group grants none yet. Reporting BUSY would hide
-        that no other worker runs the job either. Never blocks."""
+        """Raise Unavailable if the lock was refused because the group does not grant locks yet. Never blocks.
+
+        Reporting BUSY would hide that no other worker is running the job either.
+        """
         if notice := gate_notice(self._caller):
             raise Unavailable(f"Job {self._period.name!r} was not started. {notice}")
 
@@ -121,8 +129,11 @@ class Run:
             )
 
     def enter(self, hold: Hold, owner: object) -> None:
-        """Take over `hold`, and make `stop` wait for this run. ClosedError if it is too late for that. Never blocks.
-        Call `finish` or `abandon` afterwards, even if this raises. owner: the thread or task of the function."""
+        """Take over `hold`, and make `stop` wait for this run. Raises ClosedError if the coordinator is stopping.
+
+        Never blocks. Call `finish` or `abandon` afterwards, even after an exception. `owner` is the thread or task that
+        runs the function.
+        """
         self._hold, self._owner, self._jobs = hold, owner, self._caller.jobs
         with self._jobs.condition:
             if self._jobs.over:
@@ -277,7 +288,7 @@ class Run:
 
 
 def declare(caller: Caller, name: str) -> None:
-    """Give the job `name` metrics before its first run. Does not start the coordinator."""
+    """Register the job `name` so that it has metrics before its first run. Does not start the coordinator."""
     if name not in caller.job_names and len(caller.job_names) < _DECLARED_MAX:
         caller.job_names[name] = None
         if (loop := caller.loop) is not None and loop.running:

@@ -1,7 +1,6 @@
-"""What an election gives its users: a `Leadership`, the present `Leader`, and an `Observation` of who leads.
+"""The objects that an election returns: `Leadership`, `Leader` and `Observation`.
 
-What must not live here: how a term of office begins and ends (`coord.api.candidate`); what every hold does
-(`coord.api.hold`).
+`coord.api.candidate` starts and ends leadership terms, and `coord.api.hold` has the behaviour common to all holds.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ if TYPE_CHECKING:
 
 _log = Log("coord.locks")
 
-#: Why a leadership ended, besides the reasons of any hold: its lease ran out, though its session may come back.
+#: An additional loss reason for leaderships: the lease expired, although the session may still recover.
 SUSPENDED = "suspended"
 #: An observation has not reported a leader yet.
 _UNKNOWN = "unknown"
@@ -50,26 +49,26 @@ _UNKNOWN = "unknown"
 
 @dataclass(slots=True, frozen=True)
 class Leader:
-    """The leader of an election, as one member knows it."""
+    """The leader of an election, as seen by one member."""
 
     #: The name of the member or client.
     name: str
     #: The leadership's fencing token.
     token: int
-    #: What the leader has published; this copy is yours to keep.
+    #: A copy of the value that the leader has published.
     value: Any
-    #: Seconds from its election to this look-up, by cluster time, the group's own clock; a member that does not lead
-    #: the group may know it a little late.
+    #: Seconds since the leader was elected, in cluster time, which may lag slightly on a follower.
     since: float
 
 
 class Leadership(Hold):
-    """One term of office. It ends at once and for good when its session's lease runs out; `held()` is false from that
-    moment, whatever else hangs.
+    """One leadership term. It ends immediately and permanently when its session's lease expires.
 
-    `stopping` is set when the leader's work is to stop: the leadership was lost, or the election was resigned or
-    closed. After a resignation or a close, the leadership is held until the work has stopped. `lost` is set when the
-    leadership is over, for whatever reason.
+    `held()` returns False from that moment, even if other threads hang.
+
+    The `stopping` event is set when the leader's work must stop, because leadership was lost or the candidate resigned
+    or was closed. After a resignation or close, leadership is held until the work has stopped. The `lost` event is set
+    when the term has ended for any reason.
     """
 
     _lost_error = LeadershipLost
@@ -85,7 +84,7 @@ class Leadership(Hold):
         give_up: Callable[[], None],
         **arguments: Any,
     ) -> None:
-        """Make a leadership that is not requested yet. `ended`: called on the loop's thread when it is lost."""
+        """Create a leadership that has not been requested yet. `ended` is called on the loop's thread if it is lost."""
         super().__init__(coordinator, loop, notify, **arguments)
         self._election_name = election
         self._on_end = ended
@@ -103,38 +102,38 @@ class Leadership(Hold):
         return decode(self._request.value)
 
     def update_value(self, value: Any) -> None:
-        """Publish another value, for this term of office. Blocks for `default_timeout` at most.
+        """Publish a new value for the rest of this term. Blocks for at most `default_timeout`.
 
-        LeadershipLost when it is not held; OutcomeUnknown if no answer came in time; QuotaExceeded for more than 4096
-        bytes, ValueError for what cannot be stored.
+        Raises LeadershipLost if leadership is not held, OutcomeUnknown on timeout, QuotaExceeded for more than 4096
+        bytes, and ValueError for a value that cannot be stored.
         """
         self._check_process()
         data = encode_value(value)
         if len(data) > LOCK_VALUE_BYTES_MAX:
-            raise QuotaExceeded(f"a value of {len(data)} bytes, more than {LOCK_VALUE_BYTES_MAX}; nothing was changed")
+            raise QuotaExceeded(f"the value has {len(data)} bytes (limit {LOCK_VALUE_BYTES_MAX}); nothing was changed")
         self.check()
         requests = self._loop.engine.requests
         answer = self._ask("update", lambda request, done: requests.set_value(request, data, done))
         if answer is None:
             raise OutcomeUnknown(
-                f"no answer within {self._caller.default_timeout:g} s to the new value of leadership "
-                f"{self.name!r}; others may see it, or may not"
+                f"no response within {self._caller.default_timeout:g} s to the value update of leadership "
+                f"{self.name!r}. The new value may or may not have been published."
             )
         if answer[0] != replies.OK:
             raise LeadershipLost(f"leadership {self.name!r} was lost before its value was changed")
         self._request.value = data
 
     def release(self) -> None:
-        """Resign: as `Election.resign()`."""
+        """Resign, like `Election.resign()`."""
         self._check_process()
         if self.stopping.is_set():
-            raise NotHeld(f"leadership {self.name!r} cannot be resigned: that is under way, or it is over")
+            raise NotHeld(f"leadership {self.name!r} cannot be resigned: it is already ending or has ended")
         self._on_release()
 
     def downgrade(self) -> int:
         raise TypeError(f"leadership {self.name!r} cannot be shared")
 
-    # -- within
+    # -- internal
 
     def _was_lost(self, request: Request, reason: str) -> None:
         super()._was_lost(request, reason)
@@ -142,28 +141,29 @@ class Leadership(Hold):
 
     def _what_became_of_it(self) -> str:
         if self._reason == SUSPENDED:
-            return "its lease ran out, because the group acknowledged no renewal. Somebody else may lead now"
+            return "its lease ran out, because the group did not acknowledge a renewal. Another candidate may lead now"
         return super()._what_became_of_it()
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Who leads.
+# Observing the leader.
 
 
 def read(sighting: Sighting | None) -> Leader | None:
-    """The `Leader` that users get for a sighting."""
+    """Convert the internal leader info to a public `Leader`."""
     if sighting is None:
         return None
     return Leader(sighting.name, sighting.token, decode(sighting.value), sighting.since)
 
 
 class Observation:
-    """Reports who leads an election: first the present `Leader`, or None if nobody leads, then each change. A slow
-    reader gets only the newest. The reports follow the local state, which may lag: use them to find the leader, and not
-    to rely on its leading still.
+    """Reports the current `Leader` of an election (None if there is no leader), and then each change.
 
-    Without a callback, iterate: that blocks until there is a report, stops after `close`, and raises the error that
-    stopped the member.
+    A slow reader gets only the latest update. Updates follow the local state, which may lag. Use them to locate the
+    leader, but do not assume that it still leads.
+
+    Without a callback, iterate over the observation. The iterator blocks until the next update, stops after `close`,
+    and raises the error that stopped the member.
     """
 
     def __init__(
@@ -178,9 +178,9 @@ class Observation:
         if callback is not None:
             check_sync(callback, "observe(callback=...)")
         self._caller, self._lock, self._callback = caller, lock, callback
-        #: No lock guards what follows: see `Bell`.
+        #: No lock guards the attributes below. See `Bell`.
         self._bell = Bell()
-        #: The newest report, until it is read; and the last one, without its age.
+        #: The latest unread update, and the last known leader without its age.
         self._news: deque[Sighting | None] = deque(maxlen=1)
         self._known: tuple[str, int, bytes] | str | None = _UNKNOWN
         #: A task that calls the callback is pending or running.
@@ -200,7 +200,7 @@ class Observation:
 
     def __next__(self) -> Leader | None:
         if self._callback is not None:
-            raise TypeError("this observation has a callback, which is given the news; there is none to iterate")
+            raise TypeError("cannot iterate over an observation that has a callback")
         while True:
             if not self._is_over_or_new():
                 # In a forked child, `running_loop` attaches or raises ForkedError.
@@ -232,7 +232,7 @@ class Observation:
     def closed(self) -> bool:
         return self._closed
 
-    # -- within
+    # -- internal
 
     def _begin(self, loop: Loop, view: View) -> None:
         if self._closed:
@@ -259,7 +259,7 @@ class Observation:
             self._end(ForkedError("An observation does not continue in a child that its own callback has forked."))
             return
         if self._notified or self._news:
-            # The reader has not finished the last report, so it gets the present leader.
+            # The reader has not finished handling the last update, so report the current leader again.
             self._news.clear()
             self._known, self._notified, self._calling = _UNKNOWN, False, 0
         activity = "" if self._callback is None else f"the observer of {self._lock!r}"
@@ -269,7 +269,7 @@ class Observation:
         return bool(self._news) or self._closed or self._error is not None
 
     def _put(self, sighting: Sighting | None) -> None:
-        """On the loop's thread."""
+        """Queue an update if the leader has changed. Runs on the loop's thread."""
         known = None if sighting is None else sighting[:3]
         if known == self._known or self._closed:
             return
@@ -285,13 +285,14 @@ class Observation:
         self._bell.ring()
 
     def _deliver(self) -> None:
-        """On the thread for callbacks."""
+        """Pass the pending updates to the callback. Runs on the callback thread."""
         assert self._callback is not None
         while not self._closed:
             try:
                 sighting = self._news.popleft()
             except IndexError:
-                # Whatever comes from now on is told anew; so look once more for what came just before.
+                # Later updates will schedule a new task. Check again for one that arrived just before the flag was
+                # cleared.
                 self._notified = False
                 if not self._news:
                     return
@@ -303,13 +304,13 @@ class Observation:
             except KeyboardInterrupt:
                 raise
             except BaseException:
-                _log.exception("a callback for a change of leader raised; it will be called again for the next")
+                _log.exception("a callback for a change of leader raised an exception. It stays registered.")
             finally:
                 self._calling = 0
 
 
 class _Feed:
-    """Puts each change of leader into an observation. On the loop's thread."""
+    """Forwards each leader change to an observation, on the loop's thread."""
 
     def __init__(self, view: View, lock: str, find: Callable[[], Observation | None]) -> None:
         self._view = view
@@ -331,7 +332,7 @@ class _Feed:
             self._unobserve()
 
     def detach(self) -> None:
-        """Report nothing more. For a forked child, where the parent's loop must not be used."""
+        """Stop forwarding updates in a forked child, where the parent's loop must not be used."""
         self._find = lambda: None
 
     def _news(self, sighting: Sighting | None) -> None:
@@ -358,17 +359,17 @@ def _end_feed(loop: Loop, feed: _Feed) -> None:
 
 
 def encode(value: Any) -> bytes:
-    """Encode what a candidate publishes. ConfigurationError if it is too large, ValueError if it cannot be stored."""
+    """Encode a candidate's value. Raises ConfigurationError if it is too large, or ValueError if it is unstorable."""
     data = encode_value(value)
     if len(data) > LOCK_VALUE_BYTES_MAX:
         raise ConfigurationError(
-            f"value: takes {len(data)} bytes, more than {LOCK_VALUE_BYTES_MAX}; publish where to find it instead"
+            f"value has {len(data)} bytes, more than {LOCK_VALUE_BYTES_MAX}. Publish a reference to the data instead."
         )
     return data
 
 
 def decode(data: bytes) -> Any:
-    """Decode a published value; None if there is none, or if no election has written it."""
+    """Decode a published value. Return None if it is empty or was not written by an election."""
     try:
         return decode_value(data) if data else None
     except UnstorableValue:

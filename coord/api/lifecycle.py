@@ -1,4 +1,4 @@
-"""The life cycle of a `coord.open` handle: its start at the first use, its restart, and its new run in a forked child.
+"""The lifecycle of a `coord.open` handle: lazy startup, restarts, and continuing in a forked child.
 
 A run lasts from a start to a stop, in one process. A restart and a fork both prepare the next run with `Caller.renew`.
 """
@@ -21,7 +21,7 @@ from coord.system.threads import Bell
 
 _log = Log("coord.host")
 
-#: Timeouts in seconds: of a start at the first use, and of a stop that was requested during a start.
+#: The timeouts in seconds for a lazy start, and for a stop that was requested during a start.
 _START_SECONDS, _STOP_SECONDS = 30.0, 5.0
 #: Seconds after which a forked child attaches in the background. A child that exits or calls exec sooner starts
 #: nothing, and a server has time to set up its worker: to change the user, close files, or apply gevent's patches.
@@ -47,7 +47,8 @@ class Lifecycle:
     """Decides when a coordinator runs. Implements `coord.api.caller.Starter`."""
 
     def __init__(self, caller: Caller, runs: Runs, *, lazy: bool, attach: bool) -> None:
-        """lazy: start at the first use. attach: if the coordinator is running at a fork, it continues in the child."""
+        """Set up the lifecycle. `lazy` starts on first use. `attach` makes a running coordinator continue after a
+        fork."""
         self._caller, self._runs, self._attaches = caller, runs, attach
         #: `stop` was called, and `start` has not been called since.
         self._stopped = False
@@ -123,7 +124,8 @@ class Lifecycle:
         self._starting = caller.waits = True
         self._stopped = False
         try:
-            # Only now: a concurrent `stop` must leave its work to this thread, or it would end parts of the new run.
+            # Renew only after setting the flags, so that a concurrent `stop` defers to this thread and leaves the new
+            # run intact.
             if again:
                 self._renew(forked=False)
             self._runs.begin_run(round(max(0.0, deadline - clock()), 2))  # rounded for error messages

@@ -1,6 +1,6 @@
-"""A member's view of the replicated state: it has a copy, and answers at once, in the caller's thread.
+"""A member's view of the replicated state, which serves reads from the local copy on the caller's thread.
 
-What must not live here: a client's view (`coord.api.remote_view`).
+See `coord.api.remote_view` for a client's view.
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ _log = Log("coord.config")
 
 T = TypeVar("T")
 
-#: A watch that begins with more keys than this has them prepared in its caller's thread; so often, if snapshots replace
-#: the state meanwhile.
+#: A watch with more initial keys than `_MANY` prepares them on the caller's thread. It makes up to `_PRESENT_TRIES`
+#: attempts if snapshots replace the state in the meantime.
 _MANY, _PRESENT_TRIES = 2000, 3
 
 
@@ -61,12 +61,12 @@ class LocalView:
     """Implements `View` with this member's own copy."""
 
     def __init__(self, caller: Caller, loop: Loop) -> None:
-        """Must not be used before the loop runs."""
+        """Create the view. It must not be used before the loop is running."""
         self._caller = caller
         self._loop = loop
         self._warned = False
 
-    #: The copy itself, so that a plain read costs nothing more.
+    #: Replaced by the local copy itself, so that plain reads have no overhead.
     config = _OnceCurrent()
 
     @cached_property
@@ -100,7 +100,7 @@ class LocalView:
         self._replica.freshness.confirm(began)
 
     def _refresh(self, max_age: float, deadline: float) -> None:
-        """Have the leader confirm the copy, or raise TooStale. Waits no longer than `max_age` seconds."""
+        """Ask the leader to confirm the local copy, or raise TooStale. Waits at most `max_age` seconds."""
         if self.leader() is not None:
             with suppress(Unavailable):
                 self._confirm(max(0.0, min(max_age, deadline - self._loop.clock())))
@@ -115,7 +115,7 @@ class LocalView:
         return self._replica.status.lacks_majority()
 
     def _first_copy(self, deadline: float) -> Reader:
-        """Return the copy. After a start it is old or empty, so first wait for the group if possible."""
+        """Return the local copy. It is stale or empty at startup, so first wait for the group if possible."""
         replica, loop = self._replica, self._loop
         store = replica.machine.store
         self._await_data(deadline)
@@ -126,13 +126,15 @@ class LocalView:
                 return store
             with suppress(CoordError):
                 if not loop.when(lambda: self.is_ready() or None, min(deadline, loop.clock() + FIRST_COPY_SECONDS)):
-                    _log.warning("%s: no majority has answered since the start, so reads may be stale", loop.name)
+                    _log.warning("%s: no majority has answered since startup, so reads may be stale", loop.name)
         self.__dict__["config"] = store
         return store
 
     def _await_data(self, deadline: float | None = None) -> None:
-        """Wait while this member loads its first data from the group. Unavailable at `deadline`, which is
-        `default_timeout` from now by default."""
+        """Wait while this member loads its initial data from the group.
+
+        Raises Unavailable at `deadline`, which defaults to `default_timeout` from now.
+        """
         replica, loop = self._replica, self._loop
         if not replica.freshness.is_blank or is_awaited():
             return
@@ -148,7 +150,7 @@ class LocalView:
             )
         if replica.freshness.is_blank and not self._warned:
             self._warned = True
-            _log.warning("%s: no majority has answered since the start, so reads see an empty copy", loop.name)
+            _log.warning("%s: no majority has answered since startup, so reads see an empty copy", loop.name)
 
     def age(self) -> float:
         return self._replica.status.age(self._loop.clock())
@@ -266,7 +268,7 @@ class LocalView:
             raise
 
     def saw(self, revision: int) -> None:
-        """A member answers a command when it applies it, so its copy includes it."""
+        """Do nothing. A member replies to a command after applying it, so the local copy already includes it."""
 
     def leader(self) -> str | None:
         return self._replica.core.leader
@@ -312,7 +314,7 @@ class LocalView:
         if unsent and replica.refusals.reason and leader is None:
             return IdentityError(f"{name!r} is {replica.refusals.reason}")
         if leader is None:
-            why = f"member {name!r} knows no leader; {_absent(replica)}"
+            why = f"member {name!r} has no known leader; {_absent(replica)}"
         elif leader == name:
             why = f"{name!r} leads, but no majority of its group has answered"
         else:
@@ -342,24 +344,24 @@ class LocalView:
 
 
 def _absent(replica: Replica) -> str:
-    """Why a member knows no leader: who is silent, and what others have answered in the place of members."""
+    """Explain why no leader is known, listing unresponsive members and any connection failures or rejections."""
     if why := replica.seeking.why():
         return why
     silent, refusals = replica.status.silent_members(), replica.refusals
-    why = f"nothing heard from {', '.join(silent)}" if silent else "an election is under way"
+    why = f"nothing heard from {', '.join(silent)}" if silent else "an election is in progress"
     denied = [f"cannot connect to {peer}: {reason}" for peer, reason in refusals.denied.items()]
     return "; ".join([why, *denied[:1], *list(refusals.elsewhere.values())[:1]])
 
 
 def _unanswered(wish: Wish, leader: str | None) -> CoordError:
-    """The exception for a change that got no answer in time, by what is known of the change."""
+    """Return the exception for a membership change that timed out, based on how far the change got."""
     what = f"to {wish.kind} {wish.name!r}"
     if not wish.sent and not wish.reason:
-        return Unavailable(f"no leader could be asked in time {what}; nothing was changed, so it may be repeated")
+        return Unavailable(f"no leader could be reached in time {what}; nothing was changed. It is safe to retry.")
     if wish.answered and not wish.begun:
-        return MembershipError(f"{what}: {wish.reason}, for all the time there was; nothing was changed")
+        return MembershipError(f"unable {what} before the timeout: {wish.reason}; nothing was changed")
     return OutcomeUnknown(
-        f"no answer in time {what}; it may have happened or may not, so look at members() before repeating it",
+        f"the request {what} timed out and may or may not have taken effect. Check members() before retrying.",
         leader=leader,
     )
 
@@ -384,7 +386,7 @@ class _LocalFollowing:
         watches.add(self._watch)
 
     def includes(self, revision: int) -> bool:
-        # A member answers a write when it applies it, so its own copy includes it.
+        # A member replies to a write after applying it, so the local copy already includes it.
         return True
 
     def close(self) -> None:
@@ -397,12 +399,12 @@ class _LocalFollowing:
         except CoordError as error:
             self._ended(error)
         else:
-            # Not at once: the state is still in the middle of a step.
+            # Deferred, because the state machine is still applying a command.
             self._loop.post(self._changed)
 
 
 def _begin_with(replica: Replica, watch: Watch, present: Present) -> bool:
-    """As `begin_watch`, with the present keys prepared. False: they have to be prepared again."""
+    """Start a watch like `begin_watch`, with prepared initial keys. Return False if they must be prepared again."""
     changes = present.settle()
     if changes is None:
         return False
@@ -412,7 +414,7 @@ def _begin_with(replica: Replica, watch: Watch, present: Present) -> bool:
 
 
 def begin_watch(replica: Replica, watch: Watch, from_revision: int | None, initial: bool) -> None:
-    """Put the events that are due already, and have `watch` told of every later change."""
+    """Queue the initial events, and subscribe `watch` to all later changes."""
     machine, prefix = replica.machine, watch.prefix
     if from_revision is not None:
         watch.begin_at(from_revision)
@@ -420,7 +422,7 @@ def begin_watch(replica: Replica, watch: Watch, from_revision: int | None, initi
         if changes is None:
             raise Compacted(
                 f"changes since revision {from_revision} are no longer kept, only those after {machine.compacted}; "
-                "read the present state, then watch from its revision",
+                "read the current state, then watch from its revision",
                 revision=machine.compacted,
             )
         watch.put([change for change in changes if change.key.startswith(prefix)])

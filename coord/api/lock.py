@@ -1,9 +1,7 @@
-"""`coordinator.lock(...)`: the handle, the decorator, and the description of a lock.
+"""`coordinator.lock(...)`: the lock handle, the decorator, and lock descriptions.
 
-A caller waits here, with one absolute deadline; everything else happens on the loop's thread.
-
-What must not live here: holds (`coord.api.hold`), sending requests for locks (`coord.engine.lock_requests`), deciding
-who gets a lock (`coord.machine`).
+Callers wait here with a single absolute deadline. Everything else runs on the loop's thread:
+`coord.engine.lock_requests` sends the requests, and `coord.machine` grants them.
 """
 
 from __future__ import annotations
@@ -62,10 +60,10 @@ class Holder:
     owner: str
     session: int
     shared: bool
-    #: The number of its slot, from 0; always 0 if the lock has only one permit.
+    #: The zero-based slot number. Always 0 if the lock has only one permit.
     slot: int
     token: int
-    #: Seconds since it was granted.
+    #: Seconds since the lock was granted.
     age: float
 
 
@@ -84,30 +82,34 @@ class WaiterInfo:
 
 @dataclass(slots=True, frozen=True)
 class LockInfo:
-    """A lock as one member sees it at one moment. Ages and delays go by cluster time, the group's own clock; a member
-    that does not lead may know it a little late."""
+    """The state of a lock as seen by one member at one moment.
+
+    Ages and delays are measured in cluster time, the group's replicated clock, which may lag slightly on a follower.
+    """
 
     name: str
-    #: How many may hold it at a time; 0 while nobody uses the lock.
+    #: The maximum number of concurrent holders, or 0 while the lock is unused.
     permits: int
     holders: tuple[Holder, ...]
-    #: The next one to be granted comes first.
+    #: The waiting requests, in the order in which they will be granted.
     waiting: tuple[WaiterInfo, ...]
     #: Seconds until the lock-delay after a lost hold ends; 0 if there is none.
     delay: float
-    #: Why the handle that made this description could not get the lock now; "" if it could.
+    #: Why the handle that requested this description could not acquire the lock now, or "" if it could.
     why: str
-    #: The ids of the unfinished transactions that have required it: it passes on only after them.
+    #: The ids of unfinished transactions that require the lock. It is not granted to another holder until they finish.
     transactions: tuple[str, ...] = ()
 
 
 class Lock:
-    """A handle on a lock. It can be made before the coordinator is started, and sends no request before `acquire`.
+    """A handle on a lock. It can be created before the coordinator starts, and sends no request until `acquire`.
 
-    The owner of the lock is the handle, not the thread: any thread may release it, and two handles exclude each other,
-    also within one process. `acquire` takes the lock once at a time. Concurrent `with` blocks on one handle exclude
-    each other, too: each has its own request and token, and releases exactly that hold, on whichever thread it ends.
-    Requests are granted by priority, then by arrival.
+    The lock is owned by the handle, not by a thread. Any thread may release it, and two handles exclude each other even
+    within one process. `acquire` is not re-entrant.
+
+    Concurrent `with` blocks on one handle also exclude each other. Each block has its own request and token, and
+    releases exactly that hold, even if it ends on another thread. Requests are granted by priority, then in order of
+    arrival.
     """
 
     def __init__(
@@ -127,11 +129,11 @@ class Lock:
         """See `Coordinator.lock`."""
         name = check_name(name, "lock", commands.LOCK_NAME_BYTES_MAX)
         if name.startswith(ELECTION):
-            raise ConfigurationError(f"lock name {name!r}: names that begin with {ELECTION!r} are those of elections")
+            raise ConfigurationError(f"lock name {name!r}: the prefix {ELECTION!r} is reserved for elections")
         check_number("permits", permits, 1, commands.PERMITS_MAX)
         check_number("priority", priority, -commands.PRIORITY_MAX, commands.PRIORITY_MAX)
         if shared and permits != 1:
-            raise ConfigurationError(f"shared=True and permits={permits}: a lock is shared, or has permits; use one")
+            raise ConfigurationError(f"shared=True and permits={permits} cannot be combined. Use only one of them.")
         check_delay(lock_delay)
         check_ttl(ttl)
         patience(timeout, 0.0)
@@ -148,8 +150,8 @@ class Lock:
         self._caller = caller_of(coordinator)
         self._mutex = threading.RLock()
         self._pid = os.getpid()
-        #: The newest hold, which may not be granted yet, and the thread or task that asked for it; None if a
-        #: `with` block did.
+        #: The latest hold, which may not be granted yet, and the thread or task that requested it (None for a `with`
+        #: block).
         self._hold: Hold | None = None
         self._user: ref[Any] | None = None
         #: The number of `__exit__` calls that could not be matched to a block.
@@ -158,13 +160,14 @@ class Lock:
     def acquire(self, blocking: bool = True, timeout: float | None = -1) -> Hold | None:
         """Acquire the lock. Returns None if it was not granted in time; the request is then withdrawn.
 
-        timeout: seconds for the whole call; -1: for ever; None: `default_timeout`. The call returns after that time
-            even if the group hangs. `blocking=False`, or a timeout of 0, asks once and does not wait in the queue;
-            Unavailable if there is no answer within `default_timeout`.
+        timeout: the limit for the whole call in seconds, which applies even if the group hangs. -1 waits forever, and
+            None uses `default_timeout`. With `blocking=False` or a timeout of 0, the call tries once without queueing,
+            and raises Unavailable if the group does not respond within `default_timeout`.
 
-        AlreadyHeld if this handle holds the lock or is acquiring it already, or if the caller is inside a `with` of
-        the same lock and would wait for itself forever. ConfigurationError if others use the lock with another number
-        of permits; QueueFull, QuotaExceeded. After any exception, too, the request is withdrawn.
+        Raises AlreadyHeld if this handle already holds or is acquiring the lock, or if the caller is inside a `with`
+        block of the same lock and would deadlock. Raises ConfigurationError if other handles use the lock with a
+        different number of permits. Can also raise QueueFull and QuotaExceeded. The request is withdrawn after any
+        exception.
         """
         return self._acquire(Acquisition(self, blocking, timeout, ref(threading.current_thread())))
 
@@ -175,12 +178,12 @@ class Lock:
             run(acquisition.steps(lambda loop: loop.waiter()))
             return acquisition.hold
         except BaseException:
-            # Also after a KeyboardInterrupt, which may come at any line.
+            # Includes KeyboardInterrupt, which can be raised on any line.
             acquisition.give_up()
             raise
 
     def release(self) -> None:
-        """Release the lock that this handle holds, or that the caller's `with` block holds; as `Hold.release`."""
+        """Release the lock held by this handle or by the caller's `with` block. See `Hold.release`."""
         self._caller.running_loop()
         hold = self._used_here()
         if hold is None or not request_of(hold).told or end_of(hold) == GIVEN_UP:
@@ -188,8 +191,10 @@ class Lock:
         hold.release()
 
     def locked(self) -> bool:
-        """Whether the lock is taken, so that this handle would have to wait for a release, as far as this member knows.
-        May block for a turn of the background thread, or on a client until a member answers."""
+        """Return whether this handle would have to wait for a release, according to this member's copy of the state.
+
+        May block for one iteration of the background loop or, on a client, until a member responds.
+        """
         self._caller.running_loop().check()
         info = _describe(self._caller.view.lock(self.name), self)
         if self.shared:
@@ -197,9 +202,11 @@ class Lock:
         return len(info.holders) >= self.permits
 
     def describe(self) -> LockInfo:
-        """The lock's holders and queue, and why this handle could not get it now, as far as this member knows. May
-        block for a turn of the background thread, or on a client until a member answers; Unavailable after
-        `default_timeout`."""
+        """Return the lock's holders and waiters, and why this handle could not acquire it now.
+
+        The result comes from this member's copy of the state. The call may block for one iteration of the background
+        loop or, on a client, until a member responds. Raises Unavailable after `default_timeout`.
+        """
         self._caller.running_loop().check()
         return _describe(self._caller.view.lock(self.name), self, self._caller.view.pins(self.name))
 
@@ -229,7 +236,7 @@ class Lock:
         try:
             block = blocks.ending(self, sys._getframe(1), acquired)
         finally:
-            # Look again if a KeyboardInterrupt ended the search.
+            # Search again if a KeyboardInterrupt interrupted the first search.
             block = block or blocks.ending(self, sys._getframe(1), acquired)
             if block is not None:
                 blocks.remove(block)
@@ -242,20 +249,20 @@ class Lock:
                 self._settle_unmatched(1)
             else:
                 # `acquire()` followed by `ExitStack.push(lock)`.
-                assert self._hold is not None, "left without having been entered"
+                assert self._hold is not None, "__exit__ was called without a matching __enter__"
                 leave(self._hold, error)
 
     def __repr__(self) -> str:
         hold = self._used_here()
         return f"<coord.Lock {self.name!r}, {'held' if hold is not None and hold.held() else 'not held'}>"
 
-    # -- within
+    # -- internal
 
     def _begin(self, blocking: bool, timeout: float | None) -> tuple[Loop, bool, float]:
-        """Check the arguments of `acquire`. Returns the loop, whether to wait in the queue, and the seconds in all."""
+        """Validate the arguments of `acquire`. Return the loop, whether to queue, and the total timeout in seconds."""
         seconds = patience(timeout, self._caller.default_timeout)
         if not blocking and timeout != -1:
-            raise ValueError(f"timeout={timeout!r} with blocking=False: what does not wait has no timeout")
+            raise ValueError(f"Cannot set timeout={timeout!r} with blocking=False.")
         waits = bool(blocking) and seconds != 0
         loop = self._caller.running_loop()
         loop.check()
@@ -264,7 +271,7 @@ class Lock:
         return loop, waits, seconds if waits else self._caller.default_timeout
 
     def _new_hold(self, loop: Loop, notify: Callable[[Any], None], wait: bool) -> Hold:
-        """Make a hold that is not requested yet."""
+        """Create a hold that has not been requested yet."""
         return Hold(
             self._caller,
             loop,
@@ -297,8 +304,10 @@ class Lock:
                     give_up(block.hold)
 
     def _occupy(self, hold: Hold, user: ref[Any] | None, in_block: bool) -> None:
-        """Mark this handle as busy until `hold` has ended. AlreadyHeld if it is busy with another hold. A `with` block
-        waits in the group's queue instead, if that hold belongs to another block, or to another live thread or task."""
+        """Mark this handle as busy until `hold` has ended. Raises AlreadyHeld if it is busy with another hold.
+
+        A `with` block queues for the lock instead if the other hold belongs to another block, live thread or task.
+        """
         if self._pid != os.getpid():
             # In a forked child the handle is free: its hold belongs to the parent.
             self._mutex, self._hold, self._pid, self._unmatched_exits = threading.RLock(), None, os.getpid(), 0
@@ -310,13 +319,13 @@ class Lock:
             raise self._busy(busy)
 
     def _busy(self, hold: Hold | None) -> AlreadyHeld:
-        what = "holds it already" if hold and request_of(hold).told else "is being acquired by another thread"
+        what = "already holds the lock" if hold and request_of(hold).told else "is being acquired by another thread"
         return AlreadyHeld(
             f"this handle on lock {self.name!r} {what}; locks are not re-entrant. Use one handle per holder"
         )
 
     def _keep(self, hold: Hold, user: ref[Any] | None) -> bool:
-        """Make `hold` the newest of this handle, unless that is busy with another one; returns whether it was not."""
+        """Make `hold` this handle's latest hold and return True. Return False if the handle is busy with another."""
         with self._mutex:
             other = self._hold
             if other is not None and other is not hold and not end_of(other):
@@ -346,8 +355,8 @@ class Lock:
             rivals = [block for block in rivals if block.handle is self]
         if rivals and sum(block.scope.needs_this_thread() for block in rivals) >= self.permits:
             raise AlreadyHeld(
-                f"this thread is inside a `with` of lock {self.name!r} and would wait for itself; locks are not "
-                "re-entrant, and a shared one cannot be made exclusive. Leave that first, or use a timeout"
+                f"this thread is inside a `with` of lock {self.name!r} and would wait for itself. Locks are not "
+                "re-entrant, and a shared lock cannot be upgraded. Exit the block first, or use a timeout."
             )
 
     def _check_event_loop(self) -> None:
@@ -361,25 +370,30 @@ class Lock:
 
 
 class Acquisition:
-    """The steps to acquire a lock, the same for a thread and for a task of asyncio."""
+    """The steps to acquire a lock, shared by threads and asyncio tasks."""
 
     def __init__(
         self, lock: Lock, blocking: bool, timeout: float | None, user: ref[Any] | None, *, in_block: bool = False
     ) -> None:
-        """The arguments, and the errors of all methods, are those of `Lock.acquire`. user: a weak reference to the
-        thread or task that asks, or None if the caller has ruled out re-entry. in_block: for a `with` statement, which
-        waits while another one uses the handle."""
+        """Prepare an acquisition. See `Lock.acquire` for the arguments and for the errors of all methods.
+
+        user: a weak reference to the requesting thread or task, or None if the caller has ruled out re-entry.
+        in_block: true for a `with` statement, which waits while another block uses the handle.
+        """
         self._lock, self._user, self._in_block = lock, user, in_block
         self._loop, self._waits, seconds = lock._begin(blocking, timeout)
         self._deadline = self._loop.clock() + seconds
         self.waits_forever = seconds == FOR_EVER
-        #: The hold that is being acquired, and is held at the end of the steps; None if it was not granted in time.
+        #: The hold being acquired. After the last step it is held, or is None if it was not granted in time.
         self.hold: Hold | None = None
 
     def steps(self, waiter: Callable[[Loop], W]) -> Generator[Step[W] | Callable[[], Any], Any, None]:
-        """Yield what to do next, and receive its result: for a `Step`, whether the answer came in time; for a function,
-        which may block, what it returned. `waiter` makes the waiter for each `Step`. Call `give_up` unless the steps
-        run to their end."""
+        """Yield the actions to perform, and receive their results.
+
+        The result of a `Step` is whether the response arrived in time. The result of a function, which may block, is
+        its return value. `waiter` creates the waiter for each `Step`. Call `give_up` unless the steps run to
+        completion.
+        """
         lock, loop, deadline = self._lock, self._loop, self._deadline
         if not loop.engine.own.is_open and lock._caller.view.is_ready():
             yield partial(lock._caller.await_session, min(deadline, loop.clock() + lock._caller.default_timeout))
@@ -401,8 +415,8 @@ class Acquisition:
                 assert request.error is not None
                 raise fresh(request.error)
             elif request.outcome == GRANTED:
-                # This process may have been paused since the grant. If the lease has run out, wait until it stands
-                # again or has ended for good.
+                # This process may have been paused since the grant. If the lease has expired, wait until it is
+                # renewed or has ended permanently.
                 lost = lease_of(hold).stands(loop.clock()) or (yield partial(_is_known, loop, hold, deadline))
                 if hold.held():
                     # Another thread or task may have used the handle until now.
@@ -413,7 +427,7 @@ class Acquisition:
                 return
 
     def give_up(self) -> None:
-        """Withdraw the request, or release the lock if it was granted. Harmless to repeat."""
+        """Withdraw the request, or release the lock if it was granted. Idempotent."""
         hold = self.hold
         if hold is not None:
             give_up(hold)
@@ -421,7 +435,7 @@ class Acquisition:
 
 
 def _is_known(loop: Loop, hold: Hold, deadline: float) -> bool:
-    """Block until it is known whether the lease of a granted hold stands or has ended. False if that takes too long."""
+    """Block until the lease of a granted hold is known to be either valid or ended. Return False on timeout."""
     lease = lease_of(hold)
     return loop.when(lambda: bool(lease.ended or lease.stands(loop.clock())) or None, deadline) is not None
 
@@ -468,7 +482,7 @@ def check_sequencer(caller: Caller, text: str, *, linearizable: bool = True, tim
     """See `Coordinator.check_sequencer`."""
     found = _SEQUENCER.fullmatch(text)
     if found is None:
-        raise ValueError(f"{text!r} is no sequencer of a hold; those begin with 'v1:' and come from Hold.sequencer")
+        raise ValueError(f"{text!r} is not a sequencer. Pass the value of Hold.sequencer, which starts with 'v1:'.")
     cluster, mode, token, session, request, name = found.groups()
     caller.running_loop().check()
     hold = HoldName(cluster, name, int(session, 16), int(request), int(token), mode == "s")
@@ -480,11 +494,11 @@ def check_sequencer(caller: Caller, text: str, *, linearizable: bool = True, tim
 
 
 def timed_out(lock: Lock, function: str = "") -> LockTimeout:
-    """Return the error for a lock that was not granted in time. `function`: the function that was not called."""
+    """Return the error for a lock that was not granted in time. `function` names the function that was skipped."""
     failure = f"lock {lock.name!r} was not granted in time" + (f", so {function} was not called" if function else "")
     if notice := gate_notice(lock._caller):
         return LockTimeout(f"{failure}. {notice}")
-    return LockTimeout(failure if function else f"{failure}; lock.describe() says who has it")
+    return LockTimeout(failure if function else f"{failure}; lock.describe() shows the current holder")
 
 
 def gate_notice(caller: Caller) -> str:
@@ -507,7 +521,7 @@ def check_delay(lock_delay: object) -> None:
 
 
 def lock_delay(given: float | None, fenced: bool, loop: Loop, ttl: float | None = None) -> int:
-    """The lock-delay in nanoseconds: as given, or the default if that is None."""
+    """Return the lock-delay in nanoseconds, using the default if `given` is None."""
     if given is None:
         given = 0.0 if fenced else min(loop.engine.options.session_ttl, ttl or FOR_EVER, DELAY_SECONDS_MAX)
     return int(given * NANOSECONDS)
@@ -532,7 +546,7 @@ def _describe(facts: LockFacts, lock: Lock, pins: Sequence[tuple[str, int, bool]
     elif permits not in (0, lock.permits):
         why = f"it is in use with permits={permits}, and this handle has permits={lock.permits}"
     elif pinned and (lock.permits == 1 or len(taken | pinned.keys()) >= lock.permits):
-        why = f"kept back until transaction {min(pinned.values())} is finished"
+        why = f"reserved until transaction {min(pinned.values())} is finished"
     else:
         why = _why(lock, holders, waiting, left)
     return LockInfo(lock.name, permits, holders, waiting, delay, why, tuple(sorted({pin[0] for pin in pins})))
@@ -543,10 +557,10 @@ def _why(lock: Lock, holders: tuple[Holder, ...], waiting: tuple[WaiterInfo, ...
     if not joins and len(holders) >= lock.permits:
         return "held by " + ", ".join(repr(holder.owner) for holder in holders)
     if waiting:
-        return f"{len(waiting)} wait for it already"
+        return f"{len(waiting)} request(s) already waiting"
     free = lock.permits - len(holders)
     if not joins and len(left) >= free:
-        return f"kept back for {min(left.values()):.1f} s more: a holder was lost"
+        return f"in lock-delay for {min(left.values()):.1f} s more: a holder was lost"
     return ""
 
 

@@ -1,8 +1,8 @@
-"""`coordinator.once(...)`: a job that runs once in each period, although many workers have a timer for it.
+"""`coordinator.once(...)`: a job that runs once per period, even though many workers schedule it.
 
-A call runs the job if nobody has completed it under the period's key. So a start that was missed during a deployment or
-an outage is made up while the period lasts, and the next call replaces a worker that died. A worker that dies between
-the work and its record causes a second run.
+A call runs the job if no worker has completed it for the period key. A run that was missed during a deployment or an
+outage therefore still happens if the period is not over, and the next call takes over from a worker that died. If a
+worker dies after doing the work but before recording it, the job runs twice.
 """
 
 from __future__ import annotations
@@ -38,9 +38,10 @@ _ATTEMPTS_MAX = 1_000_000
 class JobRun:
     """The result of calling a job."""
 
-    #: "ran": this call ran the function. Otherwise the function was not called. "done": the job is already done under
-    #: this key. "busy": another worker runs it or holds its lock. "resting": it failed less than `retry` seconds ago.
-    #: "given_up": it was started `attempts` times without success. "not_now": the key function returned None.
+    #: "ran" if this call ran the function. Otherwise, the reason why it did not. "done": the job has already completed
+    #: for this period key. "busy": another worker is running the job or holds its lock. "resting": the job failed less
+    #: than `retry` seconds ago. "given_up": the job was started `attempts` times without success. "not_now": the key
+    #: function returned None.
     outcome: str
     key: str | None
     #: The function's return value; None if it was not called.
@@ -60,8 +61,11 @@ class Job(Protocol[T_co]):
 
 
 class JobSettings:
-    """The checked arguments of `Coordinator.once`. Nothing here belongs to one call or to one start of the coordinator,
-    so a job keeps working after a fork or a restart."""
+    """The validated arguments of `Coordinator.once`.
+
+    None of this state is tied to one call or one run of the coordinator, so a job keeps working after a fork or
+    restart.
+    """
 
     def __init__(
         self,
@@ -95,7 +99,8 @@ class JobSettings:
             declare(caller, self.name)
 
     def new_run(self, name: str, key: object, explicit: bool) -> Run:
-        """Check the name and the period key of a call, and return its steps. `explicit`: the caller passed the key."""
+        """Validate a call's name and period key, and return its `Run`. `explicit` is true if the caller passed the
+        key."""
         name = check_name(name, "job", NAME_BYTES_MAX)
         period = Period(name, check_key(key), explicit, self._attempts, self._retry, self._keep)
         is_own_key = not explicit and (callable(self.key) or key == self.key)
@@ -164,8 +169,11 @@ def execute(
 
 
 def end_work(caller: Caller, timeout: float) -> bool:
-    """Prepare a coordinator to stop: leave elections and shards, refuse new runs of jobs, and wait for all work.
-    Return False if work continues after `timeout` seconds, or is the caller. Its lock must then be kept."""
+    """Prepare a coordinator to stop: leave elections and shards, reject new job runs, and wait for running work.
+
+    Returns False if work is still running after `timeout` seconds, or if the caller is part of that work. The work's
+    lock must then be kept.
+    """
     loop = caller.running_loop()
     deadline, jobs = loop.clock() + timeout, caller.jobs
     with jobs.condition:
@@ -184,17 +192,17 @@ def end_work(caller: Caller, timeout: float) -> bool:
 
 @dataclass(slots=True, frozen=True)
 class JobRecord:
-    """What the group knows of a job under one key."""
+    """The stored state of a job for one period key."""
 
     name: str
     key: str
     #: "running", "done" or "failed". A worker that died leaves "running".
     state: str
-    #: How often it was begun.
+    #: The number of times the job was started.
     tries: int
-    #: The coordinator that began it last.
+    #: The coordinator that started the latest run.
     by: str
-    #: Seconds since 1970, by that one's clock; `ended` is None while it runs.
+    #: Unix timestamps by that coordinator's clock. `ended` is None while the job is running.
     began: float
     ended: float | None
     error: str
@@ -204,7 +212,7 @@ class JobRecord:
 
 
 def records(config: ConfigMap, name: str | None = None) -> list[JobRecord]:
-    """Of one job, or of all, by name and key."""
+    """Return the records of one job, or of all jobs, sorted by name and period key."""
     found, known = [], {field.name for field in fields(JobRecord)}
     for path, value in config.items(RECORDS if name is None else f"{RECORDS}{name}/"):
         job, key = job_of(path)

@@ -1,4 +1,4 @@
-"""Registers and decide-once, as a user holds them. What must not live here: how they are decided (`coord.paxos`)."""
+"""The user's handles on registers and write-once decisions. `coord.paxos` implements the protocol."""
 
 from __future__ import annotations
 
@@ -42,25 +42,27 @@ from coord.paxos.operations import (
 from coord.system.callbacks import check_result, check_sync
 
 NAME_BYTES_MAX = 500
-#: Seconds for which a process answers with a decision that it knows; so many of them, and of so many bytes each.
+#: The limits of the decision cache: seconds per entry, number of entries, and bytes per entry.
 KNOWN_SECONDS, _KNOWN_MAX, _KNOWN_BYTES_MAX = 60.0, 10_000, 4096
-#: The longest pause before a call is tried again, in seconds.
+#: The maximum retry delay, in seconds.
 _AGAIN_SECONDS = 0.05
 
 
 class RegisterEntry(NamedTuple):
-    """What a register holds."""
+    """A register's value and version."""
 
     value: Any
-    #: Rises with each write, also over a delete.
+    #: Increases with each write, and is not reset by a delete.
     version: int
 
 
 class Register:
-    """One value of up to 64 KiB, of the kinds that the config map takes. All calls are linearizable, and block until a
-    majority of the voters has answered; they need no leader. For any thread.
+    """A thread-safe handle on one value of up to 64 KiB, which can have any type that the config map accepts.
 
-    Unavailable: no effect. RegisterUnknown: a write may have happened. QuotaExceeded: too large, or too many.
+    All calls are linearizable. They block until a majority of the voters has responded, and do not need a leader.
+
+    Calls raise Unavailable if they had no effect, RegisterUnknown if a write may have taken effect, and QuotaExceeded
+    if the value is too large or there are too many registers.
     """
 
     def __init__(self, caller: Caller, name: str) -> None:
@@ -70,36 +72,44 @@ class Register:
         self._call = partial(_call, caller, REGISTER + name)
 
     def get(self, default: Any = None, *, timeout: float | None = None) -> Any:
-        """The value, or `default`."""
+        """Return the register's value, or `default` if it has none."""
         entry = self.entry(timeout=timeout)
         return default if entry is None else entry.value
 
     def entry(self, *, timeout: float | None = None) -> RegisterEntry | None:
-        """The value with its version; None if there is none."""
+        """Return the register's value and version, or None if it has no value."""
         _, _, value, version = self._call(GET, b"", ANY, timeout, tuple)
         return RegisterEntry(decode_value(value), version) if value else None
 
     def set(self, value: Value, *, timeout: float | None = None) -> int:
-        """Set it; returns the version."""
+        """Set the register to `value` and return the new version."""
         return int(self._call(SET, _encoded(value), ANY, timeout, self._number_in))
 
     def compare_and_set(self, value: Value, *, version: int, timeout: float | None = None) -> int:
-        """Set it if it has this version (`coord.ABSENT`: no value), else Conflict; returns the new version."""
+        """Set the register only if it is at `version`, and return the new version. Raises Conflict otherwise.
+
+        Pass `coord.ABSENT` to require that the register has no value.
+        """
         return int(self._call(SET, _encoded(value), _checked("version", version, 0), timeout, self._number_in))
 
     def increment(self, amount: int = 1, *, timeout: float | None = None) -> int:
-        """Add to a whole number, or to 0 if there is no value; returns the sum. Conflict if it holds something else,
-        or the sum needs more than 64 bits."""
+        """Add `amount` to the register's integer value and return the sum. An empty register counts as 0.
+
+        Raises Conflict if the value is not an integer, or if the sum does not fit in 64 bits.
+        """
         return int(self._call(INCREMENT, b"", _checked("amount", amount, -SIGNED_MAX), timeout, self._number_in))
 
     def delete(self, *, version: int | None = None, timeout: float | None = None) -> bool:
-        """Delete the value; True if there was one. With `version`, only if it has that, else Conflict."""
+        """Delete the value and return whether there was one. Raises Conflict if `version` is set and does not match."""
         expected = ANY if version is None else _checked("version", version, 0)
         return bool(self._call(SET, b"", expected, timeout, lambda answer: bool(self._number_in(answer))))
 
     def update(self, fn: Callable[[Any], Value], *, default: Any = None, timeout: float | None = None) -> Any:
-        """Set it to `fn(value)`, or `fn(default)`; returns the new value. `fn` is called again whenever somebody else
-        writes in between, so it must have no other effect. Unavailable if that goes on until the timeout."""
+        """Atomically set the register to `fn(value)` and return the new value. `fn` gets `default` if it is empty.
+
+        `fn` is called again after a concurrent write, so it must have no side effects. Raises Unavailable if conflicts
+        continue until the timeout.
+        """
         check_sync(fn, "update")
         loop = self._caller.running_loop()
         deadline, pause = self._caller.deadline(loop, timeout), 0.002
@@ -111,7 +121,7 @@ class Register:
                     return self._call(SET, _encoded(value), version, left, partial(self._updated, value))
             if left <= pause:
                 raise Unavailable(
-                    f"register {self.name!r} could not be updated in time; nothing was changed; try again"
+                    f"register {self.name!r} could not be updated in time; nothing was changed. Try again."
                 )
             loop.back_off(pause)
             pause = min(2 * pause, _AGAIN_SECONDS)
@@ -129,8 +139,8 @@ class Register:
             return number
         found = f"is at version {number}" if number else "has no value"
         if status == operations.NO_NUMBER:
-            found = "holds no whole number to which this can be added"
-        raise Conflict(f"register {self.name!r} {found}; nothing was changed; read it, and decide again", key=self.name)
+            found = "does not hold an integer, or the sum would overflow"
+        raise Conflict(f"register {self.name!r} {found}; nothing was changed. Read it before retrying.", key=self.name)
 
 
 def names(caller: Caller, prefix: str, decisions: bool, timeout: float | None) -> list[str]:
@@ -147,18 +157,18 @@ def names(caller: Caller, prefix: str, decisions: bool, timeout: float | None) -
 
 
 class Decisions:
-    """Decide-once: a register that is set only while it has no value. Unless it has a ttl, it is cached here."""
+    """Write-once decisions, stored in registers that are set only while empty. Decisions without a TTL are cached."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
-        #: (until when it may be used, encoded value)
+        #: The cache, which maps a name to (expiry time, encoded value).
         self._known: dict[str, tuple[float, bytes]] = {}
-        #: Replaced by each `forget`, so that an answer from before it is not kept.
+        #: Replaced by each `forget`, so that a response to an earlier request is not cached.
         self._era = object()
         caller.register(self)
 
     def _carry_over(self, forked: bool) -> None:
-        """The next run may be in another group."""
+        """Clear the cache, because the coordinator may connect to a different group next."""
         self._known, self._era = {}, object()
 
     def decide(self, name: str, value: Value, timeout: float | None, ttl: float | None = None) -> Any:
@@ -172,12 +182,12 @@ class Decisions:
             try:
                 if found := self._ask(name, kind, encoded, max(0.0, deadline - loop.clock())):
                     return decode_value(found)
-            except RegisterUnknown as error:  # asking again does no harm
+            except RegisterUnknown as error:  # a retry is safe, because the operation is idempotent
                 unknown = RegisterUnknown(*error.args, resolve=partial(self.decide, name, value, ttl=ttl))
             except Unavailable:
                 if unknown is None:
                     raise
-            except CoordError as error:  # which is true of this attempt, but not of the one before
+            except CoordError as error:  # this attempt failed, but an earlier one may have succeeded
                 if unknown is None:
                     raise
                 raise unknown from error
@@ -227,7 +237,7 @@ def _call(
     timeout: float | None,
     read: Callable[[Answered], Any],
 ) -> Any:
-    """Do one operation, and return what `read` makes of its answer."""
+    """Run one operation, and return the result of calling `read` on its response."""
     check_frames(caller, "registers")
     caller.require_time(timeout)
     loop = caller.running_loop()
@@ -242,7 +252,7 @@ def _call(
             return _read(caller, key, answer, read)
         loop.check()
         if (left := deadline - loop.clock()) < 2 * _AGAIN_SECONDS:
-            # An attempt with no time for its answer would turn "no effect" into "unknown".
+            # An attempt with no time left for its response would turn "no effect" into "outcome unknown".
             loop.back_off(max(0.0, left))
             return _read(caller, key, answer, read)
         loop.back_off(_AGAIN_SECONDS)
@@ -251,13 +261,13 @@ def _call(
 def _read(caller: Caller, key: str, answer: Answered, read: Callable[[Answered], Any]) -> Any:
     if answer[0] == UNSENT:
         raise Unavailable(
-            f"no majority of the voters answered for {key[1:]!r} in time (the first use of registers also needs a "
-            "leader and protocol version 2, and a decision with a ttl needs version 3); it had no effect, and "
-            "may be repeated"
+            f"no majority of the voters responded for {key[1:]!r} in time. The call had no effect and can be "
+            "retried. The first use of registers also needs a leader and protocol version 2, and a decision with a "
+            "ttl needs version 3."
         )
     if answer[0] == operations.FULL:
         limit = "max_state_bytes" if answer[1] & NO_BYTES else "max_registers"
-        raise QuotaExceeded(f"registers and decisions have reached {limit}; nothing was changed; delete or forget some")
+        raise QuotaExceeded(f"registers and decisions have reached {limit}; nothing was changed. Delete unused ones.")
     return read(answer)
 
 
@@ -270,14 +280,14 @@ def _unknown(caller: Caller, key: str, later: Later, read: Callable[[Answered], 
             return _read(caller, key, answer, read)
         with suppress(Unavailable):
             if answer is not None:
-                # What a dead member has left at a minority is completed or overruled by this.
+                # This completes or overwrites any write that a dead member left on a minority of the voters.
                 _call(caller, key, SETTLE, b"", ANY, max(0.0, deadline - loop.clock()), tuple)
-                raise OutcomeUnknown(f"nobody knows any more whether {key[1:]!r} was written, or will be; read it")
+                raise OutcomeUnknown(f"the outcome of the write to {key[1:]!r} can no longer be determined. Read it.")
         raise _unknown(caller, key, later, read)
 
     return RegisterUnknown(
-        f"the write of {key[1:]!r} got no answer; it may have happened or may yet, once at most; call resolve() on "
-        "this error before you repeat it",
+        f"the write to {key[1:]!r} got no response. It may have taken effect or may still, at most once. Call "
+        "resolve() on this error before you retry.",
         resolve=resolve,
     )
 
@@ -285,7 +295,7 @@ def _unknown(caller: Caller, key: str, later: Later, read: Callable[[Answered], 
 def _encoded(value: Value) -> bytes:
     encoded = encode_value(value)
     if len(encoded) > operations.VALUE_BYTES_MAX:
-        raise QuotaExceeded(f"the value takes {len(encoded)} bytes, and a register holds 64 KiB; nothing was changed")
+        raise QuotaExceeded(f"the value has {len(encoded)} bytes, over the 64 KiB register limit; nothing was changed")
     return encoded
 
 

@@ -1,10 +1,11 @@
-"""A client's view of the group's state: it asks its home, which is the member that it is attached to.
+"""A client's view of the group's state, which serves reads by querying the attached member.
 
-It remembers the newest log index it has heard of, so that reads never go back when the home changes, and include all
-that the client wrote. The home reports changes under the cached prefixes, so these are read here without a question.
+The view tracks the highest log index that it has seen. Reads are therefore monotonic even if the client switches
+members, and include the client's own writes. The member pushes changes under the cached prefixes, so those keys are
+read locally.
 
-What must not live here: sending questions (`coord.remote.queries`, `coord.remote.engine`), keeping copies
-(`coord.remote.subscriptions`), when one may be read (`coord.remote.caches`).
+`coord.remote.queries` sends the queries, `coord.remote.subscriptions` maintains the cached copies, and
+`coord.remote.caches` decides when a copy may be read.
 """
 
 from __future__ import annotations
@@ -63,14 +64,14 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: How often to begin anew with a range, if reading it takes so long that the home forgets its revision.
+#: The maximum number of attempts at a range read whose revision is compacted before the read finishes.
 _RANGE_TRIES = 10
-#: The longest pause between two attempts to ask the leader, in seconds.
+#: The maximum delay between attempts to reach the leader, in seconds.
 _LOOK_SECONDS = 0.1
 
 
 class Position(NamedTuple):
-    """How far a watch had come when its process forked."""
+    """The position of a watch at the time of a fork."""
 
     cluster_id: str
     stream: Subscription
@@ -80,14 +81,14 @@ class RemoteView:
     """Implements `coord.engine.view.View`."""
 
     def __init__(self, caller: Caller, loop: Loop, caches: Sequence[str]) -> None:
-        """Must not be used before the loop runs."""
+        """Create the view. It must not be used before the loop is running."""
         self._caller = caller
         self._loop = loop
         caller.side_write = side_write
         self.caches = Caches(caches, loop.post)
         self.config: Reader = RemoteReader(self, None)
         self._tickets = itertools.count(1)
-        #: The number of each watch's stream; the loop's thread alone touches it.
+        #: The stream number of each watch. Only the loop's thread accesses this.
         self._numbers: weakref.WeakKeyDictionary[Watch, int] = weakref.WeakKeyDictionary()
 
     @property
@@ -97,10 +98,10 @@ class RemoteView:
         return remote
 
     def begin(self) -> None:
-        """Begin to keep the caches. Called once, on the loop's thread."""
+        """Start maintaining the caches. Called once, on the loop's thread."""
         self.caches.begin(self.remote)
 
-    # -- asking
+    # -- queries
 
     def ask(
         self,
@@ -113,9 +114,11 @@ class RemoteView:
         once: bool = False,
         optional: bool = False,
     ) -> Answer:
-        """Ask the home, and block until it answers. Unavailable if no answer comes in time. `once`: the request must
-        not be repeated; OutcomeUnknown if it was sent and not answered. `optional`: a home that does not know the
-        question answers None."""
+        """Query the attached member and block until it responds. Raises Unavailable on timeout.
+
+        once: never resend the request. Raises OutcomeUnknown if it was sent but got no response.
+        optional: return an answer of None, instead of raising, if the member does not support the query.
+        """
         caller, loop = self._caller, self._loop
         if os.getpid() != caller.pid:
             caller.running_loop()  # which raises ForkedError
@@ -161,14 +164,14 @@ class RemoteView:
         return answer
 
     def ask_leader(self, question: str, *arguments: Any, timeout: float | None = None) -> Answer:
-        """Ask the leader to do something, once. The answer's status is OK or REFUSED."""
+        """Send a request to the leader, to be executed at most once. The response has the status OK or REFUSED."""
         loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
         while True:
             answer = self.ask(question, *arguments, timeout=timeout, deadline=deadline, once=True)
             if answer.status != NOT_LEADER:
                 return answer
             if loop.clock() + _LOOK_SECONDS >= deadline:
-                raise Unavailable("the group's leader could not be asked in time; nothing was done, try again")
+                raise Unavailable("the group's leader could not be reached in time. Nothing was changed. Try again.")
             if answer.value:
                 loop.post(partial(self.remote.connection.go_to, answer.value))
             loop.back_off(_LOOK_SECONDS)
@@ -186,8 +189,11 @@ class RemoteView:
         return RemoteReader(self, timeout, linearizable=linearizable, min_index=min_index)
 
     def _fresh_revision(self, max_age: float, timeout: float | None, deadline: float) -> int:
-        """Return a revision that includes every write older than `max_age` seconds. If the home's copy may be older,
-        wait up to `max_age` seconds for the leader to confirm it, then raise TooStale."""
+        """Return a revision that includes every write older than `max_age` seconds.
+
+        If the attached member's copy may be older, wait up to `max_age` seconds for the leader to confirm it, then
+        raise TooStale.
+        """
         loop = self._loop
         began = loop.clock()
         revision, nanoseconds = self.ask("revision", timeout=timeout, deadline=deadline).value
@@ -219,14 +225,15 @@ class RemoteView:
 
     def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:
         if not is_possible(watch.prefix):
-            return  # no key can start like that
+            return  # no valid key has this prefix
         waiter = self._loop.waiter()
 
         def begun(error: CoordError | None) -> None:
             if error is not None:
                 waiter.done(error)
                 return
-            # No event need report an earlier change, so plain reads have to include it. `seen` does once the turn ends.
+            # Earlier changes may have no event, so plain reads must include them. `seen` does after this loop
+            # iteration.
             self.remote.defer(self.caches.doubt)
             self.remote.defer(waiter.done, None)
 
@@ -250,7 +257,7 @@ class RemoteView:
         return None if stream is None else Position(self.remote.identity.cluster_id, stream)
 
     def resume(self, watch: Watch, position: Position) -> None:
-        """Continue `watch` from `position`, in the same way as after a change of the home. Does not block."""
+        """Resume `watch` from `position`, in the same way as after switching members. Does not block."""
 
         def begin() -> None:
             if position.cluster_id != self.remote.identity.cluster_id:
@@ -268,7 +275,7 @@ class RemoteView:
         begun: Callable[[CoordError | None], None] | None,
         previous: Subscription | None = None,
     ) -> None:
-        """On the loop's thread."""
+        """Open the subscription for `watch`. Runs on the loop's thread."""
         loop, subscriptions = self._loop, self.remote.subscriptions
         number = 0
 
@@ -380,7 +387,7 @@ class RemoteView:
         try:
             arguments = ticket, kind, key, value, number
             reply = self.ask("register", *arguments, deadline=deadline, once=kind in WRITES, optional=True)
-            answer = reply.value if reply.status == OK else None  # an older member rejects what it does not know
+            answer = reply.value if reply.status == OK else None  # an older member rejects unknown operations
         except OutcomeUnknown:
             return None, later
         except Unavailable:
@@ -400,7 +407,7 @@ class RemoteView:
 
     @property
     def is_hopeless(self) -> bool:
-        """Whether all addresses were tried in vain, and some that answered are of another group or refuse the keys."""
+        """Whether every address has failed, and at least one belongs to another group or rejected the CURVE keys."""
         connection = self.remote.connection
         return (
             connection.selector.home is None
@@ -418,12 +425,12 @@ class RemoteView:
                 )
             if unsent and self.is_hopeless:
                 return IdentityError(
-                    f"client {name!r} wants group {group!r}, and every member that answers belongs to another, or to "
-                    f"a new one of that name: {connection.selector.report()}; check group= and the addresses"
+                    f"client {name!r} expects group {group!r}, but every member that responds belongs to another group "
+                    f"or to a new group with that name: {connection.selector.report()}; check group= and the addresses"
                 )
             why = f"no member of group {group!r} can be reached: {connection.selector.report()}"
         elif leader is None:
-            why = f"member {connection.home_name!r} knows no leader; an election is under way, or there is no quorum"
+            why = f"member {connection.home_name!r} has no known leader; an election is running or there is no quorum"
         else:
             why = f"member {connection.home_name!r} has not answered"
             if self.remote.shed_reason:
@@ -447,7 +454,7 @@ class RemoteView:
 
 
 class RemoteReader:
-    """Implements `coord.engine.view.Reader`: each call asks the home, unless a cache has the answer."""
+    """Implements `coord.engine.view.Reader` by querying the attached member, except for cached keys."""
 
     def __init__(
         self, view: RemoteView, timeout: float | None, *, linearizable: bool = False, min_index: int = 0
@@ -495,12 +502,12 @@ class RemoteReader:
         return [key for key, _ in self._range(prefix, values=False)[1]]
 
     def _shown(self, found: T, mirror: Mirror) -> T:
-        """Return `found`, which was just read from `mirror`, and keep later reads of other copies from going back."""
+        """Return `found`, which was just read from `mirror`, and keep later reads of other copies monotonic."""
         self._view.caches.saw(mirror.changed_at)
         return found
 
     def _range(self, prefix: str, *, values: bool) -> tuple[int, list[tuple[str, Record]]]:
-        """Ask the home. Without `values`, the records have empty ones."""
+        """Read a range from the attached member. If `values` is false, the records have empty values."""
         if not is_possible(prefix):
             return self.revision, []
         for _ in range(_RANGE_TRIES):
@@ -509,11 +516,11 @@ class RemoteReader:
                 self._view.caches.saw(found[0])
                 return found
         raise Unavailable(
-            f"{prefix!r} changes faster than all of its keys can be read at one revision; read less at once"
+            f"the keys under {prefix!r} change faster than they can be read at one revision. Use a longer prefix."
         )
 
     def _pages(self, prefix: str, values: bool) -> tuple[int, list[tuple[str, Record]]] | None:
-        """Read a range page by page, all at one revision. None: the home has forgotten that revision meanwhile."""
+        """Read a range in pages at a single revision. Return None if the member has compacted that revision."""
         found: list[tuple[str, Record]] = []
         after, revision, left = "", 0, 1
         while left:
@@ -545,7 +552,7 @@ class RemoteReader:
 
 
 class _RemoteFollowing:
-    """The copy of the keys that a recipe's keeper follows. On the loop's thread."""
+    """The copy of the keys that a recipe's `Keeper` watches. Used only on the loop's thread."""
 
     def __init__(
         self, remote: Remote, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]
@@ -567,7 +574,7 @@ class _RemoteFollowing:
 
 
 def is_possible(text: str) -> bool:
-    """Whether a key, or the name of a lock, can be `text` or start with it: it is valid in UTF-8, and not too long."""
+    """Return whether `text` can be a key, a lock name or a prefix of one: valid UTF-8 and not too long."""
     try:
         return isinstance(text, str) and len(text) <= KEY_BYTES_MAX and len(text.encode()) <= KEY_BYTES_MAX
     except UnicodeEncodeError:
@@ -575,13 +582,14 @@ def is_possible(text: str) -> bool:
 
 
 def _check_arguments(arguments: Sequence[Any]) -> None:
-    """In the caller's thread: on the loop's, or at the home, it would be too late to raise this."""
+    """Validate query arguments on the caller's thread, because the loop and the member could not raise to the
+    caller."""
     for argument in arguments:
         if isinstance(argument, str) and not is_possible(argument):
-            raise ValueError(f"{argument!r:.100} is longer than {KEY_BYTES_MAX} bytes in UTF-8, or has none")
+            raise ValueError(f"{argument!r:.100} is longer than {KEY_BYTES_MAX} bytes in UTF-8 or is invalid Unicode")
 
 
 def _record(row: KeyRow) -> Record:
     _, value, revision, created, version, session, expires_at = row
-    assert value is not None, "a key that is gone is no row of a range"
+    assert value is not None, "a range must not contain a deleted key"
     return Record(value, revision, created, version, session, expires_at, 0)

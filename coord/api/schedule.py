@@ -55,7 +55,7 @@ def schedule(caller: Caller, name: str, when: str | float, **options: Any) -> Ca
 
 
 def declare(declared: Schedule, function: Decorated, job: object) -> None:
-    """Have the timer call `function`: from now or from the start on, after each restart, and in forked children.
+    """Register `function` with the timer. It stays scheduled after each restart and in forked children.
 
     `job` is the decorator's result, which has inherited the attributes of the function.
     """

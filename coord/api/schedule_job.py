@@ -27,8 +27,10 @@ T = TypeVar("T", bound="rules.Stored | None")
 
 
 class Schedule:
-    """The checked arguments of `Coordinator.schedule`, and its function. Holds no state, so it keeps working after a
-    fork or a restart."""
+    """The validated arguments of `Coordinator.schedule`, and the scheduled function.
+
+    It has no mutable state, so it keeps working after a fork or restart.
+    """
 
     #: Set by `coord.api.schedule.declare`.
     function: Decorated
@@ -61,7 +63,7 @@ class Schedule:
         return self.function.call((), {}, due=self.timetable.moment(due), hold=hold)
 
     def new_run(self, due: float, *, explicit: bool = False) -> Run:
-        """Return the steps of the run at `due`. `explicit`: it is a backfill, and not the job's current period."""
+        """Return the `Run` for `due`. `explicit` marks a backfill, which does not become the job's current period."""
         return self.job.new_run(self.name, period_key(due), explicit)
 
     def check_call(self, arguments: Sequence[object], keywords: Mapping[str, object], due: object) -> None:
@@ -75,7 +77,7 @@ class Schedule:
         self.function.prepare(arguments, keywords)
 
     def run_by_hand(self, moment: object) -> tuple[float, Run]:
-        """Check the `due` of a call, and return it with the steps of its run. None stands for the newest due time."""
+        """Validate the `due` of a manual call, and return it with its `Run`. None means the latest due time."""
         if moment is not None and not isinstance(moment, datetime):
             raise TypeError(f"due={moment!r:.100} is not a datetime. Pass a due time of schedule {self.name!r}.")
         if moment is not None and moment.utcoffset() is None:
@@ -91,7 +93,7 @@ class Schedule:
         return due, self.new_run(due, explicit=due != self.timetable.latest(now))
 
     def report_by_hand(self, due: float, report: JobRun) -> JobRun:
-        """End the alert for a due time that a call has completed, since the timers may have given it up."""
+        """Clear the overdue alert for a due time that a manual call completed, as the timers may have abandoned it."""
         if report.outcome in (RAN, DONE):
             try:
                 self.complete(due, ran=False)
@@ -100,7 +102,7 @@ class Schedule:
         return report
 
     def complete(self, due: float, *, ran: bool) -> None:
-        """Record in the timetable's key that the run at `due` is done. `ran`: this process's timer ran it."""
+        """Record in the timetable's key that the run at `due` is done. `ran` is true if this process's timer ran it."""
         clock = self.caller.running_loop().wall_clock
         self.update_key(lambda stored: rules.completed(self.timetable, stored, due, clock(), ran=ran))
 

@@ -1,6 +1,6 @@
 """The rules of `schedule`: which due time may run, what the timetable's key holds, and when to check again.
 
-Nothing here does I/O or reads a clock. All times are seconds since 1970, by the wall clock of this process.
+This module does no I/O and reads no clock. All times are Unix timestamps from this process's wall clock.
 """
 
 from __future__ import annotations
@@ -36,7 +36,8 @@ def keep_seconds(timetable: Timetable) -> float:
 def key_ttl(stored: Stored, now: float) -> float:
     """Return the TTL of the timetable's key: two days, or until a day after the next due time if that is later.
 
-    The key of a monthly job must outlast its workers, or neither would the alert fire, nor would the run be caught up.
+    The key of a monthly job must outlast its workers. Otherwise the alert would not fire and a missed run would be
+    lost.
     """
     return min(max(2 * _DAY, float(stored["next"] or now) - now + _DAY), _TTL_MAX)
 
@@ -55,7 +56,7 @@ def next_fields(timetable: Timetable, due: float | None) -> Stored:
 
 
 def completed(timetable: Timetable, stored: Stored | None, due: float, now: float, *, ran: bool) -> Stored | None:
-    """Return the value of the timetable's key once the run at `due` is done. `ran`: this process's timer ran it."""
+    """Return the value of the timetable's key after the run at `due`. `ran` is true if this process's timer ran it."""
     if stored is None or stored["next"] is None:
         return stored
     # Only a host whose clock is ahead writes a `next` beyond the first due time from now. It would silence the alert.
@@ -66,7 +67,7 @@ def completed(timetable: Timetable, stored: Stored | None, due: float, now: floa
 
 
 def is_replaced(stored: Stored, others: Iterable[Stored | None], due: float, now: float) -> bool:
-    """Return whether one of the job's `others` timetables took over from `stored` before `due`, and is not overdue."""
+    """Return whether one of the timetables in `others` took over from `stored` before `due`, and is not overdue."""
     return any(
         other["renewed"] > stored["renewed"] and other["since"] < due and now < (other["next"] or 0)
         for other in filter(None, others)
@@ -76,12 +77,12 @@ def is_replaced(stored: Stored, others: Iterable[Stored | None], due: float, now
 class Plan:
     """The state of one schedule in one process, from a start of the coordinator to its stop.
 
-    While `is_waiting` is false, the timer makes a check: `start`; `refreshed` and `accept` for the timetable's key;
-    `pending`; perhaps a run and `finish`; and finally `wait`.
+    When `is_waiting` is false, the timer runs a check. It calls `start`, then `refreshed` and `accept` for the
+    timetable's key, then `pending`, optionally runs the job and calls `finish`, and finally calls `wait`.
     """
 
     def __init__(self, timetable: Timetable, grace: float | None, seed: str) -> None:
-        """seed: differs between processes and between schedules, and determines the jitter."""
+        """Create a plan. `seed` determines the jitter, and differs between processes and between schedules."""
         self._timetable, self._grace, self._seed = timetable, grace, seed
         #: When the next check is due.
         self.wake_at = -math.inf
@@ -109,9 +110,9 @@ class Plan:
             self._following = math.inf if following is None else following
 
     def refreshed(self, stored: Stored | None, was_replaced: Callable[[Stored, float, float], bool]) -> Stored:
-        """Return the value that the timetable's key should have, given the one that it has.
+        """Return the value that the timetable's key should have, given its current value.
 
-        `was_replaced(stored, due, now)` returns whether `due` was left out because another timetable applied instead.
+        `was_replaced(stored, due, now)` returns whether `due` was skipped because another timetable applied instead.
         """
         timetable, now, since = self._timetable, self._now, self._since_for(stored)
         if stored is None:
@@ -154,7 +155,7 @@ class Plan:
         self._finished = self._due
 
     def wait(self, now: float, seconds: float | None = None) -> None:
-        """End the check. The next one is at the next due time, or earlier: in `seconds`, if given, or for a renewal."""
+        """End the check, and schedule the next for the next due time, or earlier for a renewal or after `seconds`."""
         other = (self._renewed or now) + RENEW_SECONDS if seconds is None else now + seconds
         longest = min(JITTER_SECONDS, (self._grace or math.inf) / 4)
         jitter = random.Random(f"{self._seed} {self._following}").uniform(0, longest)

@@ -43,7 +43,7 @@ _TRANSIENT = Unavailable, OutcomeUnknown, QueueFull
 
 
 def start(schedule: Schedule, loop: Loop) -> None:
-    """Give `schedule` to its coordinator's timer, in place of any other of that name. Never blocks."""
+    """Add `schedule` to its coordinator's timer, replacing any schedule with the same name. Never blocks."""
 
     def add() -> None:
         caller = schedule.caller
@@ -181,8 +181,8 @@ class Timer:
         elif lock.holders or lock.delay:
             return
         elif obstacle == GIVEN_UP or plan.is_missed():
-            reason = "its attempts are used up" if obstacle == GIVEN_UP else "its grace has passed"
-            _log.warning("Schedule %r: the run for %s is given up, because %s.", schedule.name, run.key, reason)
+            reason = "its attempts are used up" if obstacle == GIVEN_UP else "its grace period has passed"
+            _log.warning("Schedule %r: the run for %s was abandoned, because %s.", schedule.name, run.key, reason)
             plan.finish()
         elif obstacle is None and schedule.can_run():
             self._run(schedule, plan, due, run)

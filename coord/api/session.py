@@ -1,10 +1,8 @@
-"""`coordinator.session`: the one session of a coordinator, as its user sees it.
+"""`coordinator.session`: the user's handle on a coordinator's session.
 
-A coordinator holds everything (locks, leaderships, ephemeral keys) in its session, and loses it with the session. The
-session renews itself. Users need not do anything, but they can watch its state, and have it renewed only while their
-program works.
-
-What must not live here: how a session is kept alive (`coord.engine.session`), what a lease is (`coord.engine.lease`).
+A coordinator's locks, leaderships and ephemeral keys belong to its session, and are lost when the session ends. The
+session is renewed automatically (see `coord.engine.session`). Users can watch its state, and can make renewal depend on
+the health of their program.
 """
 
 from __future__ import annotations
@@ -25,14 +23,14 @@ _log = Log("coord.session")
 
 
 class Session:
-    """The session of a coordinator. Its states:
+    """The session of a coordinator. It is in one of four states:
 
-    - VALID: all is well.
-    - JEOPARDY: the group has acknowledged no renewal for some time. All holds still stand, and nobody else can be
-      granted them for `remaining()` seconds: finish or stop the work that must not overlap.
-    - SUSPENDED: that time is over. Nothing counts as held. The session may still come back, with all it held.
-    - EXPIRED: the session is over, and all it held is lost for good. The coordinator opens another session by itself,
-      which is SUSPENDED until the group has opened it, and then VALID.
+    - VALID: the session is being renewed normally.
+    - JEOPARDY: the group has not acknowledged a renewal for some time. All holds are still valid, and cannot pass to
+      another process for `remaining()` seconds. Finish or stop any work that requires mutual exclusion.
+    - SUSPENDED: the lease has expired, and nothing counts as held. The session may still recover with all its holds.
+    - EXPIRED: the session has ended, and its holds are permanently lost. The coordinator automatically starts a new
+      session, which is SUSPENDED until the group has opened it, and then VALID.
     """
 
     VALID, JEOPARDY, SUSPENDED, EXPIRED = leases.VALID, leases.JEOPARDY, leases.SUSPENDED, leases.EXPIRED
@@ -43,25 +41,31 @@ class Session:
 
     @property
     def id(self) -> int:
-        """A random number of 64 bits. Each new session has another. Never blocks."""
+        """The session's random 64-bit id. Each new session gets a new id. Never blocks."""
         return self._lease().session
 
     @property
     def state(self) -> str:
-        """One of the four states, by the clock and in the caller's thread, so it is right even just after a pause of
-        this process. Never blocks."""
+        """The current state. Never blocks.
+
+        It is computed from the clock on the caller's thread, so it is correct even right after the process was paused.
+        """
         loop = self._caller.running_loop()
         return self._lease().state(loop.clock())
 
     def remaining(self) -> float:
-        """Seconds for which nobody else can be granted what this session holds; 0 if that is not certain."""
+        """Return for how many seconds this session's locks cannot pass to another process, or 0 if that is
+        uncertain."""
         loop = self._caller.running_loop()
         return self._lease().remaining(loop.clock())
 
     def on_change(self, fn: Callable[[str], object]) -> Callable[[str], object]:
-        """Call `fn(state)` whenever the state changes, in order, on the thread for callbacks; its exceptions are
-        logged. May be used as a decorator, and before the coordinator is started. On a `coord.open` handle it also
-        reports the sessions after a restart, and in a forked child. Returns `fn`; TypeError for an async function."""
+        """Call `fn(state)` on the callback thread for each state change, in order. Returns `fn`.
+
+        This method can be used as a decorator, and before the coordinator starts. Exceptions from `fn` are logged. With
+        `coord.open`, `fn` is also called for the new session after a restart or in a forked child. Raises TypeError for
+        an async function.
+        """
         check_sync(fn, "session.on_change")
 
         def watch(loop: Loop) -> None:
@@ -72,15 +76,15 @@ class Session:
         return fn
 
     def beat(self, within: float | None = None) -> None:
-        """Say that your program works, and will say so again within `within` seconds. From the first call on, the
-        session is renewed only as long as these calls come in time: a program that hangs loses what it holds, as if it
-        had died.
+        """Send an application heartbeat, and promise the next one within `within` seconds. Never blocks.
 
-        `within`: None: as in the last call, or `session_ttl` in the first. Infinite: no more calls are needed. Never
-        blocks.
+        After the first call, the session is renewed only while heartbeats arrive on time. A program that hangs
+        therefore loses its locks, as if it had crashed.
+
+        within: None reuses the previous value, or `session_ttl` on the first call. Infinity turns the requirement off.
         """
         if within is not None and not (isinstance(within, int | float) and within > 0):
-            raise ValueError(f"within={within!r}: expected seconds, more than 0, or None for as many as last time")
+            raise ValueError(f"within={within!r}: expected seconds, more than 0, or None to reuse the previous value")
         loop = self._caller.running_loop()
         loop.check()
         replica = loop.engine
@@ -94,7 +98,7 @@ class Session:
         lease = self._lease()
         return f"<coord.Session {lease.session:016x} of {self._caller.name!r}, {self.state}>"
 
-    # -- within
+    # -- internal
 
     def _lease(self) -> Lease:
         return self._caller.running_loop().engine.lease
@@ -109,8 +113,8 @@ def _call(fn: Callable[[str], object], state: str) -> None:
     try:
         check_ignored(fn(state), "session.on_change")
     except Exception:
-        _log.exception("a callback for the session's state %s raised; it will be called again for the next", state)
+        _log.exception("a session callback raised an exception for state %s. It stays registered.", state)
 
 
 def _nothing() -> None:
-    """Causes a turn, and that is enough: the turn sees the new beat."""
+    """Do nothing. Posting this function triggers a loop iteration, which picks up the new heartbeat."""

@@ -1,6 +1,6 @@
-"""Makes side calls on the caller's thread: it takes the side connection, sends, and waits.
+"""Makes inline calls, in which the caller's thread borrows a dedicated connection, sends a request and waits.
 
-What must not live here: which calls may go this way, and what their answers change (`coord.remote.side_calls`).
+`coord.remote.side_calls` decides which calls are eligible and applies their responses.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from coord.remote.queries import Query
 from coord.system.interpreter import hurry, relax
 from coord.transports.dialer import Dialer
 
-#: Seconds that a caller waits by itself. Meanwhile it does not learn that its client has stopped or found another home.
+#: The maximum inline wait in seconds. During it, the caller cannot notice that its client stopped or switched members.
 PATIENCE = 0.1
 
 
 def side_write(loop: Loop, proposal: Proposal, deadline: float) -> Any:
-    """The reply to a write that was just begun; None: the loop's thread has it, and will call its `done`."""
+    """Send a new write inline and return the reply. Return None if the loop has taken over and will call its `done`."""
     remote: Any = loop.engine
     reply = side_call(loop, proposal, deadline)
     if reply is None and side_calls.needs_sending(remote, proposal):
@@ -31,8 +31,10 @@ def side_write(loop: Loop, proposal: Proposal, deadline: float) -> Any:
 
 
 def side_call(loop: Loop, call: Proposal | Query, deadline: float) -> Any:
-    """The answer to a write or a question; None if it has to go the general way, perhaps after it was sent.
-    Blocks for `PATIENCE` at most, and not until `deadline`."""
+    """Send a write or query inline and return the response. Blocks for at most `PATIENCE`, and never until `deadline`.
+
+    Returns None if the call must take the general path, possibly after it was already sent.
+    """
     dialer, now = loop.transport, loop.clock()
     remote: Any = loop.engine
     if not isinstance(dialer, Dialer) or deadline - now <= PATIENCE:

@@ -1,7 +1,4 @@
-"""The status of a group and its members, as users get it.
-
-What must not live here: finding it out (`coord.node`, `coord.client`).
-"""
+"""The public data classes that describe the status of a group and its members."""
 
 from __future__ import annotations
 
@@ -10,26 +7,27 @@ from dataclasses import dataclass
 
 @dataclass(slots=True, frozen=True)
 class Member:
-    """One member of the group, as the asked member sees it."""
+    """One member of the group, as seen by the member that was queried."""
 
     name: str
     address: str
     voter: bool
-    #: It was heard from within an election timeout. A follower knows this only of its leader and of itself.
+    #: Whether the member was heard from within an election timeout. A follower knows this only for the leader and
+    #: itself.
     alive: bool
-    #: Highest log index known to be on its disk; only the leader knows, elsewhere 0.
+    #: The highest log index known to be on the member's disk. Only the leader reports it, and other members report 0.
     match_index: int
-    #: Log entries it has still to get; only the leader knows, elsewhere 0.
+    #: The number of log entries that the member is behind. Only the leader reports it, and other members report 0.
     lag: int
-    #: Seconds since it was last heard from; infinite when never.
+    #: Seconds since the last message from the member, or infinity if there was none.
     last_contact: float
-    #: Random number of its data directory, 0 until known.
+    #: The random id of the member's data directory, or 0 if unknown.
     incarnation: int
 
 
 @dataclass(slots=True, frozen=True)
 class Status:
-    """What a member knows about itself and its group at one moment."""
+    """A snapshot of the status of a member and its group."""
 
     name: str
     group: str
@@ -49,17 +47,17 @@ class Status:
     members: tuple[Member, ...]
     #: A leader is known and, on the leader, a quorum follows it.
     quorum_ok: bool
-    #: Seconds by which the last turn of the background thread came late.
+    #: How late the last iteration of the background loop started, in seconds.
     loop_lag: float
-    #: When it started, seconds since 1970.
+    #: The start time, as a Unix timestamp.
     started_at: float
 
 
 @dataclass(slots=True, frozen=True)
 class LeaderChange:
-    """The beginning of a leadership of the group."""
+    """A change of the group's leader."""
 
-    #: Seconds since 1970, by this host's clock; None: before the start of the member that was asked.
+    #: The Unix timestamp by this host's clock, or None if the change happened before the queried member started.
     at: float | None
     term: int
     leader: str

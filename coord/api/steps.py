@@ -24,7 +24,7 @@ from coord.system.threads import Waiter, fresh
 
 
 class Told(Protocol):
-    """A waiter, for a thread or for a task: `done` gives it the answer."""
+    """A waiter for a thread or a task. `done` delivers the response."""
 
     answer: Any
 
@@ -62,7 +62,7 @@ class Sender(Protocol):
 
 
 def run(steps: Steps) -> None:
-    """Take the steps in this thread."""
+    """Run the steps on the current thread."""
     try:
         step = next(steps, None)
         while step is not None:
@@ -85,11 +85,12 @@ def write(
     inline: InlineCall | None = None,
     retry: bool = True,
 ) -> Steps:
-    """Send a command, and append the state machine's reply to `replies`. Unavailable: the command certainly never takes
-    effect. OutcomeUnknown: it was sent, and no answer came in time.
+    """Send a command, and append the state machine's reply to `replies`.
 
-    retry: while undecided transactions hold the command's keys, wait for their decision and send it again. The last
-        reply counts.
+    Raises Unavailable if the command will never take effect, and OutcomeUnknown if it was sent but timed out.
+
+    retry: while undecided transactions lock the command's keys, wait for their decision and resend the command. The
+        last reply is the result.
     """
     deadline = caller.deadline(loop, timeout)
     if not (caller.default_timeout if timeout is None else timeout):

@@ -76,14 +76,14 @@ class _Source:
         try:
             self._view.watch(watch, from_revision, initial)
         except BaseException:
-            # It may still begin later, with nobody to read it.
+            # The watch could otherwise still start later, without a reader.
             watch.close()
             raise
         self._caller.register(self)
         return watch
 
     def run(self, task: Task) -> None:
-        """Run `task` on the thread for callbacks, or on this thread if there is no such thread."""
+        """Run `task` on the callback thread, or on this thread if there is no callback thread."""
         if (loop := self._loop) is None:
             attempt(task)
         else:
@@ -112,7 +112,7 @@ class _Source:
             except KeyboardInterrupt:
                 raise
             except BaseException:
-                _log.exception("the callback of the watch of %r raised; the watch goes on", watch.prefix)
+                _log.exception("the callback of the watch of %r raised an error. The watch continues.", watch.prefix)
             finally:
                 self._delivering = None
         self.deliver_soon(watch)
@@ -138,7 +138,7 @@ class _Source:
         if watch is None or watch.is_over:
             return
         if not forked:
-            self._find = lambda: None  # it has ended with its run, even if its reader has not noticed yet
+            self._find = lambda: None  # the watch ended with the previous run, even if its reader has not noticed
             if self._loop is None:
                 self._end(watch, ClosedError(f"{self._caller.name!r} has been stopped."))
             return
@@ -164,7 +164,7 @@ class _Source:
                 view.resume(watch, position)
 
     def _end(self, watch: Watch, error: CoordError) -> None:
-        """End a watch that was not resumed. The events that it has inherited are the parent's to deliver."""
+        """End a watch that was not resumed. Its inherited events are dropped, because the parent delivers them."""
         self._delivering = None
         watch.abort(error)
 
@@ -190,7 +190,7 @@ def open_watch(
 ) -> Watch:
     """Open a watch whose reader calls `Watch.take`.
 
-    notify: called on any thread when there are events, once until all are taken. It must not block.
+    notify: called on any thread when events are available, and not again until all are taken. It must not block.
     """
     return _Source(caller, None).open(prefix, from_revision, initial, conflate, timeout, notify, exact)
 
@@ -213,7 +213,7 @@ def watch_keys(
     if on_end is not None:
         check_sync(on_end, "watch(on_end=...)")
         if prefix:
-            commands.check_key(prefix)  # a client does not subscribe to what cannot be a key, so that would never end
+            commands.check_key(prefix)  # a client never subscribes to an invalid prefix, so on_end would never run
     source = _Source(caller, callback)
     notify = None if callback is None else source.deliver_soon
     watch = source.open(prefix, from_revision, initial, conflate, timeout, notify, exact)
@@ -226,6 +226,6 @@ def watch_keys(
                 source.run(lambda: check_ignored(fn(error), "watch(on_end=...)"))
 
         watch.when_over(report)
-        # A watch without a callback also ends when it is dropped, as when a `for` over it is left.
+        # A watch without a callback also ends when it is garbage-collected, for example after its `for` loop exits.
         weakref.finalize(watch, report, None).atexit = False
     return watch

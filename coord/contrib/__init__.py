@@ -1,1 +1,1 @@
-"""Small modules for hosts that need more than `coord.open`. Each may import its host's package; coord imports none."""
+"""Integrations that need more than `coord.open`. Each may import its framework, and coord imports none of them."""

@@ -1,6 +1,7 @@
-"""`celery beat` on every host, but each task sent once: `celery -A app beat -S coord.contrib.celery.LeaderScheduler`.
+"""A scheduler that lets `celery beat` run on every host while each task is sent only once.
 
-    app.conf.coordinator = "coordination:here"  # where to find the coordinator, or the coordinator itself
+    celery -A app beat -S coord.contrib.celery.LeaderScheduler
+    app.conf.coordinator = "coordination:here"  # the coordinator's import path, or the coordinator itself
 
 One beat process leads and sends the tasks. If it stops, another one continues. The config map replaces the schedule
 file of Celery's `PersistentScheduler`, with the same rules for new, changed and removed entries. The leader records
@@ -8,8 +9,6 @@ each task before it sends the task, so no task is sent twice, but one may be los
 
 Each entry has a key `celery-beat/APP/ENTRY` with the value `[last_run_at, total_run_count, timezone, enable_utc]`.
 Older releases read and write only the first two items.
-
-What must not live here: anything about workers, which need nothing but the coordinator.
 """
 
 from __future__ import annotations
@@ -32,12 +31,13 @@ from coord.machine.commands import KEY_BYTES_MAX
 
 _logger = get_logger("celery.beat")
 
-#: Seconds between two checks whether this process leads.
+#: Seconds between checks of whether this process is the leader.
 _POLL_SECONDS = 1.0
 
 
 class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
-    """Sends tasks only while it leads the election "celery-beat/NAME"; NAME is the name of the Celery app."""
+    """A beat scheduler that sends tasks only while it leads the election "celery-beat/NAME", where NAME is the app
+    name."""
 
     def __init__(self, app: Any, *arguments: Any, lazy: bool = False, **keywords: Any) -> None:
         self._election: Election | None = None
@@ -46,13 +46,13 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
         self._read_under: Leadership | None = None
         super().__init__(app, *arguments, lazy=lazy, **keywords)
         if lazy:
-            return  # celery only wants to print it
+            return  # Celery creates a lazy instance only to print it
         found = app.conf.get("coordinator")
-        # As celery looks for the app itself: in the folder that it is started in, too.
+        # Also search the working directory, as Celery does for the app itself.
         found = symbol_by_name(found, imp=import_from_cwd) if isinstance(found, str) else found
         self._coordinator = found.sync if isinstance(found, coord.aio.Coordinator) else found
         if not isinstance(self._coordinator, Coordinator):
-            raise TypeError('app.conf.coordinator: expected a coordinator, or where it is: "module:name"')
+            raise TypeError('app.conf.coordinator: expected a coordinator, or its import path as "module:name"')
         election = self._election = self._coordinator.election(f"celery-beat/{app.main}", lock_delay=0.0)
         election.on_elected(self._elected)
         election.on_revoked(self._revoked)
@@ -67,7 +67,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
         self.install_default_entries(self.schedule)
 
     def tick(self, *arguments: Any, **keywords: Any) -> float:
-        """Send what is due; returns the seconds until the next tick. After a failure of the group, beat tries again."""
+        """Send the due tasks and return the seconds until the next tick. After a coord error, the next tick retries."""
         leadership = self._leadership
         if leadership is None or not leadership.held():
             return _POLL_SECONDS
@@ -82,12 +82,12 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
         return min(seconds, _POLL_SECONDS)
 
     def apply_entry(self, entry: Any, producer: Any = None) -> None:
-        """Record in the config map that the task is sent, which only the leader can; then send it."""
+        """Record the task as sent in the config map, which only the leader can do, and then send it."""
         # Not `_leadership`: beat may have lost and regained it while it connected to the broker, and in the meantime
         # another leader may have sent this task.
         leadership = self._read_under
         if leadership is None:
-            raise LeadershipLost(f"{entry.name} is left to the next leader")
+            raise LeadershipLost(f"{entry.name} was not sent, because this process is no longer the leader")
         self._store(leadership, self.schedule[entry.name])
         super().apply_entry(entry, producer=producer)
 
@@ -98,14 +98,14 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
 
     @property
     def info(self) -> str:
-        return "    . scheduler -> as long as it leads"
+        return "    . scheduler -> active only while leader"
 
     def _elected(self, leadership: Leadership) -> None:
-        _logger.info("beat: leads, and sends what is due")
+        _logger.info("beat: elected leader, sending due tasks")
         self._leadership = leadership
 
     def _revoked(self, leadership: Leadership, reason: str) -> None:
-        _logger.info("beat: leads no more: %s", reason)
+        _logger.info("beat: no longer the leader: %s", reason)
         self._leadership = None
 
     def _read(self, leadership: Leadership) -> None:

@@ -1,8 +1,8 @@
-"""Tells systemd, for services of `Type=notify`, when this process can use its group, and that it still works.
+"""Reports readiness and liveness to systemd, for services with `Type=notify`.
 
-It sends `READY=1` once, `STATUS=` at each change, and `WATCHDOG=1` twice in each `WatchdogSec`, all from the
-coordinator's background thread. If that thread hangs or has ended, systemd hears nothing, and starts the service again.
-So stop the coordinator last. What must not live here: the meaning of ready (`coord.health`).
+The coordinator's background thread sends `READY=1` once, `STATUS=` on each change, and `WATCHDOG=1` twice per
+`WatchdogSec`. If that thread hangs or ends, the watchdog expires and systemd restarts the service, so stop the
+coordinator last. `coord.health` defines readiness.
 """
 
 from __future__ import annotations
@@ -22,13 +22,15 @@ if TYPE_CHECKING:
 
 _log = Log("coord.host")
 
-#: Seconds between two checks for news, at most.
+#: The maximum interval between status checks, in seconds.
 _PAUSE = 1.0
 
 
 def notify(coordinator: Coordinator | coord.aio.Coordinator) -> None:
-    """Report the state of `coordinator`, synchronous or async, to systemd whenever it is running. Never blocks; does
-    nothing unless systemd asks for it. See sd_notify(3) and sd_watchdog_enabled(3)."""
+    """Report the state of a synchronous or async `coordinator` to systemd while it is running.
+
+    Never blocks, and does nothing unless NOTIFY_SOCKET is set. See sd_notify(3) and sd_watchdog_enabled(3).
+    """
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address:
         return
@@ -44,7 +46,7 @@ def notify(coordinator: Coordinator | coord.aio.Coordinator) -> None:
 
 
 def _watchdog_seconds() -> float:
-    """Seconds within which systemd wants the next sign of life; 0: it wants none."""
+    """Return systemd's watchdog timeout in seconds, or 0 if the watchdog is disabled for this process."""
     microseconds = os.environ.get("WATCHDOG_USEC", "")
     meant = os.environ.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
     return int(microseconds) / 1e6 if meant and microseconds.isascii() and microseconds.isdigit() else 0.0
@@ -61,7 +63,7 @@ class _Teller:
         self._status = ""
 
     def look(self, loop: Loop) -> None:
-        """Send what is new, and look again later. On the loop's thread."""
+        """Send any updates and schedule the next check. Runs on the loop's thread."""
         why_not = self._health.ready()
         status = why_not or ("leads its group" if not self._health.leads() else "follows its leader")
         lines = []
@@ -83,4 +85,4 @@ class _Teller:
                 stream.setblocking(False)
                 stream.sendto(text.encode(), self._address)
         except OSError as error:
-            _log.warning("systemd cannot be told %r: %s", text, error)
+            _log.warning("cannot send %r to systemd: %s", text, error)

@@ -2,21 +2,19 @@
 
     tooz.coordination.get_coordinator("coord://10.0.0.1:7400", b"worker-1")
 
-The URL names a member of a running group; the group's name is its path, if that is not "coord". Options, after "?":
-`hosts=HOST:PORT,...` for more members, `key=FILE` and `allowed=FILE` if the group uses keys, and `timeout=SECONDS` for
-the start. Each tooz coordinator is a client of the group, whose session renews itself.
+The URL names a member of a running group. Its path is the group's name, and defaults to "coord". The query options are
+`hosts=HOST:PORT,...` for more members, `key=FILE` and `allowed=FILE` if the group uses CURVE keys, and
+`timeout=SECONDS` for startup. Each tooz coordinator is a client of the group, and its session is renewed automatically.
 
-In the config map, with all ids in percent-encoding:
+The driver stores these keys in the config map, with all ids percent-encoded:
 
-    tooz/GROUP/             tooz has this group
-    tooz/GROUP/MEMBER       its member, with its capabilities; ephemeral
-    tooz-leader/GROUP       the id of its leader; ephemeral
-    tooz-broken/LOCK        how often this lock was broken
+    tooz/GROUP/             marks that the tooz group exists
+    tooz/GROUP/MEMBER       a member's capabilities (ephemeral)
+    tooz-leader/GROUP       the id of the group's leader (ephemeral)
+    tooz-broken/LOCK        the number of times the lock was broken
 
-The lock tooz-group/GROUP is shared by those who join, and held by the one that looks whether the group is empty, and
-deletes it then.
-
-What must not live here: anything that programs without tooz would want as well.
+Joining a group takes the lock tooz-group/GROUP in shared mode. Deleting a group takes it exclusively, so that no member
+can join after the group was found empty.
 """
 
 from __future__ import annotations
@@ -54,7 +52,7 @@ _START_SECONDS = 10.0
 
 
 class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExecutor):  # type: ignore[misc]
-    """What `get_coordinator` returns for a URL that begins with "coord://"."""
+    """The driver that `get_coordinator` returns for a "coord://" URL."""
 
     CHARACTERISTICS = (
         coordination.Characteristics.DISTRIBUTED_ACROSS_THREADS,
@@ -70,12 +68,12 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
         self._addresses = [f"tcp://{host}" for host in hosts if host]
         self._group = parsed_url.path.strip("/") or "coord"
         self._client: Client | None = None
-        #: By group, the lock that this coordinator holds as its leader.
+        #: The leader lock that this coordinator holds for each tooz group.
         self._leading: dict[bytes, Hold] = {}
 
     @property
     def client(self) -> Client:
-        """The client of the group. ToozError before the start, and after the end."""
+        """The underlying coord client. Raises ToozError if the driver is not running."""
         if self._client is None:
             raise ToozError("the coordinator is not started")
         return self._client
@@ -100,7 +98,7 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
         client.stop()
 
     def heartbeat(self) -> float:
-        """The session needs none. This tells those that beat all the same when the group does not answer."""
+        """Check that the group responds, and return the session TTL. The session itself needs no heartbeats."""
         with translated():
             self._config.get("tooz", linearizable=True)
         return self.client.options.session_ttl
@@ -247,17 +245,17 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
 
 
 class CoordLock(locking.Lock):  # type: ignore[misc]
-    """A lock of tooz. Threads may share it, and it can be held several times if it is shared.
+    """A tooz lock. It is thread-safe, and can be held several times in shared mode.
 
-    Breaking a lock takes it from nobody: from then on, another lock of the group takes its place. So it is checked
-    twice whether it was broken, before a lock is acquired and after.
+    Breaking a lock does not revoke it from its holder. Instead, a new coord lock replaces it. `acquire` therefore
+    checks the break count both before and after it takes the lock.
     """
 
     def __init__(self, driver: CoordDriver, name: bytes) -> None:
         super().__init__(name)
         self._driver = driver
         self._quoted = _quoted(name)
-        #: What it holds, with how often the lock was broken before.
+        #: The current holds, each with the lock's break count at the time it was acquired.
         self._holds: list[tuple[Hold, int]] = []
 
     def acquire(self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None) -> bool:
@@ -301,13 +299,13 @@ class CoordLock(locking.Lock):  # type: ignore[misc]
             return True
 
     def _broken(self) -> int:
-        """How often it was broken."""
+        """Return the number of times the lock was broken."""
         return int(self._driver.client.config.get(f"tooz-broken/{self._quoted}", 0, linearizable=True))
 
 
 @contextmanager
 def translated() -> Iterator[None]:
-    """Raise the errors of `coord` as those of tooz."""
+    """Translate `coord` exceptions into tooz exceptions."""
     try:
         yield
     except (AuthenticationError, ClosedError, IdentityError, Unavailable) as error:
@@ -320,7 +318,7 @@ def translated() -> Iterator[None]:
 
 @contextmanager
 def _released_on_error(hold: Hold) -> Iterator[None]:
-    """Release what nobody would be told that he holds."""
+    """Release `hold` if the block raises an exception, because the caller would not know that it holds the lock."""
     try:
         yield
     except BaseException:
@@ -330,7 +328,7 @@ def _released_on_error(hold: Hold) -> Iterator[None]:
 
 
 def _member_key(group_id: bytes, member_id: bytes = b"") -> str:
-    """The key of a member; without one, that of the group."""
+    """Return the config key of a member, or of the group itself if `member_id` is empty."""
     return f"tooz/{_quoted(group_id)}/{_quoted(member_id) if member_id else ''}"
 
 
@@ -339,5 +337,5 @@ def _quoted(name: bytes) -> str:
 
 
 def _bytes(name: bytes | str) -> bytes:
-    """Programs give texts, too."""
+    """Return `name` as bytes. Some programs pass strings instead."""
     return name.encode() if isinstance(name, str) else name

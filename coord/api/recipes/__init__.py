@@ -1,1 +1,1 @@
-"""Recipes built on the config map, one file for each. All their state is in keys under "coord/"."""
+"""Recipes built on the config map, with one module per recipe. They store their state in keys under "coord/"."""

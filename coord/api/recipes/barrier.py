@@ -1,4 +1,4 @@
-"""`coordinator.barrier(...)` and `double_barrier(...)`: processes that wait for each other."""
+"""`coordinator.barrier(...)` and `double_barrier(...)`: synchronization points for several processes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from coord.engine.view import Reader
 
 
-#: The most participants of a double barrier: one transaction compares the revisions of all of them, and of the gate.
+#: The maximum size of a double barrier. One transaction must compare the revisions of all participants and the gate.
 COUNT_MAX = commands.COMPARES_MAX - 1
 _GATE, _RECEIPT = "gate", "left:"
 #: The gate and the receipts of a round that does not end cleanly expire after a day, in nanoseconds.
@@ -31,10 +31,11 @@ _RENEWAL_SECONDS = 3600.0
 
 
 class Barrier:
-    """Makes processes wait until somebody removes it. It stays up even if the process that created it ends."""
+    """A barrier that blocks processes until it is removed. It persists even if the process that created it exits."""
 
     def __init__(self, coordinator: HandleMaker | Caller, name: str) -> None:
-        """ConfigurationError for a name that is not 1 to 200 bytes in UTF-8. Sends nothing to the group."""
+        """Create a handle without sending a request. Raises ConfigurationError unless `name` has 1 to 200 UTF-8
+        bytes."""
         name = check_name(name, "barrier", NAME_BYTES_MAX)
         self.name = name
         self._caller = caller_of(coordinator)
@@ -42,7 +43,7 @@ class Barrier:
         self._key = f"coord/barrier/{name}"
 
     def create(self, timeout: float | None = None) -> bool:
-        """Put the barrier up; False if it was up already. Errors as for `ConfigMap.put`; harmless to repeat."""
+        """Create the barrier, or return False if it already exists. Idempotent. See `ConfigMap.put` for errors."""
         config, maker = self._config, self._caller.name
         try:
             return config.compare_and_set(self._key, maker, revision=commands.ABSENT, timeout=timeout) > 0
@@ -50,17 +51,22 @@ class Barrier:
             return False
 
     def remove(self, timeout: float | None = None) -> bool:
-        """Take the barrier down, so that all who wait go on; False if it was not up. Errors as for `ConfigMap.delete`;
-        harmless to repeat."""
+        """Remove the barrier and release all waiters, or return False if it does not exist.
+
+        Idempotent. See `ConfigMap.delete` for errors.
+        """
         return self._config.delete(self._key, timeout=timeout)
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until the barrier is removed, even if it is then created again. Return True immediately if it is not up.
-        Return False after `timeout` seconds (-1: forever), whether it is still up or the group is unreachable."""
+        """Wait until the barrier is removed, even if it is then created again, and return True.
+
+        Returns True immediately if the barrier does not exist. Returns False after `timeout` seconds if it still exists
+        or the group is unreachable. A timeout of -1 waits forever.
+        """
         config, loop = self._config, self._caller.running_loop()
         deadline = deadline_of(self._caller, loop, timeout)
         try:
-            # A caller may know that the barrier is up before this member does, so a plain read could find it down.
+            # The caller may learn of the barrier before this member does, so a plain read could miss it.
             first = config.entry(self._key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
             while first is not None:
                 with config.watch(self._key, initial=False, timeout=seconds_left(loop, deadline)) as watch:
@@ -75,34 +81,38 @@ class Barrier:
 
 
 _OUT, _ENTERING, _WITHDRAWING, _INSIDE, _LEAVING = "out", "entering", "withdrawing", "inside", "leaving"
-#: Seats by name: the revision at which each was taken, and the `count` that its participant gave.
+#: Maps each seat's name to the revision at which it was taken and the `count` that its participant passed.
 _Seats = dict[str, tuple[int, int]]
 
 
 class DoubleBarrier(Keeper):
-    """Lets `count` participants begin together, and end together. Each participant has a handle of its own, and may use
-    it for one round after the other.
+    """Makes `count` participants start and finish together. Each has its own handle, which it can reuse for later
+    rounds.
 
-    A round begins at the moment when `count` live participants are there. It begins for all of them, and for nobody
-    else: others wait for the next round, which begins only after everybody in this one has left. A participant that
-    dies or loses its session before that moment does not count, and another may take its place; if its handle still
-    waits, it comes again by itself. A participant that dies or loses its session later is in the round, and the others
+    A round starts when `count` live participants are waiting, and includes exactly those participants. Any others wait
+    for the next round, which starts only after all participants have left the current one.
+
+    A participant that dies or loses its session before the round starts does not count, and another may take its place.
+    If its handle is still waiting, it re-enters automatically. A participant that dies or loses its session during a
+    round is treated as having left.
     take it for one that has left.
 
     The barrier's keys are deleted when all participants of the round have left. If one died or lost its session
     instead, they expire after a day.
     """
 
-    # Each handle has a seat, which is an ephemeral key. Another key, the gate, lists the seats that it let through
-    # last, with their revisions: a seat that was lost and taken again is another one. The gate is written on condition
-    # that all these seats are taken at that moment.
+    # Each handle has a seat, which is an ephemeral key. Another key, the gate, lists the seats of the latest round with
+    # their revisions, so a seat that was lost and taken again counts as a different seat. The gate is written only if
+    # all these seats are still taken.
     #
     # A participant that was partitioned learns from the gate that it was in a round, even after it lost its seat. So
     # the gate is deleted only once every participant has exchanged its seat for a receipt.
 
     def __init__(self, coordinator: HandleMaker | Caller, name: str, count: int) -> None:
-        """ConfigurationError for a name that is not 1 to 200 bytes in UTF-8, or a count that is not 1 to 127. Sends
-        nothing to the group."""
+        """Create a handle without sending a request.
+
+        Raises ConfigurationError unless `name` has 1 to 200 bytes in UTF-8 and `count` is from 1 to 127.
+        """
         name = check_name(name, "double barrier", NAME_BYTES_MAX)
         if not isinstance(count, int) or isinstance(count, bool) or not 1 <= count <= COUNT_MAX:
             raise ConfigurationError(f"count={count!r}: expected a whole number from 1 to {COUNT_MAX}")
@@ -116,7 +126,7 @@ class DoubleBarrier(Keeper):
         super()._reset()
         self._seat = f"{quote(self._caller.owner, safe='')}:{next(self._caller.seats)}"
         self._mode = _OUT
-        #: The seats that were let through together with this one; after it has left, those that are still taken.
+        #: The seats in this participant's round. After it has left, only those that are still taken.
         self._round: set[tuple[str, int]] = set()
         self._renewal_due = False
 
@@ -127,14 +137,16 @@ class DoubleBarrier(Keeper):
         self._reset()
 
     def enter(self, timeout: float | None = None) -> bool:
-        """Wait until `count` participants have come; True: the round has begun. -1: for ever.
+        """Wait until `count` participants have arrived, and return True when the round starts.
 
-        False: the round did not begin within `timeout` seconds, and certainly nobody has begun one with this
-        participant. To be certain, the group has to answer once more after the timeout. If it does not within
-        `default_timeout`, OutcomeUnknown: the others may have begun, and take this participant for one that has left.
+        Returns False if the round did not start within `timeout` seconds (-1 waits forever). In that case, no round
+        includes this participant. Confirming this takes one more response from the group after the timeout. If none
+        arrives within `default_timeout`, raises OutcomeUnknown. The others may then have started, and treat this
+        participant as having left.
 
-        AlreadyHeld if this handle is inside, or on its way in; ConfigurationError if participants that came earlier use
-        another count; QuotaExceeded. After an exception this handle is not inside, unless it was before.
+        Raises AlreadyHeld if this handle is already inside or entering, ConfigurationError if earlier participants use
+        a different count, and QuotaExceeded at a limit. After an exception, this handle is inside only if it was before
+        the call.
         """
         loop = self._caller.running_loop()
         loop.check()
@@ -143,7 +155,7 @@ class DoubleBarrier(Keeper):
         try:
             self._come(loop)
             self._wait(loop, lambda: self._mode == _INSIDE or self._refusal is not None, deadline)
-            # Only the group can tell whether others have begun a round with this participant.
+            # Only the group can determine whether a round has already started with this participant.
             self._set_mode(loop, _WITHDRAWING, unless=(_INSIDE,))
             until = loop.clock() + self._caller.default_timeout
             known = self._wait(loop, lambda: self._mode in (_INSIDE, _OUT), until)
@@ -152,7 +164,7 @@ class DoubleBarrier(Keeper):
             if self._refusal is not None:
                 raise fresh(self._refusal)
             if not known:
-                text = f"whether double barrier {self.name!r} let this one in is not known; if so, it has left again"
+                text = f"entry into double barrier {self.name!r} is unconfirmed. If this handle entered, it has left."
                 raise OutcomeUnknown(text, leader=self._caller.view.leader())
             return False
         except BaseException as error:
@@ -161,11 +173,12 @@ class DoubleBarrier(Keeper):
             raise
 
     def leave(self, timeout: float | None = None) -> bool:
-        """Leave, and wait until everybody in this round has left or died; True once they have. -1: for ever. False:
-        some have not within `timeout` seconds; this participant has left all the same, or will as soon as the group can
-        be reached.
+        """Leave the round, and return True once all its participants have left or died.
 
-        NotHeld if this handle is not inside.
+        Returns False if some are still inside after `timeout` seconds (-1 waits forever). This participant has then
+        left anyway, or will leave as soon as the group is reachable.
+
+        Raises NotHeld if this handle is not inside.
         """
         loop = self._caller.running_loop()
         loop.check()
@@ -187,7 +200,7 @@ class DoubleBarrier(Keeper):
     def _come(self, loop: Loop) -> None:
         with self._condition:
             if self._mode not in (_OUT, _LEAVING):
-                raise AlreadyHeld(f"this handle on double barrier {self.name!r} is {self._mode} already; use one each")
+                raise AlreadyHeld(f"this handle on double barrier {self.name!r} is {self._mode} already. Use another.")
             self._mode, self._round, self._refusal = _ENTERING, set(), None
             self._written.clear()
         self._wake(loop)
@@ -206,7 +219,7 @@ class DoubleBarrier(Keeper):
         self._wake(loop)
 
     def _renew(self, loop: Loop) -> None:
-        """Renew the gate if this participant is still inside. On the loop's thread."""
+        """Renew the gate if this participant is still inside. Runs on the loop's thread."""
         self._renewal_due = True
         self._advance(loop)
 
@@ -267,12 +280,12 @@ class DoubleBarrier(Keeper):
         return commands.transaction, ((self._gate_is(gate),), (self._put_gate(sorted(passed)),))
 
     def _plan_gate(self, seats: _Seats, gate: int, passed: set[tuple[str, int]]) -> Command | None:
-        """Open the gate, if nobody is inside and enough participants wait, with this one among the first."""
+        """Open the gate if no round is active and this participant is among the first `count` that are waiting."""
         mine = seats[self._seat][0]
         other = [count for revision, count in seats.values() if revision < mine and count != self.count]
         if other:
             self._refusal = ConfigurationError(
-                f"count={self.count}, but double barrier {self.name!r} is in use with count={other[0]}; use the same"
+                f"count={self.count} does not match double barrier {self.name!r}, which is in use with count={other[0]}"
             )
             return None
         taken = {(seat, revision) for seat, (revision, count) in seats.items() if count == self.count}
@@ -293,15 +306,14 @@ class DoubleBarrier(Keeper):
         return f"{self._prefix}{_RECEIPT}{seat_revision}"
 
     def _look(self, store: Reader) -> tuple[_Seats, int, set[tuple[str, int]], dict[str, int]]:
-        """Return the seats, the revision of the gate, the seats that it let through last, and the revision of each
-        receipt by key."""
+        """Return the seats, the gate's revision, the seats of the latest round, and each receipt's revision by key."""
         seats: _Seats = {}
         receipts: dict[str, int] = {}
         gate, passed = commands.ABSENT, set()
         for key, record in store.range(self._prefix)[1]:
             part, value = key[len(self._prefix) :], cast("Any", decode_value(record.value))
             if part == _GATE:
-                # A list of pairs, unless somebody has set it by hand.
+                # A list of pairs, unless the key was edited manually.
                 pairs = [tuple(pair) for pair in value if type(pair) is list] if type(value) is list else []
                 gate, passed = record.revision, {pair for pair in pairs if [type(x) for x in pair] == [str, int]}
             elif record.session and "/" not in part:
@@ -312,7 +324,7 @@ class DoubleBarrier(Keeper):
 
 
 def _schedule_renewal(caller: Caller, barrier: DoubleBarrier) -> None:
-    """Have `barrier` renew its gate within `_RENEWAL_SECONDS`. On the loop's thread.
+    """Schedule `barrier` to renew its gate within `_RENEWAL_SECONDS`. Runs on the loop's thread.
 
     Timers cannot be cancelled, so all barriers of a coordinator share one, which does not keep them alive.
     """

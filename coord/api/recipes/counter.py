@@ -1,4 +1,4 @@
-"""`coordinator.counter(...)`: a number that every process may add to."""
+"""`coordinator.counter(...)`: a shared counter that any process can increment."""
 
 from __future__ import annotations
 
@@ -13,17 +13,16 @@ INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 63) - 1
 
 
 class Counter:
-    """A whole number of 64 bits that every process may add to: no `counter += 1` is lost or counted twice."""
+    """A shared 64-bit integer with atomic increments. `counter += 1` is never lost or counted twice."""
 
     def __init__(self, coordinator: HandleMaker | Caller, name: str, default: int = 0) -> None:
-        """default: its value before anybody has added to it; give the same one everywhere.
+        """Create a handle without sending a request. `default` is the initial value, and must match in all processes.
 
-        ConfigurationError for a default that is no whole number of 64 bits, or a name that is not 1 to 200 bytes in
-        UTF-8. Sends nothing to the group.
+        Raises ConfigurationError unless `default` is a signed 64-bit integer and `name` has 1 to 200 bytes in UTF-8.
         """
         name = check_name(name, "counter", NAME_BYTES_MAX)
         if type(default) is not int or not INTEGER_MIN <= default <= INTEGER_MAX:
-            raise ConfigurationError(f"default={default!r}: expected a whole number of 64 bits, with its sign")
+            raise ConfigurationError(f"default={default!r}: expected a signed 64-bit integer")
         self.name = name
         self.default = default
         self._caller = caller_of(coordinator)
@@ -32,24 +31,27 @@ class Counter:
 
     @property
     def value(self) -> int:
-        """Its value, as far as this member knows: it includes everything added through this member, but perhaps not yet
-        all that others have added. Never blocks on a member; a client asks one."""
+        """The counter's value from a plain read, which includes this coordinator's increments but may lag others.
+
+        A member reads its local copy without blocking. A client queries a member.
+        """
         return self._checked(self._config.get(self._key, self.default))
 
     def get(self, *, timeout: float | None = None) -> int:
-        """Its value, with everything added before this call began; may block, Unavailable without a quorum."""
+        """Return the value with a linearizable read. May block, and raises Unavailable without a quorum."""
         return self._checked(self._config.get(self._key, self.default, linearizable=True, timeout=timeout))
 
     def add(self, n: int = 1, *, timeout: float | None = None) -> int:
-        """Add `n`, which may be negative, and return the sum, in one atomic step.
+        """Atomically add `n`, which may be negative, and return the sum.
 
-        Unavailable: nothing was added, and the call may be repeated. OutcomeUnknown: `n` was added once or not at all,
-        or may still be; the counter does not try again by itself, and if you do, it may count twice. OverflowError: the
-        sum would take more than 64 bits, so nothing was added. TypeError if `n` is no int, or if the key holds
-        something else.
+        Raises Unavailable if nothing was added, in which case a retry is safe. Raises OutcomeUnknown if `n` may have
+        been added or may still be. The counter does not retry in that case, and your own retry may count twice.
+
+        Raises OverflowError, without adding, if the sum does not fit in 64 bits. Raises TypeError if `n` or the stored
+        value is not an int.
         """
         if type(n) is not int:
-            raise TypeError(f"a counter is added whole numbers to, not {n!r}")
+            raise TypeError(f"a counter can only be incremented by an int, not {n!r}")
         result: int = self._config.update(
             self._key, lambda value: self._sum(value, n), default=self.default, timeout=timeout
         )
@@ -66,13 +68,13 @@ class Counter:
     def _sum(self, value: Any, n: int) -> int:
         total = self._checked(value) + n
         if not INTEGER_MIN <= total <= INTEGER_MAX:
-            raise OverflowError(f"counter {self.name!r} would be {total}, which takes more than 64 bits; nothing added")
+            raise OverflowError(f"counter {self.name!r} would be {total}, which exceeds 64 bits. Nothing was added.")
         return total
 
     def _checked(self, value: Any) -> int:
         if type(value) is not int:
-            # Without the value itself, which may be a secret.
+            # The message omits the value, which may be a secret.
             raise TypeError(
-                f"counter {self.name!r} is no number: somebody has set {self._key!r} to a {type(value).__name__}"
+                f"counter {self.name!r} is not an integer: its key {self._key!r} was set to a {type(value).__name__}"
             )
         return value

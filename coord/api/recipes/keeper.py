@@ -1,7 +1,7 @@
-"""The keeper of a recipe: it keeps the recipe's keys as they are wanted, for longer than a call.
+"""The reconciler behind recipes. It keeps a recipe's keys in their desired state, even between calls.
 
-After each change it looks at an up-to-date copy of the keys, on the loop's thread, and sends the next command that is
-needed. So no recipe has a thread of its own, polls, or depends on a caller's thread.
+After each change, it checks an up-to-date copy of the keys on the loop's thread and sends the next required command.
+Recipes therefore need no threads or polling, and do not depend on a caller's thread.
 """
 
 from __future__ import annotations
@@ -27,52 +27,58 @@ if TYPE_CHECKING:
 
 _log = Log("coord.config")
 
-#: Seconds that a keeper waits after a refusal, such as a full quota, before it tries again.
+#: The retry delay in seconds after a rejection, such as an exceeded quota.
 _REST_SECONDS = 1.0
-#: A command, as `submit` takes it.
+#: A command in the form that `submit` takes.
 Command = tuple[Maker, tuple[Any, ...]]
 
 
 class Keeper:
-    """Compares the keys with what is wanted, on the loop's thread, and sends one command after the other. It waits for
-    each reply, however long that takes, so no command that a caller gave up can take effect late."""
+    """Reconciles the keys with their desired state on the loop's thread, one command at a time.
+
+    It waits for each reply without a timeout, so a command that a caller abandoned cannot take effect out of order.
+    """
 
     def __init__(self, caller: Caller, prefix: str) -> None:
         self._caller = caller
         self._config = ConfigMap(caller)
         self._prefix = prefix
-        #: Guards what is wanted, `_refusal` and `_ended`.
+        #: Guards the desired state, `_refusal` and `_ended`.
         self._condition = threading.Condition()
         self._reset()
 
     def _reset(self) -> None:
         """Set the state that belongs to one run of the coordinator."""
-        #: Why the group refused what is wanted, and why this coordinator has stopped.
+        #: The group's latest rejection, and the error that stopped this coordinator.
         self._refusal: CoordError | None = None
         self._ended: CoordError | None = None
-        # The loop's thread alone touches these.
+        # Only the loop's thread accesses these.
         self._following: Following | None = None
         self._busy = self._resting = False
-        #: The revision of its own newest change, which its copy must include before it plans another.
+        #: The revision of this keeper's latest change. The local copy must include it before the next command is
+        #: planned.
         self._must_see = 0
         #: The group that `_must_see` and `_written` refer to. A host of an elastic group may move to another one.
         self._cluster_id = ""
-        #: The revisions at which its last commands took effect.
+        #: The revisions at which the latest commands took effect.
         self._written: deque[int] = deque(maxlen=16)
-        #: Nothing is wanted, so it need not follow the keys. Other threads may read it while they hold the condition.
+        #: There is no desired state, so the keys need no watch. Other threads may read this while holding the
+        #: condition.
         self._idle = True
 
     def _plan(self, store: Reader, session: int) -> Command | None:
-        """The next command; None if there is nothing to do now. Called with the condition held; sets `_idle`.
-        `session`: the present session of this coordinator."""
-        raise AssertionError("a keeper says what")
+        """Return the next command, or None if there is nothing to do. Also sets `_idle`.
+
+        Called with the condition held. `session` is this coordinator's current session.
+        """
+        raise AssertionError("subclasses must implement _plan")
 
     def _wake(self, loop: Loop) -> None:
-        """Look again, because something else is wanted."""
+        """Schedule a reconciliation, because the desired state has changed."""
         loop.post(partial(self._begin, loop))
 
     def _wait(self, loop: Loop, condition: Callable[[], bool], deadline: float) -> bool:
-        """Wait until `condition` is true; False if it is not by `deadline`. Raises the error that stopped the
+        """Wait until `condition` is true, or return False at `deadline`. Raises the error that stopped the
         coordinator."""
         with self._condition:
             left = seconds_left(loop, deadline)
@@ -104,7 +110,7 @@ class Keeper:
         if following is None or following.store is None or not following.includes(self._must_see):
             return
         if not self._condition.acquire(timeout=BRIEFLY):
-            # A signal handler may have interrupted the thread that has it, and wait for this thread.
+            # A signal handler may have interrupted the thread that holds the condition, and be waiting for this thread.
             loop.later(5 * BRIEFLY, partial(self._advance, loop))
             return
         try:
@@ -139,7 +145,7 @@ class Keeper:
             if not isinstance(error, OutcomeUnknown):
                 self._refuse(loop, error)
                 return
-        # Also after a conflict or an unknown outcome: the keys as they are now tell what to do next.
+        # Even after a conflict or an unknown outcome, the current keys determine the next step.
         self._advance(loop)
 
     def _refuse(self, loop: Loop, error: CoordError) -> None:
@@ -156,10 +162,10 @@ class Keeper:
 
 
 def deadline_of(caller: Caller, loop: Loop, timeout: float | None) -> float:
-    """The deadline by the loop's clock; infinite for -1."""
+    """Return the deadline by the loop's clock, or infinity for a timeout of -1."""
     return float("inf") if timeout == -1 else caller.deadline(loop, timeout)
 
 
 def seconds_left(loop: Loop, deadline: float) -> float | None:
-    """The seconds until `deadline`; None, for no limit, if it is infinite."""
+    """Return the seconds until `deadline`, or None if it is infinite."""
     return None if deadline == float("inf") else min(max(0.0, deadline - loop.clock()), threading.TIMEOUT_MAX)

@@ -1,4 +1,4 @@
-"""`coordinator.party(...)`: which processes are here."""
+"""`coordinator.party(...)`: a named set of live processes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class _Membership(Keeper):
         self._key = key
         #: The handles that have joined, in that order, and their values.
         self.claims: dict[Party, bytes] = {}
-        #: The key in the group is as the claims want it.
+        #: The stored key matches the claims.
         self._settled = False
         #: The claims come from the parent of this forked child. The parent may still have the key.
         self._inherited = False
@@ -50,13 +50,16 @@ class _Membership(Keeper):
                 party._get_membership().inherit(party, value)
 
     def join(self, loop: Loop, party: Party, value: bytes, deadline: float) -> bool | None:
-        """Join with the handle `party`. False if that takes too long; the attempt is then withdrawn. None if this
-        membership has just ended, so that the caller needs a new one."""
+        """Join with the handle `party`. On timeout, withdraw the attempt and return False.
+
+        Returns None if this membership has just ended, in which case the caller needs a new one.
+        """
         is_new, joined = party not in self.claims or self._inherited, False
         refusal: CoordError | None = None
 
         def is_decided() -> bool:
-            # Read under the condition: once that is free, another handle may join or leave, and unsettle the key.
+            # Read while holding the condition. After its release, another handle may join or leave and clear
+            # `_settled`.
             nonlocal joined, refusal
             joined, refusal = self._settled and party in self.claims, self._refusal
             return self._settled or refusal is not None
@@ -77,7 +80,7 @@ class _Membership(Keeper):
                 self._drop(loop, party)
 
     def leave(self, loop: Loop, party: Party, deadline: float) -> bool:
-        """Leave with the handle `party`. False if that takes too long; it then goes on in the background."""
+        """Leave with the handle `party`. On timeout, return False and continue in the background."""
         self._drop(loop, party)
         return self._wait(loop, lambda: self._settled or bool(self.claims), deadline)
 
@@ -111,27 +114,31 @@ class _Membership(Keeper):
 
 
 class Party:
-    """Shows which processes are here. A coordinator that has joined is in the party until it leaves, stops, or loses
-    its session; once it has a new session, it joins again by itself.
+    """A named set of live processes, for example for service discovery.
 
-    The party lists each coordinator by its name, or by another one that the handle gives, with a value such as an
-    address. It lists each name once, however many of a coordinator's handles join by it: until the last of them has
-    left, with the value of the one that joined last. A `with` statement joins, and leaves at the end.
+    A coordinator that has joined is listed until it leaves, stops or loses its session. It rejoins automatically once
+    it has a new session. A `with` statement joins on entry and leaves on exit.
 
-    A forked child of a `coord.open(on_fork="attach")` handle joins under its own name. If the handle gives a name, the
-    child takes it over when the process that has it leaves. After a restart, call `join` again.
+    Each coordinator is listed under its own name, or under the handle's `member` name, with a value such as an address.
+    If several handles of one coordinator join under the same name, the name is listed once, with the value of the
+    latest handle, until all of them have left.
 
-    Reads are plain reads, see `ConfigMap`: a process that died is listed until its session has ended, and a member that
-    is cut off sees nobody come or go.
+    With `coord.open(on_fork="attach")`, a forked child joins under its own name. If the handle has a `member` name, the
+    child takes that name over when the process that holds it leaves. After a restart, call `join` again.
+
+    Reads are plain reads (see `ConfigMap`). A dead process stays listed until its session expires, and a partitioned
+    member sees no changes.
     """
 
     def __init__(
         self, coordinator: HandleMaker | Caller, name: str, value: Value = None, *, member: str | None = None
     ) -> None:
-        """value: anything the config map can hold. member: the name by which this handle joins; None: the
-        coordinator's.
+        """Create a handle without sending a request.
 
-        ConfigurationError for a name that is not 1 to 200 bytes in UTF-8. Sends nothing to the group.
+        value: the value to publish, which can be any config value.
+        member: the name under which this handle joins. Defaults to the coordinator's name.
+
+        Raises ConfigurationError unless each name has 1 to 200 bytes in UTF-8.
         """
         name = check_name(name, "party", NAME_BYTES_MAX)
         if member is not None:
@@ -144,11 +151,13 @@ class Party:
         self._value = encode_value(value)
 
     def join(self, timeout: float | None = None) -> None:
-        """Join the party. On return this coordinator is listed, in this member's copy and in all that are as new.
+        """Join the party. On return, this coordinator is listed in its member's copy and in all copies that are as
+        recent.
 
-        OutcomeUnknown if that takes too long: the attempt is withdrawn, but others may see this coordinator until the
-        group has heard of that. QuotaExceeded; Conflict if the key belongs to another session. After an exception this
-        handle has not joined. ConfigurationError if the names of the party and the member together are too long.
+        Raises OutcomeUnknown on timeout. The attempt is then withdrawn, but others may see this coordinator until the
+        withdrawal reaches the group. Raises Conflict if the key belongs to another session, ConfigurationError if the
+        party and member names are too long in combination, and QuotaExceeded at a limit. After an exception, this
+        handle has not joined.
         """
         loop = self._caller.running_loop()
         loop.check()
@@ -164,12 +173,14 @@ class Party:
         while joined is None:
             joined = self._get_membership().join(loop, self, self._value, deadline)
         if not joined:
-            raise self._late("joined in time; it is withdrawn, but may be seen until the group has heard of that")
+            raise self._late("joined in time. The attempt is being withdrawn, but others may see it until then.")
 
     def leave(self, timeout: float | None = None) -> None:
-        """Leave the party, unless another handle of this coordinator has joined as well. Does nothing if this handle
-        has not joined, or if the coordinator has stopped. OutcomeUnknown if that takes too long: this coordinator
-        leaves as soon as the group can be reached."""
+        """Leave the party, unless another handle of this coordinator has also joined.
+
+        Does nothing if this handle has not joined or the coordinator has stopped. Raises OutcomeUnknown on timeout, in
+        which case this coordinator leaves as soon as the group is reachable.
+        """
         loop = self._caller.running_loop()
         deadline = self._caller.deadline(loop, timeout)
         membership = self._membership()
@@ -179,17 +190,20 @@ class Party:
             # The coordinator has stopped, so it leaves the party with its session.
             return
         if not left:
-            raise self._late("left in time; it will as soon as the group can be reached")
+            raise self._late("left in time. It will leave as soon as the group is reachable.")
 
     @property
     def joined(self) -> bool:
-        """Whether this handle has joined and not left. True while the session is lost, since it joins again."""
+        """Whether this handle has joined and not left. Stays True if the session is lost, because the handle
+        rejoins."""
         return self._membership() is not None
 
     def members(self, *, linearizable: bool = False, timeout: float | None = None) -> dict[str, Any]:
-        """The values in the party by the names of those who joined, in their order, all at one revision.
-        `linearizable`: as new as anything that finished before this call began; may block, Unavailable without a
-        quorum."""
+        """Return a dict of the party members' names and values, sorted by name and read at a single revision.
+
+        With `linearizable`, the result includes every change that finished before this call. The call may then block,
+        and raises Unavailable without a quorum.
+        """
         _, rows = self._caller.config_as_of(linearizable, timeout).range(self._prefix)
         return {member: decode_value(value) for member, value in self._present(rows)}
 
@@ -197,15 +211,18 @@ class Party:
         return member in self.members()
 
     def __iter__(self) -> Iterator[str]:
-        """The names in the party, in order."""
+        """Iterate over the names of the party members in sorted order."""
         return iter(self.members())
 
     def __len__(self) -> int:
         return len(self.members())
 
     def watch(self, callback: Callable[[dict[str, Any]], object]) -> Watch:
-        """Call `callback(members)` now, and whenever the members have changed, on the thread for callbacks. Changes
-        that come while it runs are told as one. Its exceptions are logged, and the watch goes on. `close` ends it."""
+        """Call `callback(members)` on the callback thread, once now and then whenever the party changes.
+
+        Changes that occur while the callback runs are combined into one call. Exceptions are logged and the watch
+        continues. Call `close` on the result to stop.
+        """
         check_sync(callback, "party.watch")
         told: list[tuple[str, bytes]] | None = None
         read_at = -1
@@ -221,7 +238,7 @@ class Party:
                 if told != present:
                     check_ignored(callback({member: decode_value(value) for member, value in present}), "party.watch")
             finally:
-                # Only now: a child that is forked during the callback gets this event again.
+                # Updated after the callback, so that a child forked during the callback gets this event again.
                 told, read_at = present, revision
 
         watch = self._config.watch(self._prefix, initial=False, callback=on_change)
@@ -241,7 +258,7 @@ class Party:
                 raise
 
     def _late(self, what: str) -> OutcomeUnknown:
-        text = f"{self._member or self._caller.name!r} and party {self.name!r}: it has not {what}"
+        text = f"party {self.name!r}: {self._member or self._caller.name!r} has not {what}"
         return OutcomeUnknown(text, leader=self._caller.view.leader())
 
     def _key(self) -> str:
@@ -261,6 +278,6 @@ class Party:
 
     def _present(self, rows: list[tuple[str, Record]]) -> list[tuple[str, bytes]]:
         parts = [(key[len(self._prefix) :], record) for key, record in rows]
-        # A key with a slash belongs to a party whose name begins like this one's. A key without a session was written
-        # by hand.
+        # A key with a slash belongs to another party whose name starts with this party's name. A key without a session
+        # was written manually.
         return sorted((unquote(part), record.value) for part, record in parts if "/" not in part and record.session)

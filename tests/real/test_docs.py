@@ -54,7 +54,6 @@ put db/url postgres://10.0.0.6/orders
 busy
 False True
 """,
-    "elastic-groups": "hello\n",
     "jobs": "",
     "metrics": "",
     "locks": """\

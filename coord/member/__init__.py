@@ -1,1 +1,1 @@
-"""One member of a group, turn by turn."""
+"""One member of a group, driven one loop iteration at a time."""

@@ -1,9 +1,7 @@
-"""A member gives up its vote before a clean stop, and asks for it again when it is back.
+"""Demotes a member to a learner before a clean shutdown, and promotes it again after it restarts.
 
-The membership says that it is `away`. So a demotion that commits late, even after the next start, is undone too, and a
-member that a user has made a learner stays one.
-
-What must not live here: which demotions are refused (`coord.raft.membership_changes`).
+The membership marks such a member as `away`. As a result, even a demotion that commits after the restart is undone, and
+a member that a user demoted remains a learner.
 """
 
 from __future__ import annotations
@@ -22,16 +20,16 @@ class Absence:
     def __init__(self, replica: Joinable) -> None:
         self._replica = replica
         self._leaving = False
-        #: A change was asked for, and its outcome is not known yet.
+        #: Whether a requested change is still in flight.
         self.busy = False
 
     def leave(self) -> None:
-        """Begin to give up the vote. That is done, or refused, once this is not `busy`."""
+        """Start demoting this member. The demotion has completed or was rejected once `busy` is False."""
         self._leaving = True
         self.look()
 
     def look(self) -> None:
-        """Ask for the change that the committed membership calls for, if any."""
+        """Request the demotion or promotion that the committed membership requires, if any."""
         core = self._replica.core
         kind, needed = (DEMOTE, self._may_leave) if self._leaving else (PROMOTE, self._is_away)
         if self.busy or core.halted or not needed(core.history.at(core.commit)[1]):
@@ -53,7 +51,8 @@ class Absence:
         return record is not None and record.away and record.incarnation == core.incarnation
 
     def _may_leave(self, membership: Membership) -> bool:
-        """By the newest membership too: it may have committed unknown to this member, with one voter more."""
+        """Return whether this member may be demoted. The latest membership is checked too, because it may have an
+        additional voter and may have committed without this member's knowledge."""
         core = self._replica.core
         change = Change(DEMOTE, core.name, 0)
         return any(each.outgoing or not objection(each, change) for each in (membership, core.membership))

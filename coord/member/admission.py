@@ -1,14 +1,14 @@
-"""What a member of a group answers to a process that seeks it, and which place the leader gives to that process.
+"""Responds to processes that ask to join the group, and decides on the leader whether to add or replace a member.
 
-A free name is added. A name that is taken goes to a process without data only if the member is silent, and what is
-sent to its address arrives at that process. Silence alone proves nothing: the member may be cut off, or restart.
+An unused name is added. A name in use is reassigned to a process without data only if the existing member is
+unresponsive and messages to its address reach the new process. Unresponsiveness alone is not enough, because the member
+may be partitioned or restarting.
 
-An elastic group (`voters=`) adds learners, up to a limit. Its data directories are disposable, so a silent member's
-name also goes to a process at another address, if DNS lists that.
+An elastic group (`voters=`) adds learners, up to a limit. Its data directories are disposable, so an unresponsive
+member's name can also be reassigned to a process at another address, if DNS lists that address.
 
-Nothing is remembered here. The process asks until it hears a leader, and each question is judged by the present facts.
-
-What must not live here: the side that asks (`coord.member.seeking`).
+This module is stateless. The process repeats its request until it is in contact with a leader, and each request is
+evaluated against the current state.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from coord.wire.peer_messages import Introduction, Seek, Standing
 
 _log = Log("coord.raft")
 
-#: Longest election timeouts of silence before a member is replaced. One that has moved says so within the first.
+#: Silence after which a member is replaced, in maximum election timeouts. A moved member reports back within one.
 _SILENCE = 2
 _WAIT = Standing.MEMBER, ""
 
@@ -50,22 +50,22 @@ class Admitting(Joinable, Protocol):
 
 
 def answer(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Standing, str]:
-    """Act on `seek`; returns the standing and the text of the response."""
+    """Handle a join request. Return the status and the text of the response."""
     core, name = replica.core, sender.name
     if not is_address(seek.address):
-        return Standing.REFUSES, f"nobody can dial {seek.address!r}"
+        return Standing.REFUSES, f"{seek.address!r} is not an address that other members can connect to"
     index, committed = core.history.at(core.commit)
     record = committed.members.get(name)
     if 0 < seek.belonged < index and (record is None or record.incarnation != sender.incarnation):
         return Standing.REMOVED, (
-            f"the group removed {name!r}, or gave its place to another data directory; to let it join again, give it "
+            f"the group removed {name!r} or replaced it with another data directory. To rejoin, give it "
             "an empty data directory"
         )
     if sender.group_number and core.membership.has(name, sender.incarnation):
         replica.joining.introduced(sender, Introduction(0, seek.group, False, seek.address))
         note_address(core, replica.now, name, sender.incarnation, seek.address)
     if core.leads_surely and not seek.belonged:
-        # It may have entries all the same, from a leader whose change was taken back.
+        # The sender may still have entries, from a leader whose membership change was rolled back.
         return _give_place(replica, sender, seek)
     return Standing.MEMBER, replica.joining.peers().get(core.leader or "", "")
 
@@ -85,7 +85,7 @@ def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Stand
         return _WAIT
     if core.history.names(name, sender.incarnation):
         standing = Standing.REFUSES if replica.elastic is None else Standing.REMOVED
-        return standing, f"this data directory was {name!r} before, and lost its place; give it an empty one"
+        return standing, f"this data directory belonged to {name!r}, which was removed or replaced. Use an empty one"
     if record is None:
         if replica.elastic is not None and not replica.elastic.waiting.has_room_for(name):
             return Standing.SPARE, _addresses(replica)
@@ -95,14 +95,14 @@ def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Stand
     progress = core.progress_of(name)
     silent = progress is not None and replica.now - progress.contact > patience
     if not record.incarnation and not record.has_vote and silent and address != seek.address:
-        return _change(replica, REPLACE, name, seek.address)  # nobody has ever taken that place
+        return _change(replica, REPLACE, name, seek.address)  # no process has ever joined under this name
     if address != seek.address:
         dns = replica.seeds.dns
         if replica.elastic is not None and silent and (dns is None or seek.address in dns(True).addresses):
-            # Otherwise a silent voter would block the only process that can succeed it.
+            # Otherwise an unresponsive voter would block the only process that can replace it.
             return _change(replica, REPLACE, name, seek.address)
         return Standing.REFUSES, (
-            f"the name {name!r} is taken by the member at {address}; give this one another name, or if that member is "
+            f"the name {name!r} is taken by the member at {address}. Choose another name or, if that member is "
             "lost, replace or remove it"
         )
     if silent and record.incarnation and seek.succeeds == record.incarnation:
@@ -122,9 +122,9 @@ def _addresses(replica: Admitting) -> str:
 
 def _change(replica: Admitting, kind: str, name: str, address: str) -> tuple[Standing, str]:
     core = replica.core
-    # In an elastic group the role policy promotes. Only the successor of a voter gets its vote without that.
+    # In an elastic group, the role policy decides on promotions. Only a voter's successor is promoted directly.
     learner = replica.elastic is not None and name not in (*core.voters, *map(ghost_name, core.membership.ghosts))
     verdict = replica.membership_requests.attempt(Change(kind, name, core.history.latest_index, address, learner))
     if verdict.index:
-        _log.info("%s: %s %s, which asked for a place from %s", core.name, kind, name, address)
+        _log.info("%s: %s %s, which asked to join from %s", core.name, kind, name, address)
     return _WAIT if verdict.index or verdict.again else (Standing.REFUSES, verdict.reason)

@@ -1,7 +1,4 @@
-"""What a replica does with committed entries: it applies them, and tells whoever waits for what they changed.
-
-What must not live here: when an entry is committed (`coord.raft`), what a command means (`coord.machine`).
-"""
+"""Applies committed entries to a replica's state, and notifies the callers and watches that are waiting for them."""
 
 from __future__ import annotations
 
@@ -31,9 +28,9 @@ from coord.raft.core import Core
 from coord.raft.messages import Apply, Command, InstallSnapshot, ReadFailed, ReadOk
 from coord.security.permissions import ELECTION
 
-#: Batches applied at a time, before watches and callers that wait for the state are told.
+#: Number of batches applied before watches and waiting callers are notified.
 _BATCHES_TOLD = 64
-#: Entries replayed at a time: their changes are all in memory.
+#: Maximum number of entries replayed at a time. Their changes are all held in memory.
 _ENTRIES_REPLAYED = 20_000
 
 
@@ -99,7 +96,7 @@ class Applier:
         batches = command.batches
         if self._counters.turns == 1 and not (len(self._numbering) or len(self._watches) or self._service.clients):
             batches = batches[self._replay(batches) :]
-        # In pieces: gathering the changes of a long log all at once would make a start take long.
+        # Publish in chunks, because collecting all changes of a long log at once would slow down startup.
         last, untold = batches[-1], 0
         for batch in batches:
             self._apply(batch)
@@ -112,8 +109,8 @@ class Applier:
             self._freshness.recovered_data = True
 
     def _replay(self, batches: Sequence[Batch]) -> int:
-        """At the start, while nobody looks on: apply those batches whose changes the history would not keep anyway, the
-        quick way. Returns how many they are."""
+        """Replay the batches whose changes the history would not retain, using a faster path that is safe only at
+        startup, before there are any observers. Return the number of batches replayed."""
         end, later = len(batches), 0
         while end and later <= self._options.history_revisions:
             end -= 1
@@ -156,14 +153,14 @@ class Applier:
             self._own.opened(reply)
             return
         if reply[0] == SESSION_ENDED:
-            return  # no answer yet: the proposal had no effect, and goes again in the next session
+            return  # the proposal had no effect and is resent in the next session, so do not reply yet
         proposal = self._numbering.end(sequence)
         if proposal is not None:
             self._counters.write_answered()
             self._answers.append((proposal.done, reply))
 
     def publish(self) -> None:
-        """After each step of the state: tell watches and clients, and see to our session and to reads that waited."""
+        """Notify watches and clients of state changes, update this member's session, and complete waiting reads."""
         if len(self._watches):
             changes = self._snapshots.changes(len(self._watches), self._replica.now)
             changed = bool(changes)
@@ -182,7 +179,7 @@ class Applier:
         self._requests.publish(events := self._machine.take_lock_events() if eventful else ())
         if events and self._replica.leader_tasks is not None:
             for event in events:
-                # Others wait for their own locks, and may observe any election.
+                # Waiters care only about their own locks, but any member may be observing an election.
                 if event.name.startswith(ELECTION):
                     self._core.tell_commit(self._replica.now)
                 elif event.session != self._numbering.session and event.session not in self._service.sessions:
@@ -209,7 +206,7 @@ class Applier:
             return
         self._watches.jumped(before, meta.index)
         for proposal in self._numbering.unanswered():
-            # The state remembers, with the session, each reply that this member has not taken yet.
+            # The session in the replicated state stores each reply that this member has not acknowledged yet.
             if (reply := self._machine.remembered_reply(self._numbering.session, proposal.sequence)) is not None:
                 self.settle(proposal.sequence, reply)
         self._own.jumped()

@@ -1,4 +1,5 @@
-"""Bootstraps a group from a static list of seeds: once `expect` of them have no data, they agree on its first members.
+"""Bootstraps a group from a static list of seeds. Once `expect` seeds without data are found, they agree on the initial
+members.
 
 `coord.member.seeking` asks the seeds and passes their responses in. The agreement itself is in `coord.raft.founding`.
 """
@@ -23,7 +24,7 @@ from coord.wire.version import features
 
 _log = Log("coord.raft")
 
-#: Longest election timeouts for which a response counts.
+#: How long a response stays valid, in maximum election timeouts.
 _FRESH = 2
 #: Each attempt gets more time than the last, up to this many election timeouts.
 _BACKOFF_MAX = 8
@@ -53,11 +54,11 @@ class Bootstrap:
         self.pledge = seeds.pledge
         #: Whether a group of this name is known to exist.
         self.group_exists = seeds.seen_group
-        #: By listed address: the seeds without data, and the reasons of those that take no part.
+        #: The seeds without data, and the reasons why other seeds are not taking part, both keyed by listed address.
         self._empty: dict[str, EmptySeed] = {}
         self._objections: dict[str, str] = {}
         self._started_at, self._attempt_at = replica.now, -math.inf
-        #: How many heartbeats a round of requests takes. An attempt gets that many times longer.
+        #: Heartbeats per round of requests. The time allowed for an attempt is multiplied by this value.
         self.slowdown = 1.0
 
     @property
@@ -93,7 +94,7 @@ class Bootstrap:
         return []
 
     def why(self) -> str:
-        """Return what the bootstrap waits for. Any thread may call this."""
+        """Describe what the bootstrap is waiting for. Any thread may call this."""
         empty, expect = self.empty_seeds(), self._seeds.expect
         responses = ", ".join(
             f"{address}: {'has no data' if address in empty else self._objection(address)}"
@@ -141,7 +142,7 @@ class Bootstrap:
         if founders is None or founders.group_number != replica.identity.group_number or core.leader is not None:
             return
         if not core.log.last_index and not core.membership.members and founders.has(core.name, core.incarnation):
-            _log.info("%s: the group is founded by %s", core.name, ", ".join(founders.members))
+            _log.info("%s: bootstrapping the group with the members %s", core.name, ", ".join(founders.members))
             sender_check.join(core, replica.now, founders)
             election.found(core)
 
@@ -161,7 +162,7 @@ class Bootstrap:
     def _quorum(self, seeds: Mapping[str, EmptySeed]) -> int:
         """Return how many of `seeds` must agree, or 0 if the bootstrap has to wait."""
         replica, expect = self._replica, self._seeds.expect
-        # An existing group gets time to be found, also through members that are not seeds.
+        # Allow time to discover an existing group, including through members that are not seeds.
         waited = replica.now >= self._started_at + replica.options.election_timeout[1]
         return expect if waited and len(seeds) >= expect else 0
 
@@ -173,7 +174,7 @@ class Bootstrap:
         return True
 
     def _membership_of(self, seeds: Mapping[str, EmptySeed]) -> Membership:
-        """Return a new first membership. The other seeds join afterwards."""
+        """Return a new initial membership. The remaining seeds join later."""
         voters = self._seeds.voters
         names = sorted(seeds)[: min(FOUNDERS_MAX, voters or FOUNDERS_MAX)]
         records = {name: MemberRecord(seeds[name].address, seeds[name].who.incarnation) for name in names}
@@ -207,4 +208,4 @@ class Bootstrap:
 
 def unwritable(error: OSError) -> StorageError:
     """Return the error that stops a member that cannot store what it knows about the bootstrap."""
-    return StorageError(f"data_dir cannot be written ({error}); fix its mount or space")
+    return StorageError(f"data_dir cannot be written ({error}). Check its mount and free space")

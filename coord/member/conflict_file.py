@@ -1,6 +1,6 @@
-"""The file `conflict` in a data directory: why the member stopped to prevent split brain (`coord.member.rivals`).
+"""The `conflict` file in a data directory, which records why the member stopped to prevent split brain.
 
-`coord doctor` and the next start read it. What must not live here: detecting the conflict.
+`coord.member.rivals` detects the conflict. `coord doctor` and the next start read the file.
 """
 
 from __future__ import annotations

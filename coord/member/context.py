@@ -1,6 +1,6 @@
-"""What the parts of a member may use of the member as a whole. On the loop's thread.
+"""The interface that a member's components use to access the member. Use it only on the event loop thread.
 
-A part that needs more, for instance another part, says so in its own module.
+A component that needs more, such as another component, extends this protocol in its own module.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from coord.wire.peer_messages import AnyMessage
 
 
 class Status(Protocol):
-    """The queries of `coord.member.status` that other parts use."""
+    """The queries in `coord.member.status` that other components use."""
 
     def quorum_ok(self) -> bool:
-        """As far as this member knows: there is a leader, and if it is this one, a majority follows it."""
+        """Return whether a leader is known and, if it is this member, whether a majority follows it."""
         ...
 
     def age(self, now: float) -> float:
@@ -33,7 +33,7 @@ class Status(Protocol):
         ...
 
     def silence(self, name: str) -> float:
-        """Seconds since member `name` was last heard from; infinite when never."""
+        """Return the seconds since the last message from member `name`, or infinity if there was none."""
         ...
 
 
@@ -62,13 +62,13 @@ class MemberContext(Protocol):
     def status(self) -> Status: ...
 
     def send(self, to: str, message: AnyMessage) -> None:
-        """To another member."""
+        """Send a message to another member."""
         ...
 
     def defer(self, function: Callable[..., Any], *arguments: Any) -> None:
-        """Call it at the end of this turn."""
+        """Call `function` at the end of this loop iteration."""
         ...
 
     def group_time(self) -> int:
-        """Cluster time as this member knows it now, nanoseconds."""
+        """Return this member's estimate of the current cluster time, in nanoseconds."""
         ...

@@ -1,4 +1,4 @@
-"""Deletes decisions whose ttl has passed.
+"""Deletes decisions whose TTL has expired.
 
 The leader does the work, in two conditional writes: it sets the deadline, and later deletes the decision. A decision
 never expires early, because
@@ -9,8 +9,6 @@ never expires early, because
 
 Any acceptor may have missed a write, the leader included. So if another acceptor finds a decision overdue, it writes
 the key again, which brings all acceptors up to date.
-
-What must not live here: the format of such a decision (`coord.paxos.expiring`).
 """
 
 from __future__ import annotations
@@ -30,14 +28,14 @@ from coord.raft.batch import encode_entry
 
 #: Timers are rounded up to steps of this many seconds, so that decisions share wake-ups and log entries.
 _STEP_SECONDS = 0.1
-#: Seconds until a failed attempt is repeated, and until a follower steps in for the leader.
+#: Seconds until a failed attempt is retried, and until a follower acts in place of the leader.
 _RETRY_SECONDS = 5.0
 #: No more work is started while the proposer is busy with this many keys.
 _ACTIVE_MAX = 500
 
 
 class DecisionExpiry:
-    """On the loop's thread."""
+    """Runs the expiry timers of decisions. Use it only on the event loop thread."""
 
     def __init__(self, member: MemberContext, paxos: Paxos) -> None:
         self._member, self._paxos = member, paxos
@@ -87,7 +85,7 @@ class DecisionExpiry:
         if decision is None:
             return True
         if decision.deadline > member.group_time():
-            self._schedule(key)  # cluster time stands still while there is no leader
+            self._schedule(key)  # cluster time is paused while there is no leader
             return True
         leads = member.core.leads_surely
         if leads and decision.deadline > member.machine.time:

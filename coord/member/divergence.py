@@ -1,7 +1,5 @@
-"""Members compare state hashes at the log indexes where all cut snapshots; the odd one out stops itself (trap 52).
-
-What must not live here: how hashes are made and kept (`coord.machine`).
-"""
+"""Detects diverged replicas by comparing state hashes at the shared snapshot indexes. A member that disagrees with the
+majority stops (pitfall 52)."""
 
 from __future__ import annotations
 
@@ -30,29 +28,31 @@ class Comparison:
         self._compared = 0
 
     def report(self, meta: SnapshotMeta) -> None:
-        """Tell the others, through the log, the hash of the state that a snapshot holds."""
+        """Publish a snapshot's state hash to the other members through the log."""
         replica = self._replica
         if len(replica.core.voters) > 1:
             replica.outbox.add(encode_entry(commands.report_hash(replica.identity.name, meta.index, meta.state_hash)))
 
     def look(self) -> None:
-        """After each step of the state: the odd one out stops, because its answers and its snapshots would be wrong."""
+        """Stop this member if its state has diverged, because its responses and snapshots would be wrong."""
         replica, count = self._replica, self._replica.machine.hash_report_count
         if self._compared == count:
             return
         self._compared = count
         problem = difference(replica.identity.name, replica.core.voters, replica.machine.hash_reports)
         if problem:
-            replica.fail(StorageError(f"this member has gone astray and stopped itself: {problem}; replace the member"))
+            replica.fail(
+                StorageError(f"This member diverged from the majority and stopped: {problem}. Replace the member.")
+            )
 
 
 def difference(name: str, voters: Sequence[str], reports: Mapping[int, Mapping[str, int]]) -> str:
-    """Why the state of `name` is wrong, by the `reports` of each log index: a majority of `voters` agree on another
-    one. "" when it is not wrong."""
+    """Describe how the state of `name` differs from a majority of `voters`, according to the hashes in `reports`.
+    Return "" if it does not differ."""
     for index, told in reports.items():
         own = told.get(name)
         for value in set(told.values()):
             agreeing = sum(told.get(voter) == value for voter in voters)
             if own not in (None, value) and agreeing >= majority(len(voters)):
-                return f"its state at index {index} hashes to {own:016x}, that of a majority to {value:016x}"
+                return f"its state at index {index} hashes to {own:016x}, but the majority has {value:016x}"
     return ""

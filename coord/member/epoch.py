@@ -1,4 +1,4 @@
-"""The epoch of a new group, with which all its fencing tokens begin, and an elastic group's wait before it uses one."""
+"""Chooses a new group's epoch (the prefix of its fencing tokens), and how long an elastic group waits to use it."""
 
 from __future__ import annotations
 
@@ -11,9 +11,10 @@ from coord.system.logs import Log
 
 _log = Log("coord.host")
 
-#: Epochs count minutes from here, 2025-01-01: a group that forgot everything gets a later one when it is founded anew.
+#: Epochs count minutes since 2025-01-01, so a group that lost all its data gets a higher epoch when it bootstraps
+#: again.
 _EPOCH_BEGAN = 1_735_689_600
-#: Of the volatile group that this process has founded last.
+#: The epoch of the last volatile group that this process bootstrapped.
 _last_epoch = 0
 #: Seconds by which the clocks of two groups may differ while the later group still gets the higher epoch.
 CLOCK_SKEW = 10.0
@@ -22,14 +23,14 @@ _AHEAD_MAX = 180.0
 
 
 def founding_epoch(volatile: bool = False) -> int:
-    """Minutes since 2025: the epoch of a group founded now. volatile: the member has forgotten all earlier groups; so
-    this is more than the epoch of those that this process has founded."""
+    """Return the epoch for a group that bootstraps now, in minutes since 2025. A `volatile` member keeps no record of
+    earlier groups, so its epoch is also made higher than that of every volatile group this process has bootstrapped."""
     global _last_epoch
     now = time.time()
     if now < _EPOCH_BEGAN:
         _log.warning(
-            "the clock says %s, so fencing tokens may begin anew with each start of a member without a data_dir, and "
-            "be refused: set the clock before the start, or give a data_dir",
+            "The system date is %s, so fencing tokens may reset, and be rejected, each time a member without a "
+            "data_dir starts. Set the clock before starting, or set data_dir.",
             time.strftime("%Y-%m-%d", time.gmtime(now)),
         )
     epoch = _epoch_at(now)
@@ -57,7 +58,7 @@ def gate_command(machine: Machine, now: float, session_ttl: float, *, recovered:
             *(epoch, ahead),
         )
     seconds = max(min(ahead, _AHEAD_MAX) + CLOCK_SKEW, session_ttl)
-    # A session may exceed the limit: it is older than that, or a roll-out is changing `session_ttl`.
+    # A session may exceed the limit if it predates the limit, or if a rollout is changing `session_ttl`.
     ttls = (session.ttl for session in machine.sessions.values() if recovered)
     wait = max(int(seconds * NANOSECONDS), machine.locks.gate.ttl_max, *ttls)
     return commands.close_gate(epoch, wait, max(0, int(now)), recovered)

@@ -37,7 +37,7 @@ class Owner(MemberContext, Protocol):
 
 
 class FastPath:
-    """The deadline of a member's last full iteration, and the state for which it holds."""
+    """The deadline from a member's last full loop iteration, and the state for which that deadline is valid."""
 
     def __init__(self, replica: Owner) -> None:
         self._replica = replica

@@ -1,7 +1,7 @@
-"""The figures that a scrape reads from a node, besides its status and its counters.
+"""The gauge values that a metrics scrape reads from a member, in addition to its status and counters.
 
-The scraping thread reads them while the loop runs on or is stuck. They are single numbers, so none is ever half
-written, but two of them may be a moment apart. What must not live here: names of metrics (`coord.metrics`).
+The scraping thread reads them whether the event loop is running or stuck. Each value is a single number and is read
+atomically, but two values may be from slightly different moments.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def figures_of(loop: Loop) -> dict[str, float]:
-    """The figures by their names in `coord.metrics.families`, without those that this member cannot know."""
+    """Return the values by their names in `coord.metrics.families`, omitting those that this member cannot know."""
     replica, now = member_of(loop), loop.clock()
     core, machine, options, storage = replica.core, replica.machine, replica.options, replica.storage
     voters = core.voters
@@ -80,8 +80,8 @@ def _elastic_figures(replica: Replica) -> dict[str, float]:
 
 
 def _can_acknowledge(core: Core, name: str, patience: float) -> bool:
-    """Leader: whether the voter `name` has answered within `patience` seconds, and its disk takes what it is sent. A
-    voter with a full disk still answers, for the sake of its clients."""
+    """Return whether the voter `name` has responded to this leader within `patience` seconds and can write to its disk.
+    A voter with a full disk still responds, so that it can keep serving its clients."""
     progress = core.progress_of(name)
     if progress is None:
         return name == core.name
@@ -89,7 +89,7 @@ def _can_acknowledge(core: Core, name: str, patience: float) -> bool:
 
 
 def round_trips_of(loop: Loop) -> dict[str, float]:
-    """Leader: by member, the seconds that its newest answer took."""
+    """Return the leader's latest round-trip time to each member, in seconds."""
     leading = member_of(loop).core.leading
     if leading is None:
         return {}

@@ -1,11 +1,9 @@
-"""Keeps the bound on the staleness of a member's copy (`coord.engine.age`) low.
+"""Keeps the staleness bound of a member's local state (`coord.engine.age`) low.
 
-A leader's copy is up to date as of the last round that a quorum answered. A follower needs a round trip to the leader
-every few heartbeats. It renews its session then, because the leader confirms a renewal with a quorum anyway and adds
-its log index to the answer. Before protocol version 3, or if the last renewal did not confirm the copy, the follower
-makes a linearizable read, which costs the group a round of messages.
-
-What must not live here: the reads of callers (`coord.engine.reads`, `coord.api.local_view`).
+A leader's state is up to date as of the last round that a quorum acknowledged. A follower needs a round trip to the
+leader every few heartbeats. It uses a session renewal for this, because the leader confirms each renewal with a quorum
+anyway and includes its log index in the response. Before protocol version 3, or if the last renewal did not confirm the
+state, the follower performs a linearizable read, which costs the group a round of messages.
 """
 
 from __future__ import annotations
@@ -21,9 +19,9 @@ from coord.raft.roles import FOLLOWER
 from coord.wire.peer_messages import IndexedKeepaliveResponse, Keepalive, KeepaliveResponse
 from coord.wire.version import active
 
-#: Heartbeats between two round trips. The answer takes one more, so by default a follower's age stays below 1 s.
+#: Heartbeats between round trips. The response takes one more, so by default a follower's staleness stays below 1 s.
 _HEARTBEATS = 5
-#: How many unanswered renewals are remembered.
+#: Maximum number of in-flight renewals to track.
 _SENT_MAX = 32
 
 
@@ -33,7 +31,7 @@ class Reading(MemberContext, Protocol):
 
 
 class Freshness(Age):
-    """The age of one member's copy, and the round trips that confirm it."""
+    """The staleness of one member's local state, and the round trips that confirm that state."""
 
     def __init__(self, replica: Reading) -> None:
         super().__init__()
@@ -48,7 +46,8 @@ class Freshness(Age):
 
     @property
     def is_blank(self) -> bool:
-        """Whether the copy started empty and was never confirmed: it may lack data of any age. From any thread."""
+        """Whether the local state started empty and was never confirmed, so that any data may be missing. Any thread
+        may read this."""
         return self.fresh_at == -math.inf and not self.recovered_data
 
     # -- on a leader
@@ -74,15 +73,15 @@ class Freshness(Age):
     # -- on a follower
 
     def deadline(self) -> float:
-        """When `refresh` is due even without a heartbeat."""
+        """Return when `refresh` is due even if no heartbeat arrives."""
         core = self._replica.core
         if core.role != FOLLOWER or core.leader is None:
             return math.inf
         return max(self._replica.now, self._refreshed_at + (_HEARTBEATS + 0.5) * core.settings.heartbeat)
 
     def refresh(self, heartbeat: bool) -> bool:
-        """Start a round trip if one is due, or nearly due and this turn has a `heartbeat` to answer. Returns whether
-        the caller must renew the session now."""
+        """Start a round trip if one is due, or if one is nearly due and this loop iteration is responding to a
+        `heartbeat`. Return whether the caller must renew the session now."""
         replica = self._replica
         if replica.now + heartbeat * replica.options.heartbeat < self.deadline():
             return False
@@ -93,7 +92,8 @@ class Freshness(Age):
         return self._renewals_have_index()
 
     def _renewals_confirm(self) -> bool:
-        """Whether a renewal is enough: its answer has an index, and the last round trip has confirmed the copy."""
+        """Return whether a renewal is enough to confirm the local state: its response includes an index, and the
+        previous round trip succeeded."""
         return self._renewals_have_index() and self.fresh_at >= self._refreshed_at
 
     def _on_read(self, began: float, error: Any) -> None:

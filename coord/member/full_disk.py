@@ -1,6 +1,7 @@
 """How a member handles a full disk.
 
-A full disk is not a failure: the member still reads and follows, gives up leadership, and recovers once there is room.
+A full disk is not fatal. The member gives up leadership, keeps serving reads and following the leader, and recovers
+once space is available.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from coord.wire.frame import Identity
 
 _log = Log("coord.wal")
 
-_NO_ROOM = "there is no room for the log on the disk, or no descriptor for it; until there is, nothing is acknowledged"
+_NO_ROOM = "there is no room for the log (disk full or out of file descriptors). Writes are not acknowledged."
 
 
 class Owner(Protocol):
@@ -31,7 +32,7 @@ class Owner(Protocol):
 
 
 class FullDisk:
-    """Reports when the disk fills up or has room again, and retries a write of the identity that did not fit."""
+    """Logs when the disk fills up or has space again, and retries an identity write that failed for lack of space."""
 
     def __init__(self, replica: Owner, keep_group_number: Callable[[int, int], None]) -> None:
         self._replica = replica

@@ -1,4 +1,4 @@
-"""Decodes the frames that a member receives, and passes each message to the part that handles it.
+"""Decodes the frames that a member receives, and dispatches each message to the component that handles it.
 
 Nearly all frames between members are a few kinds of Raft messages, with headers that stay the same for a whole term.
 Once such a header has passed every check, frames that start with the same bytes skip those checks. Their checksum and
@@ -56,7 +56,7 @@ from coord.wire.ways import beginning_of
 
 _log = Log("coord.net")
 
-#: The messages whose headers are remembered.
+#: The message types whose headers are cached.
 _FREQUENT = {Append, AppendResponse, Heartbeat, HeartbeatResponse, LeaderPersisted, Propose, ReadRequest, ReadResponse}
 
 
@@ -114,7 +114,7 @@ class Inbox:
             # A leader sends to a new member before it introduces the group. In an elastic group that is routine.
             is_joining = error.reason == "cluster" and replica.elastic and not replica.identity.group_number
             if not is_joining and replica.counters.dropped(error.reason):
-                _log.warning("%s: dropped a frame: %s (first of its kind)", replica.identity.name, error)
+                _log.warning("%s: dropped a frame: %s (logged only once per reason)", replica.identity.name, error)
             replica.refusals.answer(error.stranger)
             for overhear in self.overhearers:
                 overhear(frame)

@@ -20,7 +20,7 @@ from coord.machine.state_machine import Machine
 from coord.machine.values import decode_value
 from coord.wire.job_summary import DONE, INTERRUPTED, LOCK, RECORDS, RUNNING, JobSummary, record_path, summarize
 
-#: One call decodes about this many records at most, so that it never holds up the loop for long.
+#: Approximate limit on the records decoded per call, so that a call never blocks the event loop for long.
 _DECODED_MAX = 4096
 
 _began = attrgetter("began")
@@ -33,7 +33,7 @@ class _Runs(NamedTuple):
     last_success: float
     #: When each run that is not done started, in ascending order.
     started: list[float]
-    #: `failures[i]` counts the unsuccessful tries of the runs from `started[i]` on. The last element is 0.
+    #: `failures[i]` counts the failed attempts of the runs from `started[i]` onward. The last element is 0.
     failures: list[int]
 
 
@@ -87,7 +87,7 @@ class JobIndex:
         return self._summaries
 
     def _steps(self) -> Iterator[bool]:
-        """Scan all records and update the summaries. Yields whenever one call has done its share."""
+        """Scan all records and update the summaries. Yield each time the decoding limit for one call is reached."""
         blocks, decoded = {}, 0
         for keys in self._store.key_blocks(RECORDS):
             block = self._blocks.get(keys[0])
@@ -160,8 +160,8 @@ def _merge(blocks: Collection[_Block]) -> list[JobSummary]:
 
 
 def _summary(parts: list[_Runs]) -> JobSummary:
-    """Combine the records of one job. The last record alone is not enough: it knows nothing of other explicit keys,
-    and an older release writes no history into it."""
+    """Combine the records of one job into a summary. The last record alone is not enough, because it does not cover
+    other explicit period keys, and older releases store no history in it."""
     last = max((part.last for part in parts), key=_began)
     last_success = max(part.last_success for part in parts)
     failures = sum(part.failures[bisect_right(part.started, last_success)] for part in parts)

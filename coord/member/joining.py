@@ -1,12 +1,12 @@
 """The addresses of the other members, and how a new member joins a group.
 
-A member that never belonged to a group either founds one with its peers, or is taken into one that has it in its
-membership: the leader of that group introduces itself, and says which group it is. The new member need not ask.
+A member that has never belonged to a group either bootstraps one with its peers, or joins a group whose membership
+lists it. In the second case the leader sends an introduction that identifies the group, so the new member does not have
+to ask.
 
-A member knows its own address best: it introduces itself to the others for as long as it hears no leader. Otherwise the
-`peers` given at the start say its address, since a user who edits them wants them used, or else the log.
-
-What must not live here: who is a member (`coord.raft.membership`), who counts as one (`coord.raft.sender_check`).
+The address that a member reports for itself takes precedence, and a member keeps introducing itself while it has no
+leader. Next comes the address in `peers`, because a user who edits that setting expects it to be used. The address in
+the log comes last.
 """
 
 from __future__ import annotations
@@ -34,26 +34,26 @@ from coord.wire.version import features
 _log = Log("coord.raft")
 
 T = TypeVar("T")
-#: Addresses kept of former members, and of members that introduced themselves.
+#: Maximum number of addresses kept for former members, and for members that introduced themselves.
 _BOOK_MAX = 128
 
 
 def others(addresses: Mapping[str, str], name: str) -> dict[str, str]:
-    """All `addresses` but that of `name`."""
+    """Return `addresses` without the entry for `name`."""
     return {each: address for each, address in addresses.items() if each != name}
 
 
 def start_of(recovered: Recovered, identity: Identity, addresses: Mapping[str, str], expect: int, join: bool) -> Start:
-    """What the core begins with. Only a member that never belonged to a group, and need not wait to join one, may found
-    a group with the members in `addresses`. Any other begins without a place of its own, and learns more from the log.
-    StorageError: an entry has a newer term than any that this member remembers, so votes are missing."""
+    """Return the initial state of the Raft core. A member may bootstrap a group from `addresses` only if it has never
+    belonged to a group and `join` is False. Any other member starts outside the membership and learns its role from the
+    log. Raises StorageError if an entry has a higher term than the stored term, which means that votes were lost."""
     snapshot = recovered.snapshot
     newest = recovered.batches[-1].term if recovered.batches else 0
     if newest > recovered.hard_state.term:
         raise StorageError(
-            f"the log of {identity.name!r} has entries of term {newest}, and says that the newest it was in is "
-            f"{recovered.hard_state.term}: what it promised since is lost; nothing was changed; replace the member: "
-            "move its data directory away and let it join anew"
+            f"the log of {identity.name!r} has entries of term {newest}, but its last recorded term is "
+            f"{recovered.hard_state.term}, so its later votes are lost. Nothing was changed. To replace the member, "
+            "move its data directory away and let it join again"
         )
     founding = not identity.group_number and not join
     membership = membership_of(addresses if founding else others(addresses, identity.name))
@@ -79,11 +79,11 @@ class Joinable(MemberContext, Protocol):
     def refusals(self) -> Refusals: ...
 
     def connect(self) -> None:
-        """Connect to the members that are to be connected now."""
+        """Update the transport's connections to match the current peers."""
         ...
 
     def keep_group(self, number: int, fingerprint: int) -> None:
-        """From now on, also after a restart, this member belongs to that group."""
+        """Record durably that this member belongs to the given group."""
         ...
 
 
@@ -93,15 +93,15 @@ class Joining:
         self._volatile = volatile
         self._group = group_hash(group)
         self._given = addresses
-        #: Addresses from the log: as this process found them at its start, and the last ones of former members, which
-        #: are still to be told that they were removed.
+        #: Addresses from the log: those at process startup, and the last addresses of former members, which may still
+        #: need to be notified of their removal.
         members = replica.core.membership.members
         self._first: dict[str, str] = {name: record.address for name, record in members.items()}
         self._former: dict[str, str] = {}
         #: By name: (incarnation, address) of the members that introduced themselves.
         self._introduced: dict[str, tuple[int, str]] = {}
         self._introduce_at = float("-inf")
-        #: By name: since when `peers` has included it although it is not a member; and the earliest of these times.
+        #: When each non-member was first included in `peers`, and the earliest of these times.
         self._left_at: dict[str, float] = {}
         self.former_since = math.inf
 
@@ -110,7 +110,7 @@ class Joining:
         return {address: name for name, address in self._given.items()}
 
     def peers(self) -> dict[str, str]:
-        """Names and addresses of all members to be reached, former ones included."""
+        """Return the names and addresses of all members to connect to, including former members."""
         members = self._replica.core.membership.members
         for name, record in members.items():
             _note(self._former, name, record.address)
@@ -125,14 +125,14 @@ class Joining:
         core = self._replica.core
         for name in [name for name, since in self._left_at.items() if since == self.former_since]:
             del self._left_at[name]
-            # A leader or a candidate may be a member by entries that this member lacks.
+            # A leader or candidate may have become a member through entries that this member lacks.
             if name != core.leader and (core.leader is not None or name not in core.heard_as):
                 self._former.pop(name, None)
                 self._introduced.pop(name, None)
         self._replica.connect()
 
     def address_of(self, name: str, record: MemberRecord) -> str:
-        """Where a member of the group is reached, whose record in the log is `record`. Any thread may ask."""
+        """Return the address of the member whose log record is `record`. Any thread may call this."""
         incarnation, address = self._introduced.get(name, (0, ""))
         if address and self._listens_to(name, incarnation):
             return address
@@ -142,14 +142,14 @@ class Joining:
         return self._given.get(name) or record.address
 
     def introduction(self) -> Introduction:
-        """Who this member is."""
+        """Return the message that introduces this member to others."""
         core = self._replica.core
         record = core.membership.members.get(core.name)
         address = self.address_of(core.name, record) if record is not None else self._given.get(core.name, "")
         return Introduction(0, self._group, self._volatile, address)
 
     def introduced(self, sender: Identity, message: Introduction) -> None:
-        """Another member says which group it belongs to, and at which address it can be answered."""
+        """Handle another member's introduction, which contains its group and its address."""
         replica = self._replica
         if message.group != self._group:
             return
@@ -162,13 +162,13 @@ class Joining:
                 elif not replica.core.membership.has(sender.name, sender.incarnation):
                     replica.refusals.refuse(sender)
                 return
-            # Also when the address is not new: this member may have begun to listen to the sender only now.
+            # Do this even if the address is unchanged, because the sender may only just have been accepted.
             _note(self._introduced, sender.name, (sender.incarnation, message.address))
             replica.connect()
 
     def step(self, sender: Identity, message: Message) -> None:
-        """Give the message to the core. If that makes it listen to the sender, answer at the address which the sender
-        gave, and not at its predecessor's in the log."""
+        """Pass the message to the core. If the core accepts the sender as a result, reply to the address that the
+        sender reported instead of its predecessor's address in the log."""
         replica, name = self._replica, sender.name
         heard = replica.core.heard_as.get(name)
         replica.core.step(replica.now, name, sender.incarnation, message)
@@ -178,7 +178,7 @@ class Joining:
             replica.connect()
 
     def when_due(self) -> None:
-        """While no leader is heard, introduce this member to the others: a leader may not know its address."""
+        """Introduce this member to the others while it has no leader, because the leader may not know its address."""
         replica = self._replica
         if self._lost and replica.now >= self._introduce_at:
             self._introduce_at = replica.now + replica.options.election_timeout[0]
@@ -186,12 +186,13 @@ class Joining:
                 replica.send(name, self.introduction())
 
     def deadline(self) -> float:
-        """When `when_due` has something to do again."""
+        """Return when `when_due` next has work to do."""
         return self._introduce_at if self._lost else float("inf")
 
     @property
     def _lost(self) -> bool:
-        """Without a leader, and not about to found a group: the other founders hear from this member anyway."""
+        """Whether this member has no leader and is not about to bootstrap a group. During a bootstrap, the other
+        initial members receive its messages anyway."""
         core = self._replica.core
         if core.leader is not None:
             return False
@@ -199,15 +200,15 @@ class Joining:
         return waits or self._replica.identity.group_number != 0
 
     def _succeed(self, sender: Identity, message: Introduction) -> None:
-        """Leader: a member that keeps nothing on disk has restarted. Its memory is certainly lost, so it gets its own
-        place again, as after a lost disk, and no user need ask for that. Not while its predecessor may live."""
+        """Replace a volatile member that has restarted. Its state is known to be lost, so the leader replaces it
+        automatically, as it would after a lost disk. The leader waits while the previous process may still be alive."""
         replica = self._replica
         core, name = replica.core, sender.name
         patience = replica.options.election_timeout[0]
         progress = core.progress_of(name)
         silent = progress is not None and replica.now - progress.contact > patience
         if silent and not len(replica.membership_requests):
-            _log.info("%s: %s keeps nothing on disk and has started anew; it is to be replaced", core.name, name)
+            _log.info("%s: %s has restarted without a data directory and will be replaced", core.name, name)
             replica.membership_requests.begin(Wish(REPLACE, name, message.address, False, False, lambda error: None))
 
     def _listens_to(self, name: str, incarnation: int) -> bool:
@@ -217,26 +218,26 @@ class Joining:
         return known or sender_check.stand_in(core, name) == incarnation
 
     def found_nothing(self) -> None:
-        """A group of this name exists already, and does not know this member. So this member must not found a second
-        one with others like it (trap 50)."""
+        """Cancel the bootstrap, because a group of this name already exists and does not know this member.
+        Bootstrapping with other new members would create a second group (pitfall 50)."""
         core = self._replica.core
         if core.log.last_index == 0 and core.name in core.membership.members:
-            _log.info("%s: there is a group already; it waits to be taken in", core.name)
+            _log.info("%s: the group already exists. Waiting to be added to it.", core.name)
             sender_check.join(core, self._replica.now, membership_of(others(self._given, core.name)))
 
     def _join(self, sender: Identity) -> None:
-        """This member never belonged to a group, and the sender's group has it in its membership."""
+        """Join the sender's group, whose membership lists this member. This member has never belonged to a group."""
         replica = self._replica
         core = replica.core
         if core.log.last_index > 0 or core.role == LEADER:
             return
-        _log.info("%s: taken into the group by %s", replica.identity.name, sender.name)
+        _log.info("%s: added to the group by %s", replica.identity.name, sender.name)
         sender_check.join(core, replica.now, membership_of(others(self._given, core.name)))
         replica.keep_group(sender.group_number, sender.fingerprint)
 
 
 def _note(book: dict[str, T], name: str, entry: T) -> None:
-    """Remember `entry` as the newest, and forget the oldest if there are too many."""
+    """Store `entry` as the newest item, and evict the oldest items if there are too many."""
     book.pop(name, None)
     book[name] = entry
     while len(book) > _BOOK_MAX:

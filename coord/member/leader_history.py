@@ -1,6 +1,6 @@
-"""Which members led the group, since when, and why each was elected: taken from the log, so members agree on it.
+"""Records each leader of the group, when it was elected, and why. The data comes from the log, so members agree on it.
 
-A new leader's first entry names it and says why it stood. What must not live here: who leads now (`coord.raft`).
+A new leader's first entry contains its name and the reason for the election.
 """
 
 from __future__ import annotations
@@ -15,13 +15,14 @@ from coord.system.logs import Log
 
 _log = Log("coord.raft")
 
-#: Leaderships remembered; older ones are forgotten.
+#: Maximum number of leaderships to keep. Older ones are discarded.
 REIGNS_MAX = 100
 _REASON_MAX = 200
 
 
 class Reign(NamedTuple):
-    """One leadership. `at`: when it began, by the loop's clock; None: before this process could know."""
+    """One period of leadership. `at` is its start on the event loop's clock, or None if this process did not observe
+    it."""
 
     at: float | None
     term: int
@@ -32,16 +33,16 @@ class Reign(NamedTuple):
 class LeaderHistory:
     def __init__(self, replica: MemberContext) -> None:
         self._replica = replica
-        #: Oldest first. Replaced, never changed in place: any thread may read it.
+        #: Oldest first. The tuple is replaced and never mutated, so any thread may read it.
         self.known: tuple[Reign, ...] = ()
 
     def applied(self, batch: Batch) -> None:
-        """Take a batch without commands, if it is the first of its term: that one tells who leads."""
+        """Record the leader named in a batch without commands, if the batch is the first of its term."""
         last = self.known[-1] if self.known else None
         if last is not None and last.term >= batch.term:
             return
         core = self._replica.core
-        # An entry of a past term is only read again, so nobody can tell when that leadership began.
+        # An entry from a past term is being replayed, so the start time of that leadership is unknown.
         current = core.leader is not None and core.term == batch.term
         leader, reason = _story(batch)
         leader = leader or (core.leader if current else None) or ""
@@ -57,18 +58,19 @@ class LeaderHistory:
             _log.info("%s: %s leads, since term %d%s%s", core.name, leader, batch.term, before, why, **fields)
 
     def ago(self) -> list[tuple[float | None, int, str, str]]:
-        """(seconds since it began or None, term, leader, reason) of each leadership. From any thread."""
+        """Return (seconds since its start or None, term, leader, reason) for each leadership. Any thread may call
+        this."""
         core, known = self._replica.core, self.known
         leader, term = core.leader, core.term
         if leader and core.log.base_term == term and not (known and known[-1].term == term):
-            # The entry that tells of the present leadership is in a snapshot by now, which does not say who led.
+            # The current leader's first entry has been compacted, and snapshots do not record leaders.
             known = (*known, Reign(None, term, leader, ""))
         return [(None if reign.at is None else max(0.0, core.now - reign.at), *reign[1:]) for reign in known]
 
 
 def _story(batch: Batch) -> tuple[str, str]:
-    """The leader of the batch's term, and why there was an election; ("", "") if the batch does not say."""
+    """Return the leader of the batch's term and the reason for its election, or ("", "") if they are not recorded."""
     payload = next(batch.payloads()) if batch.kind == NOOP else b""
     leader, _, reason = payload.decode(errors="replace").partition(" ")
-    # Both are logged and shown: a reason with line breaks could forge lines there.
+    # Both values are logged and displayed, so a reason with line breaks could forge log lines.
     return (leader, reason[:_REASON_MAX]) if is_name(leader) and reason.isprintable() else ("", "")

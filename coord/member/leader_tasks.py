@@ -1,18 +1,16 @@
-"""What a leader does by the clock: it sets the limits and the epoch, and ends keys and sessions whose ttl has passed.
+"""A leader's timed tasks: setting the limits and the epoch, and expiring keys and sessions.
 
-All of it goes through the log, so a leader that was deposed does no harm. Renewals of sessions do not: the leader keeps
-them in memory, and acknowledges one only when
+These tasks go through the log, so a deposed leader can do no harm. Session renewals do not. The leader keeps them in
+memory, and acknowledges a renewal only if all of the following are true:
 
-- a quorum has followed it since the renewal arrived, or with `lease_reads` has promised to elect nobody yet, so every
-  later leader begins to count after the renewal was sent;
-- it has applied an entry of its own term, so its log has no end of the session that it has not seen;
-- it has not itself proposed the end of the session.
+- a quorum has confirmed the leader since the renewal arrived (or its read lease is valid, with `lease_reads`), so any
+  later leader starts the TTL after the renewal was sent;
+- the leader has applied an entry of its own term, so no unapplied entry from an earlier term can end the session;
+- the leader has not itself proposed to end the session.
 
-Without any one of the three, two clients could hold one lock. Nor does it acknowledge one if somebody wants the session
-to end: then its lease runs out, as if its owner were cut off, before anybody else is granted what it holds.
-
-What must not live here: Raft's own timers (`coord.raft`), or what these commands do when they are applied
-(`coord.machine`).
+If any of these conditions were dropped, two clients could hold the same lock. The leader also ignores renewals of a
+session that has been marked for termination. Its lease then expires, as if its owner were partitioned, before its locks
+are granted to another client.
 """
 
 from __future__ import annotations
@@ -37,12 +35,12 @@ from coord.wire.version import active
 
 _log = Log("coord.raft")
 
-#: A renewal waits for the next heartbeat if its session has this share of its ttl left even then.
+#: A renewal waits for the next heartbeat if its session will still have this fraction of its TTL left by then.
 _UNHURRIED = 0.8
 
 
 class LeaderTasks:
-    """The tasks of one leader in one term. The next one begins with new ones, so it counts every ttl anew."""
+    """The tasks of one leader in one term. Each new leader creates a new instance, which restarts every session TTL."""
 
     def __init__(
         self,
@@ -53,9 +51,9 @@ class LeaderTasks:
         epoch: int,
         wall_clock: Callable[[], float] | None = None,
     ) -> None:
-        """`confirm` asks whether this member still leads, in one question for all that gather in a turn; `epoch` is the
-        group's from now on, if it has none yet. Only an elastic group passes `wall_clock`. It takes its epoch from
-        that instead, when the wait before its first grant begins."""
+        """`confirm` checks that this member is still the leader, with one request per loop iteration. `epoch` becomes
+        the group's epoch if it has none yet. Only an elastic group passes `wall_clock`, from which it derives its epoch
+        instead, when the wait before its first grant starts."""
         self._core = core
         self._machine = machine
         self._confirm = confirm
@@ -74,16 +72,17 @@ class LeaderTasks:
         self._session_ttl = options.session_ttl
         #: The cluster protocol version for which `_settle` has succeeded; 0 before.
         self._settled_for = 0
-        #: Index of the newest tick proposed; the next waits until it is applied.
+        #: Log index of the last proposed tick. The next tick waits until that one is applied.
         self._tick = 0
-        #: When each session is due to end, unless it is renewed.
+        #: When each session expires unless it is renewed.
         self._due: dict[int, float] = {}
-        #: Sessions that are due to end, until a quorum has confirmed that this member still leads.
+        #: Overdue sessions, which expire once a quorum has confirmed that this member is still the leader.
         self._doubted: set[int] = set()
-        #: Sessions whose end is proposed. A proposal cannot be taken back, so they stay here for the whole term.
+        #: Sessions whose expiry has been proposed. A proposal cannot be withdrawn, so they stay here for the whole
+        #: term.
         self._expiring: set[int] = set()
         self._look_at = core.now
-        #: Sessions that were renewed in this term: of the others, the owners' leases may be over already.
+        #: Sessions renewed in this term. For any other session, the owner's lease may already have expired.
         self._known: set[int] = set()
         #: By session: the follower that forwarded its last renewal, and so serves its lock requests.
         self.renewed_through: dict[int, str] = {}
@@ -102,11 +101,12 @@ class LeaderTasks:
 
     @property
     def _settled(self) -> bool:
-        """Whether `_settle` has nothing to do. An elastic group needs it again when its protocol version rises."""
+        """Whether `_settle` has nothing to do. An elastic group runs it again when its protocol version increases."""
         return self._settled_for == self._machine.protocol if self._wall_clock else self._settled_for > 0
 
     def _settle(self) -> bool:
-        """Once a term: propose the limits and the epoch if the state needs them. False: there was no room for that."""
+        """Propose the limits and the epoch if the state needs them. Runs once per term. Return False if a proposal was
+        not accepted."""
         machine, settled = self._machine, True
         if machine.limits != self._limits:
             settled = bool(self._propose(commands.set_limits(self._limits, machine.limits_index)))
@@ -119,7 +119,7 @@ class LeaderTasks:
         return settled
 
     def _settle_gate(self, unix_time: float) -> bool:
-        """Propose the limit on TTLs, and then the first epoch with its wait. Return False if there was no room."""
+        """Propose the TTL limit, then the first epoch with its wait. Return False if a proposal was not accepted."""
         machine, ttl = self._machine, int(self._session_ttl * NANOSECONDS)
         if not active("elastic groups", machine.protocol):
             return True
@@ -137,12 +137,12 @@ class LeaderTasks:
         return True
 
     def deadline(self) -> float:
-        """When `when_due` has something to do again."""
+        """Return when `when_due` next has work to do."""
         core, due = self._core, self._tick_due()
         if self._settled and due is None:
             return math.inf
         if not core.leads_surely or not core.accepting:
-            # Nothing can be proposed now; the event that changes this brings a turn of its own.
+            # Nothing can be proposed now. Any event that changes this triggers its own loop iteration.
             return math.inf
         if not self._settled or due is None:
             return core.now
@@ -151,12 +151,14 @@ class LeaderTasks:
     # -- sessions
 
     def renew(self, session: int, answer: Callable[[bool], None]) -> None:
-        """The session's owner lives. `answer` is called with True: it is renewed, or False: it is over; or never."""
+        """Renew a session. `answer` is called with True if the session was renewed or False if it has ended. It may
+        also never be called."""
         received_at = self._core.now
         self._confirm_renewal([session], partial(self._renewed, session, received_at, answer))
 
     def renew_all(self, sessions: Sequence[int], answer: Callable[[dict[int, bool]], None]) -> None:
-        """As `renew`, for several sessions with one confirmation. `answer` gets those for which there is an answer."""
+        """Renew several sessions with one confirmation. `answer` receives the results for the sessions that have
+        one."""
         received_at = self._core.now
         self._confirm_renewal(sessions, partial(self._renewed_all, sessions, received_at, answer))
 
@@ -167,7 +169,8 @@ class LeaderTasks:
                 self.renewed_through[session] = follower
 
     def _confirm_renewal(self, sessions: Sequence[int], done: Callable[[Any], None]) -> None:
-        """A round of its own wakes every member. So sessions that have time wait for that of the next heartbeat."""
+        """Confirm leadership for a renewal. An extra round wakes every member, so sessions with enough time left wait
+        for the next heartbeat's round."""
         then = self._core.now + self._heartbeat
         for session in sessions:
             found = self._machine.sessions.get(session)
@@ -178,7 +181,7 @@ class LeaderTasks:
         self.unhurried.append(Confirmation(done))
 
     def with_heartbeat(self) -> None:
-        """A heartbeat leaves in this turn: its round confirms the renewals that have waited for it."""
+        """Confirm the deferred renewals with the heartbeat that is sent in this loop iteration."""
         if self.unhurried:
             waiting, self.unhurried = self.unhurried, []
             self._confirm(waiting)
@@ -205,14 +208,14 @@ class LeaderTasks:
         answer(found is not None)
 
     def expire_sessions(self) -> None:
-        """Once a heartbeat: end the sessions that were not renewed for their whole ttl. Guarded by the term: an old
-        leader's entry does nothing."""
+        """Expire the sessions that were not renewed within their TTL. Runs once per heartbeat. The command includes the
+        term, so an old leader's entry has no effect."""
         core, sessions = self._core, self._machine.sessions
         late, self._look_at = core.now - self._look_at, core.now + self._heartbeat
         if not core.leads_surely:
             return
         if late > self._heartbeat:
-            # This leader stood still, so it may not have read renewals that arrived in time.
+            # This leader was paused, so it may not have read renewals that arrived in time.
             self._due = {session: due + late for session, due in self._due.items()}
         if len(self._due) > 2 * len(sessions) + 64:
             self._due = {session: due for session, due in self._due.items() if session in sessions}
@@ -237,11 +240,11 @@ class LeaderTasks:
             self._expiring.add(session)
 
     def _in_office(self) -> bool:
-        """Still the leader of the same term? Another leader may have answered a question that was passed on."""
+        """Return whether this member still leads the same term. Another leader may have confirmed a forwarded read."""
         return self._core.leads_surely and self._core.term == self._term
 
     def _tick_due(self) -> int | None:
-        """Cluster time at which the next tick is wanted; None: not yet known, or one is on its way."""
+        """Return the cluster time at which the next tick is due, or None if that is unknown or a tick is in flight."""
         return self._machine.next_due() if self._machine.applied_index >= self._tick else None
 
     def _propose(self, command: bytes) -> int:

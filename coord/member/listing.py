@@ -1,4 +1,4 @@
-"""The seed addresses that are listed now: a static list, or the latest DNS answer."""
+"""The current seed addresses, from a static list or from the latest DNS answer."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 
 from coord.member.seeds import Answer
 
-#: Seconds between two reads of the DNS answer at rest. The resolver limits the queries itself.
+#: Seconds between reads of the DNS answer when idle. The resolver applies its own rate limit to queries.
 _REST_SECONDS = 5.0
 #: Seconds after which an answer is outdated. With default resolver settings, a lost packet delays a lookup by 5 s.
 _OUTDATED_SECONDS = 15.0

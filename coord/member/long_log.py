@@ -1,8 +1,6 @@
-"""Starting from a log that is too long to hold in memory: its older part is turned into a snapshot first.
+"""Starts a member from a log that is too long to fit in memory, by first replacing its older part with a snapshot.
 
 Such a log is left by a member whose snapshots failed, or that took them by entry count only.
-
-What must not live here: which batches recovery leaves on disk (`coord.storage.recovery`).
 """
 
 from __future__ import annotations
@@ -54,7 +52,7 @@ def load_log(name: str, start: Start, storage: Storage, options: Options) -> Sta
 def _replay(
     start: Start, batches: Sequence[StoredBatch], storage: Storage, options: Options
 ) -> tuple[Machine, SnapshotMeta]:
-    """Apply `batches` one at a time. Returns the resulting state and its description."""
+    """Apply `batches` one at a time. Return the resulting state and its snapshot metadata."""
     machine = Machine(history_revisions=0)
     if start.snapshot is not None:
         state = snapshots.load(storage, start.snapshot, options.snapshot_chunk_bytes)

@@ -1,9 +1,7 @@
-"""Takes membership changes from the member that was asked to the leader, and follows them until they commit.
+"""Forwards membership changes to the leader, and tracks them until they commit.
 
-A change is sent with the log index of the membership it was decided on, so one that is sent twice is made once. This
-member sees from the log, and not from an answer, that a change was made. All of it on the loop's thread.
-
-What must not live here: which changes may be made (`coord.raft.membership_changes`), waiting (`coord.api.cluster`).
+A request includes the log index of the membership that it is based on, so a duplicate is applied only once. This member
+learns that a change succeeded from the log, not from a response. All of this runs on the event loop thread.
 """
 
 from __future__ import annotations
@@ -35,20 +33,21 @@ from coord.wire.peer_messages import ChangeRequest, ChangeResponse
 if TYPE_CHECKING:
     from coord.wire.frame import Identity
 
-#: Flags of a change in a client's question.
+#: Flags for a membership change in a client's query.
 LEARNER, FORCE = 1, 2
 #: Heartbeats after which an unanswered request is sent again.
 _PATIENCE_HEARTBEATS = 4
-_UNDONE = "it was asked for before and may have been made, and undone, since; look at the members"
-#: Bits of a request's number: a random number for each process, then a count of its requests.
+_UNDONE = "an earlier attempt may have been applied and then undone. Check the member list"
+#: Bits in a request number: a random prefix for each process, followed by a counter.
 _PROCESS_BITS, _NUMBER_BITS = 30, 32
-#: Changes that may be under way at one member.
+#: Maximum number of pending changes on one member.
 _WISHES_MAX = 64
 
 
 @dataclass(eq=False)
 class Wish:
-    """One change that a caller wants. `done` gets None once it has committed, or the error that prevented it."""
+    """A caller's membership request. `done` receives None once the change has committed, or the error that prevented
+    it."""
 
     kind: str
     name: str
@@ -56,40 +55,42 @@ class Wish:
     learner: bool
     force: bool
     done: Callable[[CoordError | None], None]
-    #: The member of that name when the change was asked for, and the incarnation that is to be replaced.
+    #: The member's record when the change was requested, and the incarnation to replace.
     before: MemberRecord | None = None
     replaces: int = 0
     number: int = 0
-    #: Sent to some leader, so the change may have been made; and whether the newest request sent was answered.
+    #: Whether any leader was sent the request and may have applied it, and whether the latest attempt got a response.
     sent: bool = False
     answered: bool = True
-    #: The change may have been made: a leader said that it began it, or never answered.
+    #: Whether the change may have been applied, because a leader reported starting it or never responded.
     begun: bool = False
-    #: Requests by the log index of the membership each was decided on; and whether one of them is committed.
+    #: The attempts, keyed by the log index of the membership each was based on, and whether one of them has committed.
     asked: dict[int, Change] = field(default_factory=dict)
     made: bool = False
-    #: When it was asked for: the log index of the newest committed membership, and whether it was as wanted already.
+    #: The log index of the committed membership at the time of the request, and whether the request was already
+    #: satisfied.
     since: int = 0
     already: bool = False
-    #: The term and the time of the newest request; and the log index of the change, 0 while that is not known.
+    #: The term and time of the latest attempt, and the log index of the change (0 while unknown).
     term: int = 0
     asked_at: float = float("-inf")
     index: int = 0
-    #: Why the leader has not made it yet.
+    #: Why the leader has not applied the change yet.
     reason: str = ""
-    #: It is asked for only while this is true of the committed membership; otherwise `done` gets None.
+    #: The change is requested only while this is true for the committed membership. Otherwise `done` receives None.
     needed: Callable[[Membership], bool] | None = None
 
     @property
     def may_be_made(self) -> bool:
-        """May a leader have made it? A refusal proves little: an earlier copy of the request may have begun it."""
+        """Whether a leader may have applied the change. A rejection does not rule that out, because an earlier copy of
+        the request may have been accepted."""
         return self.begun or (self.sent and not self.already)
 
     def is_made(self, membership: Membership) -> bool:
-        """Does `membership` satisfy it?"""
+        """Return whether `membership` satisfies this request."""
         record = membership.members.get(self.name)
         if self.kind == REMOVE:
-            # A member that lags may not know the name yet, so a missing name alone proves nothing.
+            # A lagging member may not know the name yet, so a missing name alone proves nothing.
             return self.before is not None and record is None and not membership.outgoing
         if record is None:
             return False
@@ -101,20 +102,21 @@ class Wish:
             return not (record.voter or record.promote) and record.away != self.learner
         if record.address != self.address:
             return False
-        # A member that was never heard of has no incarnation to compare: its ghost tells that it was replaced.
+        # A member that never connected has no incarnation to compare. Its placeholder voter shows that it was replaced.
         anew = record.incarnation != self.replaces if self.replaces else ghost_of(self.name, 0) in membership.ghosts
         return anew or (record != self.before and not record.incarnation)
 
 
 class MembershipRequests:
-    """The changes asked for at one member."""
+    """The pending membership requests of one member."""
 
     def __init__(self, replica: MemberContext, roster: RosterChanges) -> None:
         self._replica, self._roster = replica, roster
         self._wishes: list[Wish] = []
-        #: Each process begins at another number, so that late requests of the previous one are not taken for its own.
+        #: Each process starts at a random number, so that late requests from its predecessor are not mistaken for its
+        #: own.
         self._number = replica.core.rng.getrandbits(_PROCESS_BITS) << _NUMBER_BITS
-        #: Leader: by incarnation of the member that asked, its newest request refused for good in this term.
+        #: On the leader: the last request that was permanently rejected in this term, by the requester's incarnation.
         self._refused: dict[int, int] = {}
         self._refused_in = 0
 
@@ -124,7 +126,7 @@ class MembershipRequests:
     def begin(self, wish: Wish) -> None:
         """Check the change, and send it to the leader."""
         if len(self._wishes) >= _WISHES_MAX:
-            wish.done(MembershipError(f"{_WISHES_MAX} changes are waiting already; this one had no effect"))
+            wish.done(MembershipError(f"{_WISHES_MAX} changes are already pending. This request had no effect."))
             return
         wrong = _wrong(wish.kind, wish.name, wish.address)
         if wrong:
@@ -141,17 +143,18 @@ class MembershipRequests:
         self._advance(wish)
 
     def abandon(self, wish: Wish) -> None:
-        """The caller has stopped waiting. If the change was sent, it may yet be made."""
+        """Stop tracking a request whose caller has stopped waiting. If it was already sent, it may still take
+        effect."""
         if wish in self._wishes:
             self._wishes.remove(wish)
 
     def look(self) -> None:
-        """Carry on with each change: the membership, the leader or the time may have changed."""
+        """Advance each pending request after the membership, the leader or the time has changed."""
         for wish in list(self._wishes):
             self._advance(wish)
 
     def answer(self, sender: Identity, message: ChangeRequest) -> None:
-        """Another member asks this one, as its leader, for a change."""
+        """Handle a change request that another member sent to this member as its leader."""
         core = self._replica.core
         if not core.membership.has(sender.name, sender.incarnation):
             return
@@ -159,9 +162,9 @@ class MembershipRequests:
             self._refused, self._refused_in = {}, core.term
         refused = self._refused.get(sender.incarnation, 0)
         if message.term != core.term:
-            verdict = Verdict(0, "another leader was asked", again=True)
+            verdict = Verdict(0, "the request was sent to a leader of another term", again=True)
         elif message.number <= refused and message.number >> _NUMBER_BITS == refused >> _NUMBER_BITS:
-            # The request is late or a duplicate: its caller may have been told by now that nothing was changed.
+            # The request is late or a duplicate, and its caller may already have been notified that nothing changed.
             verdict = Verdict(0, "a later request was refused", again=True)
         elif wrong := _wrong(message.change.kind, message.change.name, message.change.address):
             verdict = Verdict(0, wrong)
@@ -173,14 +176,15 @@ class MembershipRequests:
         self._replica.send(sender.name, response)
 
     def on_response(self, message: ChangeResponse) -> None:
-        """The leader's verdict."""
+        """Handle the leader's response to a change request."""
         for wish in self._wishes:
             if wish.number == message.number and wish.term == message.term:
                 self._take(wish, Verdict(message.index, message.reason, message.again))
                 return
 
     def end(self, error: CoordError) -> None:
-        """This member stops, and callers are told `error`. If one asked to remove this very member, that has worked."""
+        """Fail all pending requests with `error` because this member is stopping. A request that removed this member
+        succeeds instead."""
         core = self._replica.core
         wishes, self._wishes = self._wishes, []
         for wish in wishes:
@@ -193,7 +197,7 @@ class MembershipRequests:
         index, membership = core.history.at(core.commit)
         skipped = wish.may_be_made and any(core.history.at(expected)[0] > expected for expected in wish.asked)
         wish.made = wish.made or self._is_in_log(wish, core.commit)
-        # A snapshot skipped the entries that would tell. The change counts as made if the members are as wanted.
+        # A snapshot skipped the relevant entries. Treat the change as applied if the membership satisfies it.
         wish.made = wish.made or (skipped and index > wish.since and wish.is_made(membership))
         if wish.made:
             if wish.kind == DEMOTE and wish.name in membership.outgoing and wish.is_made(membership):
@@ -231,7 +235,7 @@ class MembershipRequests:
             replica.send(core.leader, ChangeRequest(core.term, wish.number, change))
 
     def attempt(self, change: Change) -> Verdict:
-        """Leader: begin the change now, or say why not."""
+        """Start the change on the leader, or return the reason for rejecting it."""
         reason = self._roster.objection(change)
         return (
             Verdict(0, reason, again=True) if reason else self._replica.core.change_members(self._replica.now, change)
@@ -242,17 +246,18 @@ class MembershipRequests:
         if verdict.index:
             wish.sent = wish.begun = True
         elif verdict.again:
-            # Ask again at the next heartbeat and not before: the obstacle takes that long to go away.
+            # Retry after one heartbeat, because the cause is unlikely to clear sooner.
             wish.asked_at = self._replica.now - (_PATIENCE_HEARTBEATS - 1) * self._replica.options.heartbeat
         elif self._is_in_log(wish, self._replica.core.log.last_index):
-            return  # it only has to commit
+            return  # the change is already in the log and only has to commit
         elif wish.begun:
             self._finish(wish, OutcomeUnknown(f"{wish.kind} {wish.name!r}: {verdict.reason}; {_UNDONE}"))
         else:
             self._finish(wish, MembershipError(f"{wish.kind} {wish.name!r}: {verdict.reason}; nothing was changed"))
 
     def _is_in_log(self, wish: Wish, upto: int) -> bool:
-        """Is the change in the log up to `upto`? It is, whoever made it, if the next membership is as asked."""
+        """Return whether the log up to `upto` contains the change. It does if the next membership is the requested one,
+        regardless of who requested it."""
         history = self._replica.core.history
         for expected, change in wish.asked.items():
             index, before = history.at(expected)
@@ -269,10 +274,10 @@ class MembershipRequests:
 
 
 def _wrong(kind: str, name: str, address: str) -> str:
-    """Why `name` or `address` is not valid; "" if both are. `cluster` has checked those of its own callers already;
-    others are checked here, since they go into the log of every member."""
+    """Return why `name` or `address` is invalid, or "" if both are valid. `cluster` validates its own callers'
+    arguments. Other requests are validated here, because the values end up in every member's log."""
     if not is_name(name):
-        return f"{name!r} can be no member's name"
+        return f"{name!r} is not a valid member name"
     try:
         if address or kind == ADD:
             parse_peer(address, "address")

@@ -1,16 +1,17 @@
-"""What the transport tells of the other members' processes, and when to ask it whether the leader's stands still.
+"""Handles transport events about other members' processes, and decides when to check whether the leader is paused.
 
-A follower that hears nothing of its leader waits for an election timeout, because the leader's host may only be busy:
-then an election would cost more than the wait. But a process that is stopped (SIGSTOP, a frozen container, a paused
-machine) can be told from a busy one, and need not be waited for. So after a short silence the transport is asked which
-it is.
+A follower that loses contact with its leader normally waits for an election timeout, because the leader's machine may
+only be busy, and an election would cost more than the wait. A paused process (SIGSTOP, a frozen container, a suspended
+machine) can be distinguished from a busy one, and is not worth waiting for. So after a short silence, the follower asks
+the transport which case applies.
 
-Each follower asks for itself, and gives its leader up for itself. It then asks for pre-votes, and votes for others that
-do. Those that hear the leader, or know it to be busy, refuse. So a leader is deposed early only if a majority of the
-voters finds it silent *and* stopped; one bad path, or one wrong answer, deposes nobody.
+Each follower checks and decides independently. If it finds the leader paused, it requests pre-votes and grants those of
+others. Followers that are in contact with the leader, or know that it is busy, deny their votes. A leader is therefore
+deposed early only if a majority of the voters finds it both silent and paused. One bad network path or one wrong result
+is not enough.
 
-With `lease_reads` nobody asks: what was promised to the leader holds until its lease is over, whatever became of it.
-What must not live here: how to tell the two apart (`coord.transports.inquiry`), elections (`coord.raft.election`).
+With `lease_reads` the check is skipped, because the leader's lease must be honored until it expires. The check itself
+is implemented in `coord.transports.inquiry`.
 """
 
 from __future__ import annotations
@@ -23,10 +24,10 @@ from coord.member.context import MemberContext
 from coord.raft.roles import FOLLOWER
 from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, STILL, UP, PeerEvent
 
-#: The silence after which to ask, and the time that an answer may take. The shortest election timeout says what pauses
-#: the members are expected to have, so both are parts of it; and a single late heartbeat is no silence.
+#: The silence that triggers a check, and the check's timeout. Both are fractions of the minimum election timeout, which
+#: reflects the pauses that members are expected to have. A single late heartbeat does not trigger a check.
 SILENCE, SILENT_HEARTBEATS, ANSWER = 1 / 5, 2, 1 / 10
-#: An answer may take this many seconds at least: a thread of a busy machine has to wait for a processor.
+#: Minimum timeout of a check in seconds, because a thread on a busy machine has to wait for a CPU.
 ANSWER_MIN = 0.1
 
 
@@ -45,9 +46,9 @@ class PeerNews:
         options = replica.options
         self._silence = max(SILENT_HEARTBEATS * options.heartbeat, SILENCE * options.election_timeout[0])
         self._patience = max(ANSWER_MIN, ANSWER * options.election_timeout[0])
-        #: `Transport.doubt`; whoever drives the member sets it.
+        #: `Transport.doubt`. The member's driver sets it.
         self.doubt: Callable[[str, float], None] = _no_telling
-        #: When the present silence began, as far as this member can judge; when to ask, and when it last did.
+        #: When the current silence started, when the last check was made, and when the next check is due.
         self._silent_since = self._asked_at = self._ask_at = -math.inf
         #: The peers to which the transport has a connection. Followers exchange no messages, so this is all that they
         #: know about each other.
@@ -60,7 +61,7 @@ class PeerNews:
         self._addresses = addresses
 
     def take(self, events: Iterable[PeerEvent]) -> None:
-        """Take what the transport has reported. Call this after all messages of the turn were handled."""
+        """Handle the transport's events. Call this after all messages of the loop iteration have been handled."""
         core = self._replica.core
         for event in events:
             if event.kind == UP:
@@ -75,8 +76,8 @@ class PeerNews:
                 core.peer_gone(self._replica.now, event.peer, event.why)
 
     def look(self) -> float:
-        """Ask about the leader if it is time to. Call this at the end of each turn; returns when to do so at the
-        latest."""
+        """Check whether the leader is paused, if a check is due. Call this at the end of each loop iteration. Return
+        the time by which it must be called again."""
         core, now = self._replica.core, self._replica.now
         if core.role != FOLLOWER or core.leader is None or core.settings.lease_reads:
             self._silent_since = -math.inf
@@ -85,18 +86,18 @@ class PeerNews:
             self._silent_since = core.leader_contact
             self._ask_at = self._silent_since + self._silence
         elif now > self._ask_at + self._silence / 2:
-            # This very thread was late, so it would judge the leader by its own standstill: whatever stopped it may
-            # have stopped the leader, too, and what the leader said may still be on its way.
+            # This thread was itself delayed, so the silence says nothing about the leader. The same cause may have
+            # paused the leader too, and its messages may still be in flight.
             self._silent_since = now
             self._ask_at = now + self._silence
         elif now >= self._ask_at:
             self._asked_at = now
-            # Next when the silence has lasted twice as long. So a busy leader is asked a few times only, and one that
-            # is stopped after all is found out.
+            # Check again when the silence has doubled. This limits the checks on a busy leader, and still detects one
+            # that is paused later.
             self._ask_at = now + (now - self._silent_since)
             self.doubt(core.leader, self._patience)
         return self._ask_at
 
 
 def _no_telling(peer: str, patience: float) -> None:
-    """Nobody can be asked: only the election timeout decides."""
+    """Do nothing. Without a transport that can check the leader, only the election timeout applies."""

@@ -1,10 +1,8 @@
-"""Leases that a member has promised to programs of its host: until then, nobody else is granted their locks.
+"""Records the leases that a member has granted to local programs. Their locks stay reserved until the leases expire.
 
-The programs rely on their leases even if the member is killed. So a file in the data directory keeps the leases for the
-next process that runs the member, and for the other members of its host: none of them may give the locks to others too
-soon.
-
-What must not live here: the locks (`coord.control.held_locks`), the programs (`coord.cli.supervisor`).
+The programs rely on their leases even if the member is killed. A file in the data directory therefore records the
+leases for the member's next process and for other members on the same machine, so that none of them releases the locks
+too early.
 """
 
 from __future__ import annotations
@@ -20,24 +18,24 @@ from coord.system.ownership import keep_owner
 
 _log = Log("coord.host")
 
-#: Its name in the data directory. It has to outlive the process but not a reboot, so it is not synced.
+#: The file name in the data directory. The file must survive the process but not a reboot, so it is not synced.
 _FILE = "control.leases"
 _FILE_BYTES = 128
-#: No session lasts longer without a renewal.
+#: The maximum time that a session can last without a renewal.
 _LONGEST_SECONDS = 300.0
 
 
 class Promised(NamedTuple):
-    """Times of `coord.system.clock`, which all processes of a machine share; 0: no program relies on a lock."""
+    """Lease expiry times on the machine-wide `coord.system.clock`. 0 means that no program relies on a lock."""
 
-    #: Until then, programs may run that rely on their locks.
+    #: Programs that rely on their locks may be running until this time.
     until: float = 0.0
-    #: The same for those locks alone whose lock-delay is too short to keep them closed until then.
+    #: Like `until`, but only for locks whose lock-delay is too short to keep them unavailable until then.
     undelayed: float = 0.0
 
 
 class Promises:
-    """Writes the file, in the process that runs the member. Older leases in it stay in force until they end."""
+    """Writes the lease file from the member's process. Leases already in the file remain valid until they expire."""
 
     def __init__(self, directory: str) -> None:
         self._before = self._written = promised(directory)
@@ -62,24 +60,25 @@ class Promises:
 
     def _complain(self, error: OSError) -> None:
         if not self._failed:
-            _log.warning("control: what commands rely on cannot be remembered: %s", error)
+            _log.warning("control: cannot record the leases of running commands: %s", error)
         self._failed = True
 
     def close(self) -> None:
-        """The leases written last stay in force."""
+        """Close the file. The last leases written remain valid."""
         if self._file >= 0:
             self._files.close(self._file)
             self._file = -1
 
 
 def can_tell(directory: str) -> bool:
-    """Whether `promised` knows for sure, in the directory of another member: the file may be another user's alone."""
+    """Return whether `promised` is reliable for another member's directory, where the file may be readable only by
+    another user."""
     path = os.path.join(directory, _FILE)
     return os.access(path, os.R_OK) or not os.path.lexists(path)
 
 
 def promised(directory: str) -> Promised:
-    """The leases that earlier processes with this data directory have promised, and that have not ended."""
+    """Return the unexpired leases that earlier processes recorded in this data directory."""
     try:
         with open(os.path.join(directory, _FILE), "rb") as file:
             boot, *times = file.read(_FILE_BYTES).decode().split()

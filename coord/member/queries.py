@@ -170,5 +170,5 @@ def unfinished_transactions(replica: MemberContext, after: str) -> tuple[transac
 
 
 def is_decided(replica: MemberContext, id: str) -> bool:
-    """Return whether the transaction `id` is no longer an intent."""
+    """Return whether the transaction `id` has been decided, meaning that it is no longer in the intent state."""
     return decision_of(replica.machine, id).state != INTENT

@@ -1,11 +1,8 @@
-"""Tells senders that are not taken for members why, and keeps the reasons why others refuse this member.
+"""Explains rejections to unrecognized senders, and records why other members reject this one.
 
-A reason goes back over the connection on which the refused sender spoke: at the address of its name there may be the
-real member. The receiver shows it to callers that waited for a leader in vain, and founds no second group of that name.
-It never answers, and forgets the reason once it hears a leader.
-
-What must not live here: who is a member (`coord.raft.sender_check`), or which frames are of this group
-(`coord.wire.peer_codec`).
+A reason is sent back over the sender's own connection, because the real member may be at the address registered for
+that name. The receiver shows the reason to callers that timed out waiting for a leader, and does not bootstrap a second
+group of that name. It never responds, and discards the reason once it is in contact with a leader.
 """
 
 from __future__ import annotations
@@ -23,12 +20,12 @@ from coord.wire.peer_codec import encode
 
 _log = Log("coord.raft")
 
-#: Strangers remembered for each purpose.
+#: Maximum number of unknown peers in each table.
 _STRANGERS_MAX = 64
 
 
 class Looking(Protocol):
-    """The part that looks for a group to join."""
+    """The component that searches for a group to join."""
 
     def found_nothing(self) -> None: ...
 
@@ -40,7 +37,7 @@ class Refusing(MemberContext, Protocol):
     def send_frame(self, name: str, frame: bytes, /) -> bool: ...
 
     def reply(self, route: bytes, frame: bytes) -> bool:
-        """Send a frame back over the connection it names."""
+        """Send a frame back over the connection identified by `route`."""
         ...
 
 
@@ -50,55 +47,57 @@ class Refusals:
         self._group = group
         #: The connection of the frame that is being handled.
         self.route = b""
-        #: Why this member is refused, and cannot take part until that is resolved; "" while nobody refuses it.
+        #: Why this member is rejected and cannot participate, or "" if it is not rejected.
         self.reason = ""
-        #: By name: reasons given by members of other groups that this member took for its own.
+        #: Reasons from members of other groups that this member mistook for its own peers, by name.
         self.elsewhere: dict[str, str] = {}
-        #: By member: why there is no connection to it, if one of the two does not trust the other's key.
+        #: Why there is no connection to a member, if either side does not trust the other's CURVE key.
         self.denied: dict[str, str] = {}
-        #: By name: the last reason, so that it is logged once, however often it is repeated.
+        #: The last reason from each member, so that a repeated reason is logged only once.
         self._logged: dict[str, str] = {}
-        #: By name: the incarnation of the last sender that was not the member of that name, and its connection.
+        #: The incarnation and connection of the last unrecognized sender of each name.
         self._strangers: dict[str, tuple[int, bytes]] = {}
-        #: Incarnations of strangers from other groups that were answered since `_told_since`.
+        #: Incarnations of the peers from other groups that were sent a response since `_told_since`.
         self._told: set[int] = set()
         self._told_since = float("-inf")
         self._had_leader = False
         self._yields = False
 
     # ----------------------------------------------------------------------------------------------------------------
-    # What this member says.
+    # Rejections that this member sends.
 
     def spoke(self, sender: Identity) -> None:
-        """The sender of the present frame is not the member of its name, or can no longer be it."""
+        """Record that the sender of the current frame is not, or is no longer, the member that it names."""
         if len(self._strangers) >= _STRANGERS_MAX:
             self._strangers.clear()
         self._strangers[sender.name] = sender.incarnation, self.route
 
     def refuse(self, sender: Identity) -> None:
-        """The sender of the present frame claims the name of a member: tell it why it is refused."""
+        """Reject the sender of the current frame, which claims a member's name, and send it the reason."""
         core = self._replica.core
         self.spoke(sender)
         self._replica.send(sender.name, Unknown(core.term, sender_check.why_not(core, sender.name, sender.incarnation)))
 
     def meant(self, name: str) -> int:
-        """The incarnation for which a refusal of that name is, the last refused sender's. ANY if a committed membership
-        may still have that one as a member: who is named may stop itself, and an entry that has not committed may be
-        taken back."""
+        """Return the incarnation to address a rejection of `name` to, which is that of the last rejected sender. Return
+        ANY if the committed membership may still include that sender, because an addressed member may stop itself and
+        an uncommitted entry may be rolled back."""
         incarnation, _ = self._strangers.get(name, (ANY, b""))
         core = self._replica.core
         return ANY if core.history.at(core.commit)[1].has(name, incarnation) else incarnation
 
     def send(self, name: str, frame: bytes) -> bool:
-        """Send to the last refused sender of that name; if its connection is gone, to the address of the name."""
+        """Send a frame to the last rejected sender with this name, or to the name's address if that connection is
+        closed."""
         replica, stranger = self._replica, self._strangers.get(name)
         return (stranger is not None and replica.reply(stranger[1], frame)) or replica.send_frame(name, frame)
 
     def answer(self, stranger: Identity | None) -> None:
-        """Refuse a stranger that takes this member for one of its group, once a heartbeat. Not before there is a group.
+        """Reject an unknown peer that mistakes this member for part of its own group, at most once per heartbeat. Do
+        nothing until this member belongs to a group.
 
-        If its name is free here, the answer has the hash of the group's name as its fingerprint: a stranger that is
-        meant for such a group has only to be added, or to wait for the leader.
+        If the peer's name is available here, the response uses the hash of the group name as its fingerprint. A peer
+        that is configured for this group name then knows that it only has to be added, or to wait for the leader.
         """
         if stranger is None:
             return
@@ -116,22 +115,22 @@ class Refusals:
         why = f"{core.name} waits for {name!r} to join" if awaited else sender_check.why_not(core, name, incarnation)
         if name not in core.membership.members:
             why += "; to join this group, run `coord member add`"
-        why = f"group {self._group!r}: {why}; if another is meant, correct peers"
+        why = f"group {self._group!r}: {why}. If this is the wrong group, correct peers"
         replica.reply(self.route, encode(identity, name, Unknown(core.term, why), recipient_incarnation=incarnation))
 
     # ----------------------------------------------------------------------------------------------------------------
-    # What it is told.
+    # Rejections that this member receives.
 
     def heard(self, by: str, reason: str) -> None:
-        """A member of this group refuses this one."""
-        # If this member follows a leader, the refusal is not meant for it, but for another process of its name.
+        """Record that a member of this group has rejected this member."""
+        # If this member has a leader, the rejection is meant for another process with the same name.
         if self._replica.core.leader is None:
             self.reason = f"refused by its group: {reason}"
             self._log(by, reason)
 
     def heard_elsewhere(self, sender: Identity, reason: str) -> None:
-        """A member of another group refuses this one. One such address may be a mistake, or have changed hands. It is
-        certain once the remaining members are too few to elect a leader."""
+        """Record that a member of another group has rejected this member. A single such address may be a typo or may
+        have been reassigned. The rejection becomes conclusive once too few members remain to elect a leader."""
         replica = self._replica
         if replica.core.leader is not None or len(self.elsewhere) >= _STRANGERS_MAX:
             return
@@ -164,7 +163,7 @@ class Refusals:
         return self._yields
 
     def over(self) -> None:
-        """A leader is heard: forget all refusals."""
+        """Clear all rejections, because this member is in contact with a leader."""
         self._had_leader, self._yields = True, False
         self.reason = ""
         self.elsewhere.clear()

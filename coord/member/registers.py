@@ -1,7 +1,5 @@
-"""Runs `coord.paxos` in a member: its frames, its share of the log, and its snapshots. Nothing of it exists before the
-group's first register.
-
-What must not live here: how the roster follows the members (`coord.member.roster_changes`).
+"""Connects `coord.paxos` to a member's transport, log and snapshots. It starts only when the group first uses a
+register.
 """
 
 from __future__ import annotations
@@ -47,7 +45,7 @@ class Member(MemberContext, Protocol):
 
 
 class Registers:
-    """On the loop's thread."""
+    """A member's Paxos registers. Use this class only on the event loop thread."""
 
     def __init__(self, member: Member, recovered: Recovered, background: Background, volatile: bool) -> None:
         self._member, self._storage, self._background = member, member.storage, background
@@ -56,13 +54,13 @@ class Registers:
         #: Exists once `paxos` does.
         self._expiry: DecisionExpiry
         self.changes = RosterChanges(member)
-        #: Takes part in three-phase commits with resources; without one this member is a witness.
+        #: Runs the resources in three-phase commits. Without it, this member only acts as a witness.
         self.host: Resources | None = None
         self._ways: dict[str, Way] = {}
         self._heard_as: dict[bytes, tuple[tuple[str, int], Way]] = {}
         self._known: tuple[object, ...] = ()
         self._look_at = -math.inf
-        #: No snapshot is begun before: one is under way, or has just failed.
+        #: No snapshot starts before this time, because one is in progress or has just failed.
         self._save_at = -math.inf
         if recovered.acceptor:
             try:
@@ -73,7 +71,7 @@ class Registers:
             self.start()
 
     def start(self, pieces: Iterable[bytes] = ()) -> Paxos:
-        """Idempotent."""
+        """Start Paxos if it is not running yet, and return it."""
         if self.paxos is None:
             member, options = self._member, self._member.options
             who = member.identity.name, member.identity.incarnation
@@ -87,7 +85,7 @@ class Registers:
 
     @property
     def may_start(self) -> bool:
-        """An older release could not read the log any more."""
+        """Whether Paxos may start. Starting it makes the log unreadable for releases that do not support registers."""
         return self.paxos is not None or active("registers", self._member.machine.protocol)
 
     def add(self, call: Call) -> None:
@@ -103,10 +101,11 @@ class Registers:
         if self.paxos is not None:
             self.paxos.end()
 
-    # -- a turn
+    # -- a loop iteration
 
     def take(self, paxos: Paxos, frames: Sequence[Arrival]) -> Sequence[Arrival]:
-        """Before the member's turn: take the frames that come as usual, and return the others."""
+        """Handle the Paxos frames with known headers before the member's loop iteration, and return the other
+        frames."""
         paxos.post.now = self._member.now
         others = []
         for arrival in frames:
@@ -120,7 +119,8 @@ class Registers:
         return others
 
     def step(self, sender: Identity, message: PaxosMessages) -> None:
-        """A frame that was judged in full. The next ones of this member need only begin with the same bytes."""
+        """Handle a fully validated frame, and cache its header so that later frames from this member skip the
+        validation."""
         member, who = self._member, (sender.name, sender.incarnation)
         if self.may_start:
             self._receive(self.start(), who, message.body)
@@ -133,10 +133,11 @@ class Registers:
             paxos.receive(who, body)
         except ValueError as error:
             if self._member.counters.dropped("field"):
-                _log.warning("%s: dropped a frame: %s (first of its kind)", self._member.identity.name, error)
+                _log.warning("%s: dropped a frame: %s (logged only once)", self._member.identity.name, error)
 
     def finish(self, paxos: Paxos, due: float) -> float:
-        """After the member's turn, which wants the next at `due`. Returns when that is due for both."""
+        """Finish the member's loop iteration. Return when the next one is due, given the member's own deadline
+        `due`."""
         member = self._member
         if member.failure is not None:
             return due
@@ -171,7 +172,7 @@ class Registers:
         return submitted
 
     def _save(self, number: int, pieces: Iterator[bytes]) -> Callable[[], None]:
-        """On a thread of its own."""
+        """Write a snapshot of the registers. Runs on a background thread."""
 
         def slowly() -> Iterator[bytes]:
             for piece in pieces:
@@ -181,14 +182,18 @@ class Registers:
         try:
             self._storage.save_acceptor(number, slowly())
         except OSError as error:
-            _log.warning("%s: no snapshot of the registers, so the log grows: %s", self._member.identity.name, error)
+            _log.warning(
+                "%s: cannot write a snapshot of the registers, so the log keeps growing: %s",
+                self._member.identity.name,
+                error,
+            )
             return partial(self._saved, False)
         return partial(self._saved, True)
 
     def _saved(self, well: bool) -> None:
         self._save_at = self._member.now + (0.0 if well else _RETRY_SECONDS)
         if well and self._member.failure is None:
-            # A segment goes only when the group's snapshots cover its entries too, however few they are.
+            # A segment is deleted only when the group's snapshots also cover its entries, however few there are.
             self._member.snapshots.cut_now()
             # The next snapshot needs a higher log index, even if the group writes nothing but registers.
             self._member.outbox.add(encode_entry(commands.tick()))
@@ -234,7 +239,7 @@ class Registers:
 
     def blocked(self, id: str) -> None:
         _log.warning(
-            "%s: transaction %s is blocked: no majority of its participants answers; its rows stay locked",
+            "%s: transaction %s is blocked because no majority of its participants responds. Its rows stay locked.",
             self._member.identity.name,
             id,
         )

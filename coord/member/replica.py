@@ -1,11 +1,10 @@
-"""One member without a thread, a socket or a clock: the core, the replicated state and the disk, driven turn by turn.
+"""One member's Raft core, replicated state and storage, driven one loop iteration at a time.
 
-`turn` takes what arrived and the time, and does everything that follows from it, in one fixed order. The background
-thread (`coord.engine.loop`) calls it with real frames and a real clock; a simulation calls it with its own. So every
-ordering bug there may be is in code that both run.
+`turn` takes the inputs and the current time, and processes them in a fixed order. The background thread
+(`coord.engine.loop`) calls it with real frames and a real clock, and the simulation calls it with simulated ones. Both
+therefore run the same code, including any ordering bugs.
 
-What must not live here: waiting, threads, sockets, reading a clock; Raft's rules (`coord.raft`); what a command means
-(`coord.machine`).
+This module must not block, start threads, use sockets or read a clock.
 """
 
 from __future__ import annotations
@@ -91,7 +90,7 @@ from coord.wire.peer_messages import (
 
 _raft_log, _wal_log = Log("coord.raft"), Log("coord.wal")
 
-#: Commands that give the core nothing new.
+#: Commands that produce no new input for the core.
 _LAST = {Send}
 #: Commands that the fast path allows.
 _ROUTINE = {Send, Persist, Apply, ProposalsTaken, ReadOk}
@@ -99,8 +98,9 @@ _ROUTINE = {Send, Persist, Apply, ProposalsTaken, ReadOk}
 
 class Replica(Turn):
     outbox: Outbox
-    #: The end of a leader's read lease: until then the local state is the group's newest, for a reader that checks the
-    #: clock first and then the state. Not while entries wait to be applied, which other members may learn of first.
+    #: When the leader's read lease expires. Until then the local state is up to date for a reader that checks the clock
+    #: before reading. The lease is suspended while entries wait to be applied, because other members may see them
+    #: first.
     reads_until = -math.inf
     #: The simulation substitutes subclasses that observe what is applied and received.
     applier_class = Applier
@@ -128,10 +128,11 @@ class Replica(Turn):
         seeds: Seeds | None = None,
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
-        """Recover from `storage`. Raises StorageError when it cannot be read. `epoch`: the group's, should this member
-        found it. `alone`: an older process of this member is certainly dead. `keep_group_number` is given the
-        fingerprint too. `expect`: see `Start`. `join`: never found a group, wait to be taken into one. `volatile`:
-        `storage` forgets everything when the member stops. `wall_clock`: Unix time, for an elastic group's epoch."""
+        """Recover the member from `storage`. Raises StorageError if it cannot be read. `epoch` becomes the group's
+        epoch if this member bootstraps it. `alone` means that any previous process of this member is known to be dead.
+        `keep_group_number` receives the group number and the fingerprint. For `expect`, see `Start`. With `join`, the
+        member never bootstraps a group and waits to be added to one. `volatile` means that `storage` loses all data
+        when the member stops. `wall_clock` returns Unix time, for an elastic group's epoch."""
         self.identity = identity
         self.options, self.seeds = options, seeds or Seeds()
         self.counters = Counters()
@@ -182,7 +183,7 @@ class Replica(Turn):
         self.reads, self.freshness = Reads(), Freshness(self)
         self._epoch, self.wall_clock = epoch, wall_clock
         self.leader_tasks: LeaderTasks | None = None
-        #: When the next turn is due.
+        #: When the next loop iteration is due.
         self._due = now
         self._submitted = False
         self._answers = []
@@ -209,13 +210,13 @@ class Replica(Turn):
         proposals: Sequence[Proposal] = (),
         reads: Sequence[Read] = (),
     ) -> float:
-        """Do all that follows from what arrived by `now`. Returns when the next turn is due at the latest."""
+        """Run one loop iteration on the inputs received by `now`. Return the deadline for the next iteration."""
         core, own, registers = self.core, self.own, self.registers
-        # Also if nothing arrived for the core: cluster time, and what is due by it, depend on its clock.
+        # Set the time even if the core has no input, because cluster time and its timers depend on the core's clock.
         core.set_time(now)
         self.now = now
         self.counters.turns += 1
-        # Before the lease may be given up, which cancels requests: first in, first out.
+        # Enqueue before giving up the lease, which cancels requests, to preserve FIFO order.
         if proposals:
             self.enqueue(proposals)
         if registers.paxos is not None:
@@ -227,7 +228,7 @@ class Replica(Turn):
             if now > self._due + LATE_HEARTBEATS * self.options.heartbeat:
                 self.own.lease.late = True
             own.give_up_if_lapsed()
-            own.tell()  # before a waiting answer can renew the lease: watchers must hear that it was over
+            own.tell()  # report the expiry to watchers before a pending response can renew the lease
         fast = bool(has_input) and not (due or events) and now < self._fast_path.until
         if not fast:
             self._look_at_disk()
@@ -252,16 +253,17 @@ class Replica(Turn):
         self._due = deadline if deadline > now else now
         self._awaits_disk = core.awaits_disk()
         if self._awaits_disk and self.storage.durable() != self._durable:
-            self._due = now  # the disk finished while `_awaits_disk` was False, so no turn was called
+            self._due = now  # the disk finished while `_awaits_disk` was False, so nothing woke the loop
         return self._due if registers.paxos is None else registers.finish(registers.paxos, self._due)
 
     def disk_progressed(self) -> bool:
-        """The disk has made progress: is a turn due for that? Any thread may ask."""
+        """Return whether progress of the disk requires a loop iteration. Any thread may call this."""
         paxos = self.registers.paxos
         return self._awaits_disk or self.storage.failure is not None or (paxos is not None and bool(paxos.post.held))
 
     def hand_over(self) -> bool:
-        """Begin to hand leadership over. False: this member does not lead, or no other can take over."""
+        """Start a leadership transfer. Return False if this member is not the leader or no other member can take
+        over."""
         return self.core.role == LEADER and not self.transfer(None)
 
     def handed_over(self) -> str | None:
@@ -280,7 +282,7 @@ class Replica(Turn):
 
     @property
     def under_way(self) -> int:
-        """How many commands are expected to be decided soon."""
+        """The number of in-flight commands that are expected to complete soon."""
         core = self.core
         own, uncommitted = self.unanswered, core.log.last_index - core.commit
         if (paxos := self.registers.paxos) is not None and paxos.proposer.active:
@@ -288,36 +290,38 @@ class Replica(Turn):
         return 0 if core.leader is None else own if own > uncommitted else uncommitted
 
     def group_time(self) -> int:
-        """Cluster time as this member knows it now, nanoseconds; a follower may be a keepalive behind."""
+        """Return the estimated cluster time in nanoseconds. A follower may be one keepalive interval behind."""
         core = self.core
         return max(self.machine.time, core.cluster_time() if core.role == LEADER else core.clock_base)
 
     def close(self, patience: float = 0.0) -> None:
-        """Close the storage, after the last turn. `patience`: seconds for what makes the next start quicker."""
+        """Close the storage after the last loop iteration. Spend up to `patience` seconds on a snapshot that speeds up
+        the next start."""
         self.snapshots.close(0.0 if self.service.clients else patience)
 
     def transfer(self, to: str | None) -> str:
-        """Begin to hand leadership over; "" or why not. The next `turn` acts on it."""
+        """Start a leadership transfer in the next loop iteration. Return "" on success, or the reason for rejecting
+        it."""
         return self.core.transfer_leadership(self.now, to)
 
     def restart_outbox(self) -> None:
-        """There is another leader or another session: send all unanswered proposals again."""
+        """Resend all pending proposals after the leader or the session has changed."""
         self._outbox_term = self.core.term
         self.outbox.restart(self.own.opening(), self.numbering.unanswered())
         self.service.outbox_restarted()
 
     def send_renewal(self, session: int, number: int) -> None:
-        """Tell the leader that this member is alive."""
+        """Send a session renewal to the leader."""
         core = self.core
         if self.leader_tasks is not None and core.role == LEADER:
-            # A leader renews by the same rule as all others: it may have been deposed without knowing it.
+            # A leader's own renewal needs the same confirmation, because it may have been deposed without knowing.
             self.leader_tasks.renew(session, partial(self.own.answered, session, number))
         elif core.leader is not None:
             self.freshness.renewal_sent(session, number)
             self.send(core.leader, Keepalive(core.term, session, number))
 
     def fail(self, error: CoordError) -> None:
-        """Something broke: stop for good."""
+        """Stop this member permanently because of a fatal error."""
         if self.failure is None:
             _raft_log.error("%s: stopped: %s", self.identity.name, error)
             self.end(error)
@@ -332,7 +336,7 @@ class Replica(Turn):
         self.watches.end(error)
 
     # ----------------------------------------------------------------------------------------------------------------
-    # One turn.
+    # One loop iteration.
 
     def _end_full_turn(self) -> float:
         """Answer callers, and return the earliest deadline of all parts."""
@@ -345,14 +349,14 @@ class Replica(Turn):
         return deadline
 
     def _run_timers(self, now: float, due: bool, heartbeat: bool) -> None:
-        """heartbeat: one leaves or has come. What is due soon is done with it, and needs no turn of its own."""
+        """Run due timers. If a heartbeat was just sent or received, also run those due soon, to save a wake-up."""
         if now >= self._housekeeping_due - heartbeat * self.options.heartbeat / 2:
             self._housekeep()
             self._housekeeping_due += heartbeat * self.options.heartbeat / 8  # the next heartbeat may be a bit late
         if self.freshness.refresh(heartbeat) or (heartbeat and now >= self.own.renewable_at):
             self.own.renew_now()
             due = True
-        if due:  # each of these says in `_deadline` when it has something to do again
+        if due:  # each of these components reports its next deadline in `_deadline`
             self.service.catch_up()
             if now >= self.core.deadline():
                 self.core.tick(now)
@@ -369,11 +373,12 @@ class Replica(Turn):
                 self.applier.publish()
 
     def _work(self) -> None:
-        """Work until nothing more follows. Each pass performs one batch of commands and checks what is durable."""
+        """Process commands until none are left. Each pass checks the disk's progress and executes one batch of
+        commands."""
         while self.failure is None:
             self._look_at_disk()
             if self.storage.failure is not None:
-                self.fail(StorageError(f"the disk failed, and this member has stopped itself: {self.storage.failure}"))
+                self.fail(StorageError(f"this member stopped because the disk failed: {self.storage.failure}"))
                 return
             self._flush()
             batch = self.core.take()
@@ -396,11 +401,12 @@ class Replica(Turn):
             self.core.persisted(self.now, durable)
 
     def _perform(self, command: Command) -> None:
-        """Perform a command of the core. A simulation watches here, and may let the process die before any of them."""
+        """Execute a command from the core. The simulation hooks this method, and may crash the process before any
+        command."""
         self._handlers[type(command)](command)
 
     def _flush(self) -> None:
-        """Give the core the proposals and reads of callers, if there is a leader for them."""
+        """Pass the callers' proposals and reads to the core, if there is a leader."""
         core = self.core
         if core.leader is None:
             return
@@ -433,7 +439,7 @@ class Replica(Turn):
         if core.leader is None:
             deadline = min(deadline, self.joining.deadline())
         else:
-            # Without a leader nothing can be sent again: a retry that is overdue would make every turn due at once.
+            # Retries need a leader. Without one, an overdue retry would make the loop spin.
             deadline = min(deadline, self.outbox.deadline(), self.reads.due())
         if deadline <= self._housekeeping_due:
             return deadline
@@ -445,8 +451,8 @@ class Replica(Turn):
 
     def send(self, to: str, message: AnyMessage) -> None:
         self.counters.frames_sent += 1
-        # A member that lost its disk must not take us for its leader: we ignore what it says (trap 46). So a frame
-        # names the incarnation that it is for, and all that such a member hears is an `Unknown`.
+        # A member that lost its disk must not follow us, because we ignore its responses (pitfall 46). Each frame
+        # therefore names the recipient's incarnation, and such a member accepts only `Unknown` messages.
         core, send = self.core, self.send_frame
         if type(message) is Unknown:
             meant, version, send = self.refusals.meant(to), protocol.OLDEST, self.refusals.send
@@ -513,7 +519,7 @@ class Replica(Turn):
             self.absence.look()
 
     def keep_group(self, number: int, fingerprint: int) -> None:
-        """From now on, also after a restart, this member belongs to that group."""
+        """Record durably that this member belongs to the given group."""
         if number and (number, fingerprint) != (self.identity.group_number, self.identity.fingerprint):
             self.identity = self.identity._replace(group_number=number, fingerprint=fingerprint)
             self.inbox.forget_headers()
@@ -532,17 +538,18 @@ class Replica(Turn):
 
     def _on_halt(self, command: Halt) -> None:
         if self.core.removed:
-            # The reason includes a remedy, which the host of an elastic group applies by itself.
+            # The reason includes a remedy, which an elastic group applies automatically.
             reason = command.reason if self.elastic is None else "it has left the group, or was removed"
             _raft_log.info("%s: stopped: %s", self.identity.name, reason)
             self.end(IdentityError(command.reason))
-        self.fail(IdentityError(f"this member has stopped itself, going on would be unsafe: {command.reason}"))
+        self.fail(IdentityError(f"this member stopped because continuing would be unsafe: {command.reason}"))
 
     # ----------------------------------------------------------------------------------------------------------------
-    # Once in a while.
+    # Periodic work.
 
     def _housekeep(self) -> None:
-        """What costs too much for every turn: once a heartbeat while anything is under way."""
+        """Do the work that is too expensive for every loop iteration. Runs once per heartbeat while anything is
+        pending."""
         self._housekeeping_due = self.now + self.options.heartbeat
         self._full_disk.housekeep()
         self._expire_proposals()
@@ -564,16 +571,16 @@ class Replica(Turn):
         self._set_peers(addresses)
 
     def peers(self) -> dict[str, str]:
-        """The other members' names, and the addresses at which this one reaches them."""
+        """Return the names and addresses of the other members."""
         return self.joining.peers()
 
     def reply(self, route: bytes, frame: bytes) -> bool:
-        """Send a frame back over the connection it names."""
+        """Send a frame back over the connection identified by `route`."""
         return self.service.reply(route, frame)
 
 
 def member_of(loop: Loop) -> Replica:
-    """The member that runs on `loop`."""
+    """Return the member that runs on `loop`."""
     member = loop.engine
-    assert isinstance(member, Replica), "a client runs there"
+    assert isinstance(member, Replica), "the loop runs a client, not a member"
     return member

@@ -1,7 +1,5 @@
-"""The data of the status page: one member's view of its group, bounded in size however much the group holds.
-
-What must not live here: how it is shown (`coord.metrics.http`), and who asks (`coord.health`).
-"""
+"""Builds the data for the status page: one member's view of its group, with a size limit regardless of the state's
+size."""
 
 from __future__ import annotations
 
@@ -30,9 +28,9 @@ from coord.security.permissions import ELECTION
 from coord.wire.owner_names import shown
 from coord.wire.shard_summary import ShardSummary, is_shard_lock
 
-#: At most so many rows of each kind, and so many holders and waiters of one lock.
+#: Maximum rows of each kind, and maximum holders and waiters shown for one lock.
 _ROWS_MAX, _REQUESTS_MAX = 200, 10
-#: How many locks are looked at, to find the elections among them.
+#: Maximum number of locks scanned to find the elections.
 _LOCKS_MAX = 10_000
 #: The lists that are shortened if the report does not fit into a frame.
 _LISTS = (
@@ -135,7 +133,8 @@ def _shorten(report: dict[str, Any], bytes_max: int) -> None:
 
 
 def _elastic(elastic: Elastic, replica: Reported) -> dict[str, Any]:
-    """Only the leader knows the spares. Times of events are Unix times, and 0 if there was none."""
+    """Return the elastic group's status. Only the leader knows the spares. Event times are Unix times, or 0 for
+    never."""
     gate = replica.machine.locks.gate
     spares = sorted(elastic.spares()) if replica.core.role == LEADER else None
     return {
@@ -173,7 +172,7 @@ def _session(session: queries.SessionRow) -> dict[str, Any]:
 
 
 def _registers(paxos: Paxos) -> list[dict[str, Any]]:
-    """As this member has accepted them, which may be behind or ahead."""
+    """Return the registers as accepted by this member, which may be behind or ahead of the decided values."""
     cells = islice(((key, cell) for key, cell in paxos.acceptor.cells.items() if cell[2]), _ROWS_MAX)
     return [
         {"name": key[1:], "kind": "decision" if key[:1] == DECISION else "register", "version": cell[3]}
@@ -205,7 +204,7 @@ def _transaction(record: Decision, now: int) -> dict[str, Any]:
 
 
 def _lock(lock: LockRecord, now: int) -> dict[str, Any]:
-    """now: cluster time."""
+    """Return the row for a lock. `now` is the cluster time."""
     return {
         "name": lock.name.removeprefix(ELECTION),
         "permits": lock.permits,

@@ -4,14 +4,12 @@ An *outsider* is a listed address at which this member's group has no member. Th
 stale, or the member has not joined yet. So outsiders are probed with a `Seek`. A *rival* is an outsider that belongs to
 another group of this name, and lists this member in turn.
 
-This member stops if the rivals of one group are at least as many as its own quorum, and either a quorum of that group
-has just confirmed its leader, or the rivals are a majority of the list. Of two groups that serve, the smaller one
-therefore stops. A stray member cannot get a leader confirmed and is not a majority, so it stops nobody.
+This member stops if the rivals from one group are at least as numerous as its own quorum, and either a quorum of that
+group has just confirmed its leader or the rivals are a majority of the list. If two groups are serving, the smaller one
+therefore stops. A single stray member cannot get a leader confirmed and is not a majority, so it cannot stop a group.
 
-A DNS answer changes and lists many spares. So a majority of it proves nothing, and an address without another group is
-probed only occasionally.
-
-What must not live here: joining a group (`coord.member.seeking`), refusing its frames (`coord.member.refusals`).
+DNS answers change and include many spares. With DNS, a majority of the list therefore proves nothing, and addresses
+without another group are probed only occasionally.
 """
 
 from __future__ import annotations
@@ -34,10 +32,9 @@ from coord.wire.version import features
 
 #: Probes are numbered from here, so that their responses differ from those of seeds.
 FIRST_PROBE = 1 << 32
-#: Longest election timeouts that the startup check lasts after a conflict, so that a slow answer does not end it.
+#: Length of the startup check after a conflict, in maximum election timeouts. It allows for slow responses.
 _RECHECK_TIMEOUTS = 3
-#: With DNS: the longest election timeouts after which harmless addresses are probed again, and how many addresses are
-#: connected at a time.
+#: With DNS: the interval for re-probing harmless addresses, in maximum election timeouts, and the connection limit.
 _HARMLESS_TIMEOUTS, _OUTSIDERS_MAX = 20, 32
 #: The texts of `Standing.APART` between groups of one name. Members compare them, so they must not change.
 _UNRELATED = "is of another group of this name"
@@ -66,7 +63,8 @@ class Rivals:
     """Probes this member's outsiders, and answers the probes of other groups. Idle if there are no outsiders."""
 
     def __init__(self, replica: Probing, group: str, address: str, seeds: Listing | None, recovers: bool) -> None:
-        """`recovers`: the group replaces itself after a lost majority, and its members then join the successor."""
+        """`recovers` means that the group is recreated after losing its majority, and its members join the new
+        group."""
         self._replica, self._group, self._address, self._recovers = replica, group, address, recovers
         #: Names by address, from `peers`. Seeds have no names.
         self._listed = dict.fromkeys(seeds.addresses, "") if seeds else replica.joining.listed()
@@ -174,7 +172,7 @@ class Rivals:
         before = self._answers.get(address)
         is_new_rival = text == _RIVAL and (before is None or before.text != _RIVAL)
         if is_new_rival and self._checking_until is not None and sender.name < replica.identity.name:
-            # Of two sole voters that start together, the first by name goes ahead, and the other finds it serving.
+            # If two sole voters start together, the first by name proceeds, and the other finds it serving.
             self._checking_until = max(self._checking_until, replica.now + replica.options.election_timeout[1])
         self._answers[address] = _Answer(sender, text, replica.now)
         if rivals := self._prevailing(sender):
@@ -235,7 +233,7 @@ class Rivals:
 
     def _probe(self, peer: str, number: int) -> None:
         replica = self._replica
-        belonged = max(1, replica.core.membership_committed)  # 0 would ask for a place in the group
+        belonged = max(1, replica.core.membership_committed)  # 0 would be a request to join the group
         seek = Seek(0, group_hash(self._group), number, ANY, belonged, self._address)
         replica.send_frame(peer, encode(replica.identity, "", seek, version=features["seeds"]))
 

@@ -1,7 +1,7 @@
-"""What a leader does so that the acceptors of the registers follow the voters.
+"""The leader's steps for keeping the registers' acceptors in sync with the Raft voters.
 
-A new voter becomes an acceptor afterwards. One that is to be removed or demoted stops being an acceptor first: it may
-stop at once, and the change may need it for the old majority.
+A new voter becomes an acceptor after its promotion. A voter stops being an acceptor before it is removed or demoted,
+because it may shut down immediately afterwards and the roster change may need it for the old majority.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from coord.raft.batch import encode_entry
 from coord.raft.membership import DEMOTE, REMOVE, REPLACE, Change, ghost_name
 from coord.raft.membership_changes import objection
 
-#: Seconds for which a member is kept out of the acceptors after its removal or demotion was last asked for.
+#: Seconds for which a member is excluded from the acceptors after the last request to remove or demote it.
 _LEAVING_SECONDS = 10.0
 
 
@@ -43,11 +43,11 @@ class RosterChanges:
         return True
 
     def objection(self, change: Change) -> str:
-        """Why this change of the members has to wait; "" if it need not."""
+        """Return why this membership change must wait, or "" if it can proceed."""
         member = self._member
         core, roster = member.core, member.machine.roster
         if self._demoting and self._leaving not in core.voters:
-            self._leaving = ""  # that is done: another may leave, or this one return
+            self._leaving = ""  # the demotion is complete, so another member may leave or this one may return
         in_use = roster.epoch or self._proposed[0] == core.term
         if (
             not in_use
@@ -61,11 +61,11 @@ class RosterChanges:
             return ""
         present = [(seat.name, seat.incarnation) for seat in roster.seats if seat.number in roster.acceptors]
         if not (self._can_decide(self._voters(leaving)) and self._can_decide(present)):
-            return "" if change.force else "too few acceptors of the registers answer; bring them back, or force it"
+            return "" if change.force else "too few acceptors of the registers answer. Restart them or force it"
         if leaving and self._leaving in ("", leaving):
             self._leaving, self._leaving_until = leaving, member.now + _LEAVING_SECONDS
             self._demoting = change.kind == DEMOTE
-        return "the registers are being copied to their next acceptors"
+        return "the registers are being copied to their new acceptors"
 
     def abandon(self, name: str) -> None:
         """Stop preparing the removal or demotion of `name`, so that another member's need not wait for it."""
@@ -73,7 +73,7 @@ class RosterChanges:
             self._leaving = ""
 
     def _is_settled(self) -> bool:
-        """Whether this member leads, and has applied all changes of the members and of the roster in its log."""
+        """Return whether this member is the leader and has applied all membership and roster changes in its log."""
         core, applied = self._member.core, self._member.machine.applied_index
         if core.leading is None:
             return False
@@ -87,7 +87,7 @@ class RosterChanges:
         return self._member.machine.roster.towards(known, self._voters(leaving) or self._voters(""), rescanned)
 
     def _voters(self, without: str) -> list[Who]:
-        """A ghost keeps its seat until its successor votes."""
+        """Return the voters except `without`. A placeholder voter keeps its seat until its successor is promoted."""
         membership = self._member.core.membership
         voters = [(name, record.incarnation) for name, record in membership.members.items() if record.voter]
         voters += [(ghost_name(ghost), int(ghost.rpartition(" ")[2], 16)) for ghost in membership.ghosts]

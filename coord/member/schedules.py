@@ -1,4 +1,4 @@
-"""The timetables in a member's copy of the config map. They are read on request, so writes cost nothing extra."""
+"""The schedules in a member's copy of the config map. They are read on demand, so writes cost nothing extra."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from coord.wire.job_summary import JobSummary
 from coord.wire.schedule_summary import ScheduleSummary, StoredSchedule, read_schedule, summarize_schedules
 from coord.wire.timetable import SCHEDULES
 
-#: Any writer can put values under SCHEDULES. These limits keep one call short nevertheless.
+#: Any client can write values under SCHEDULES, so these limits bound the work of one call.
 _KEYS_MAX, _ROW_BYTES_MAX = 10_000, 2048
 
 
 class ScheduleIndex:
-    """Caches the decoded timetables of a store. Any thread may use it."""
+    """Caches the decoded schedules of a store. Any thread may use it."""
 
     def __init__(self, store: ConfigStore) -> None:
         self._store = store
@@ -36,7 +36,7 @@ class ScheduleIndex:
         return summaries
 
     def schedules(self) -> list[StoredSchedule]:
-        """Return every stored timetable. Decodes only the keys that have changed since the last call."""
+        """Return every stored schedule. Only the keys that changed since the last call are decoded."""
         keys, known = list(islice(chain.from_iterable(self._store.key_blocks(SCHEDULES)), _KEYS_MAX)), self._decoded
         entries = zip(keys, self._store.packed_rows(keys), strict=True)
         self._decoded = decoded = {entry: known[entry] if entry in known else _decode(*entry) for entry in entries}

@@ -1,7 +1,7 @@
-"""Join or bootstrap: a member that hears no leader asks its seeds, which are addresses without names.
+"""Joins or bootstraps a group. A member without a leader queries its seeds, which are addresses without names.
 
-If one of them belongs to a group, this member asks that group's leader for a place, and takes no part in a bootstrap
-any more. If enough of them have no data, and it is one of them, they bootstrap a group. Otherwise it keeps asking.
+If a seed belongs to a group, this member asks that group's leader to add it, and no longer takes part in a bootstrap.
+If enough seeds have no data and this member is one of them, they bootstrap a group. Otherwise the member keeps polling.
 
 See `coord.member.bootstrap` for the bootstrap, `coord.member.admission` for a group's responses, `coord.member.joining`
 for how a member learns that it was added, and `coord.member.elastic.seeking` for spares.
@@ -29,9 +29,9 @@ from coord.wire.version import features
 _log = Log("coord.raft")
 
 _VERSION = features["seeds"]
-#: Longest election timeouts after which a member logs what it waits for.
+#: Delay before a member logs what it is waiting for, in maximum election timeouts.
 _COMPLAINT = 3
-#: Addresses of leaders that are asked beside the seeds.
+#: Maximum number of leader addresses queried in addition to the seeds.
 _LEADERS_MAX = 3
 
 
@@ -51,9 +51,9 @@ class Seeking:
         self._bootstrap = self._make_bootstrap()
         #: The addresses at which the leader was reported to be, the newest last.
         self._leaders: list[str] = []
-        #: The incarnation for which a frame to this member's name came here, and when.
+        #: The incarnation in the last frame that arrived for this member's name, and its arrival time.
         self._predecessor = ANY, -math.inf
-        #: The addresses of this round by the numbers in their requests, and by the names that the transport has.
+        #: This round's addresses, keyed by request number and by transport name.
         self._targets: dict[int, str] = {}
         self._asked: dict[str, str] = {}
         self._ask_at = replica.now
@@ -66,7 +66,7 @@ class Seeking:
         return self._asked | self.rivals.dialled
 
     def deadline(self) -> float:
-        """When `when_due` has something to do again."""
+        """Return when `when_due` next has work to do."""
         return min(self._next_round(), self.rivals.deadline())
 
     def _next_round(self) -> float:
@@ -74,12 +74,13 @@ class Seeking:
         if self._has_seeds:
             asks = core.leader is None or bool(self._asked) or self._has_moved()
         else:
-            # A group of one may have begun without an address, and nobody can be added until the log has one.
+            # A single-member group may have started without an address. No member can be added until the log has one.
             asks = len(core.membership.members) == 1 and core.leads_surely and bool(self._address) and self._has_moved()
         return self._ask_at if asks else math.inf
 
     def _has_moved(self) -> bool:
-        """The log has to learn of that, or a process at the old address could pass for this member's successor."""
+        """Return whether this member's address differs from the one in the log. The log must be updated, or a process
+        at the old address could be mistaken for this member's successor."""
         core = self._replica.core
         record = core.membership.members.get(core.name)
         return record is not None and record.incarnation == core.incarnation and record.address != self._address
@@ -116,7 +117,7 @@ class Seeking:
         if not self._has_seeds or self._replica.identity.group_number:
             return ""
         if self._bootstrap.group_exists:
-            return "its group exists, and no leader has taken it in and reached it yet"
+            return "its group exists, but no leader has added and contacted it yet"
         return self._bootstrap.why()
 
     def member_addresses(self) -> list[str]:
@@ -134,7 +135,8 @@ class Seeking:
             self._bootstrap.on_pledge(sender, message.pledge)
 
     def overhear(self, frame: bytes) -> None:
-        """A frame was not for this member. It may show that a group seeks an earlier one of its name at its address."""
+        """Inspect a frame that was not addressed to this member. It may show that a group is trying to reach this
+        member's predecessor at the same address."""
         replica = self._replica
         self.rivals.hurry()
         if not self._has_seeds or replica.core.belonged:
@@ -229,7 +231,7 @@ class Seeking:
         """Return the response of a process that is in no group."""
         if self._bootstrap.is_possible:
             return Standing.EMPTY, self._address
-        return Standing.APART, "waits for a group, and founds none with seeds"
+        return Standing.APART, "is waiting for a group and does not bootstrap from seeds"
 
     def _reply(self, to: Identity, message: AnyMessage) -> None:
         replica = self._replica

@@ -11,7 +11,7 @@ from coord.wire.owner_names import shown
 from coord.wire.shard_layout import KEYS
 from coord.wire.shard_summary import ShardSummary, StoredSet, is_shard_lock, read_set, summarize_set
 
-#: Any writer can put keys under KEYS. This limit keeps one call short nevertheless.
+#: Any client can write keys under KEYS, so this limit bounds the work of one call.
 _KEYS_MAX = 10_000
 
 #: The keys of one set with their packed rows.

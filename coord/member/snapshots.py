@@ -1,17 +1,13 @@
-"""The snapshots of a replica: it cuts them, keeps them, sends their bytes to others, and installs those of others.
+"""Manages a replica's snapshots: taking, storing, serving and installing them.
 
 A snapshot is taken at the first batch past each multiple of `snapshot_entries`. These log indexes are the same on every
 member of every release, so members compare their state hashes there. In between, a snapshot is taken whenever the log
 has grown by `snapshot_bytes`, or by the size of the config map if that is larger. Members agree on these indexes too,
 unless one started from an unscheduled snapshot; it agrees again from the next multiple on.
 
-Work that takes long with a large state happens on another thread: encoding it, the disk, reading a pulled snapshot,
-comparing it with the state it replaces. Even there it pauses often: that thread and the loop's take turns at one
-interpreter, and a thread that does not pause keeps it for milliseconds. On the loop's thread hardly any work is left
-that grows with the state.
-
-What must not live here: when a member needs one (`coord.raft.snapshot_transfer`), files (`coord.storage`), what the
-bytes mean (`coord.machine.state_snapshot`).
+Work that is slow with a large state runs on a background thread: encoding, disk I/O, reading a pulled snapshot, and
+comparing it with the state that it replaces. That thread yields the GIL often, because it would otherwise block the
+event loop for milliseconds at a time. Almost no work on the event loop thread grows with the size of the state.
 """
 
 from __future__ import annotations
@@ -42,26 +38,26 @@ from coord.system.logs import Log
 
 _log = Log("coord.wal")
 
-#: Calls a function on another thread, or at once; and later, on the loop's thread, calls what that returned.
+#: Runs a function on another thread or immediately, then calls the returned callback on the event loop thread.
 Background = Callable[[Callable[[], Callable[[], None]]], None]
 
 
-#: Differences told at a time, divided by the number of watches; the fewest at a time; and seconds until the next. So
-#: watches can keep up, and all others are served in between.
+#: Changes delivered at a time (divided by the number of watches), the minimum per delivery, and the seconds between
+#: deliveries. This lets watches keep up, and lets other work run in between.
 _TOLD_AT_A_TIME = 1024
 _TOLD_LEAST = 32
 _TOLD_EVERY = 0.02
 
 
-#: A last snapshot is taken at a clean stop if so many entries were applied since the one before, and if the state has
-#: at most so many bytes for each: writing those takes half as long as applying the entry again. A larger state than the
-#: third of these is left alone, and if writing takes more seconds than the last, the stop goes on without.
+#: A clean shutdown takes a final snapshot if at least `_LAST_ENTRIES` were applied since the previous one, and the
+#: state has at most `_LAST_BYTES_PER_ENTRY` for each of them. Writing that many bytes takes half as long as reapplying
+#: an entry. The snapshot is skipped if the state exceeds `_LAST_BYTES`, and abandoned after `_LAST_SECONDS`.
 _LAST_ENTRIES, _LAST_BYTES_PER_ENTRY, _LAST_BYTES, _LAST_SECONDS = 2000, 400, 8 << 20, 0.25
 
 
 @dataclass(slots=True, eq=False, repr=False)
 class _Ready:
-    """A pulled snapshot, decoded, and how it differs from the state that it is to replace."""
+    """A decoded pulled snapshot, and its differences from the state that it will replace."""
 
     meta: SnapshotMeta
     state: State
@@ -70,7 +66,7 @@ class _Ready:
 
 
 class Snapshots:
-    """Invariant: at most one snapshot is being cut, and at most one pulled."""
+    """The snapshots of one replica. At most one snapshot is being taken, and at most one is being pulled."""
 
     def __init__(
         self,
@@ -103,25 +99,25 @@ class Snapshots:
         self._cutting = False
         self._pulling: tuple[SnapshotMeta, SnapshotSink] | None = None
         self._ready: _Ready | None = None
-        #: Changes that watches have not been told yet: those of an installed snapshot, and what happened after it.
+        #: Changes not yet delivered to watches: those from an installed snapshot, followed by any later ones.
         self._untold: deque[Difference | list[Change]] = deque()
         self._tell_at = float("inf")
-        #: Rows of replaced states, kept while a snapshot is being written, which may be of one of them.
+        #: Rows of replaced states. They are kept while a snapshot is being written, because it may still use them.
         self._discarded: list[Frozen] = []
 
     def attach(self, core: Core) -> None:
-        """The core to report to; the state restored before this came from the disk."""
+        """Set the core to report to. Any state restored before this call came from the local disk."""
         self._core = core
 
     def restore(self, meta: SnapshotMeta) -> None:
-        """Make the state that of a kept snapshot. StorageError: it cannot be read, or is not what it should be; this
-        member cannot go on then."""
+        """Replace the state with a stored snapshot. Raises StorageError, which is fatal for this member, if the
+        snapshot is unreadable or invalid."""
         ready, self._ready = self._ready, None
         if ready is not None and ready.meta == meta:
             self._install(ready)
             return
         state = load(self._storage, meta, self._chunk_bytes)
-        # At the start there is no watch yet to be told the difference.
+        # At startup there are no watches that need the differences.
         state.store.compared = self._core is None
         self._machine.install(state)
         self._restored(meta)
@@ -136,12 +132,12 @@ class Snapshots:
             self._untold.append(ready.difference)
             self._tell_at = float("-inf")
         else:
-            # Another snapshot has replaced the state that this one was compared with. It happens to members that fall
-            # behind while they catch up; the loop's thread then compares again, and everything else waits for it.
+            # Another snapshot has replaced the state that this one was compared with, which happens when a member falls
+            # behind while catching up. The comparison is repeated on the event loop thread, blocking other work.
             replaced = present.freeze()
             self._machine.install(ready.state)
         if not earlier:
-            # Otherwise the changes of the snapshot before are still being told, and are read from these rows.
+            # Otherwise the previous snapshot's changes are still being delivered, and are read from these rows.
             self._discard(replaced)
         self._restored(ready.meta)
 
@@ -154,8 +150,8 @@ class Snapshots:
             self._storage.compact(meta.index)
 
     def changes(self, watches: int, now: float) -> list[Change]:
-        """The changes to tell that many watches now, oldest first. Those of a snapshot come a piece at a time, and
-        later changes after them: `due` says when to ask for more."""
+        """Return the changes to deliver now to the given number of watches, oldest first. A snapshot's changes are
+        returned in chunks, followed by any later changes. `due` returns when to call this again."""
         fresh = self._machine.take_changes()
         untold = self._untold
         if not untold:
@@ -176,7 +172,7 @@ class Snapshots:
         return told
 
     def drop_changes(self) -> bool:
-        """As `changes`, while there are no watches: drop the changes, and say whether there were any."""
+        """Discard the pending changes when there are no watches. Return whether there were any."""
         if not self._untold:
             return self._machine.drop_changes()
         self._untold.clear()
@@ -185,7 +181,7 @@ class Snapshots:
         return True
 
     def due(self) -> float:
-        """When there is more to tell watches."""
+        """Return when more changes are due for delivery to watches."""
         return self._tell_at
 
     @property
@@ -212,7 +208,7 @@ class Snapshots:
             self._cut(core, batch.last, batch.term)
 
     def renew(self) -> None:
-        """Take a snapshot of the present state, at any log index: the newest one kept is of no use."""
+        """Take a snapshot of the current state at any log index, because the latest stored snapshot is unusable."""
         core = self._core
         assert core is not None
         term = core.log.term_at(core.applied)
@@ -221,7 +217,7 @@ class Snapshots:
             self._cut(core, core.applied, term)
 
     def cut_now(self) -> None:
-        """Take a snapshot out of turn, if there are new entries, so that the log can be shortened."""
+        """Take an unscheduled snapshot if there are new entries, so that the log can be compacted."""
         core = self._core
         assert core is not None
         term, newest = core.log.term_at(core.applied), 0 if core.snapshot is None else core.snapshot.index
@@ -229,11 +225,12 @@ class Snapshots:
             self._cut(core, core.applied, term)
 
     def close(self, patience: float) -> None:
-        """Close the storage, after the last turn. If that spares the next start more time than it takes now, and takes
-        less than `patience` seconds, write a snapshot first.
+        """Close the storage after the last loop iteration. First write a snapshot if that saves more time at the next
+        start than it costs now, and takes less than `patience` seconds.
 
-        It has a price: the next start knows no changes from which watches could resume. It gets these by applying the
-        log. So this is for logs that are longer than the history, and not for members with clients."""
+        The drawback is that the next start has no change history from which watches could resume, because the history
+        is rebuilt by applying the log. So this is done only for logs longer than the history, and not for members with
+        clients."""
         try:
             if self._core is not None and self._is_worth_it(self._core):
                 self._take_last(self._core, time.monotonic() + min(patience / 2, _LAST_SECONDS))
@@ -257,25 +254,26 @@ class Snapshots:
         try:
             finished = save(self._storage, meta, _until(until, self._machine.cut().chunks(breathe)), optional=True)
         except OSError as error:
-            _log.info("%s: no snapshot at the end: %s; the next start applies the log", self._name, error)
+            _log.info("%s: skipped the final snapshot: %s. The next start will replay the log.", self._name, error)
         else:
             self._cut_done(finished)
 
     def _cut(self, core: Core, last: int, term: int) -> None:
         self._cutting, self.cut_index = True, last
         meta = self._described(core, last, term)
-        # Once the last chunk is taken, nothing refers any more to the state that they are made of.
+        # The reference to the frozen state is released after the last chunk is consumed.
         chunks = self._machine.cut().chunks(breathe)
         self._background(lambda: self._write(meta, chunks))
 
     def _described(self, core: Core, last: int, term: int) -> SnapshotMeta:
-        """The description of a snapshot of the present state; its size and sha256 are not yet known."""
+        """Return the metadata for a snapshot of the current state, without its size and sha256."""
         index, membership = core.history.at(last)
         machine = self._machine
         return SnapshotMeta(last, term, machine.time, membership, index, 0, b"", machine.state_hash)
 
     def read(self, index: int, offset: int) -> bytes:
-        """Some bytes of a kept snapshot, for a member that pulls it; empty when it is gone."""
+        """Return a chunk of a stored snapshot for a member that is pulling it, or b"" if the snapshot is
+        unavailable."""
         try:
             return self._storage.read_snapshot(index, offset, self._chunk_bytes)
         except OSError as error:
@@ -283,7 +281,7 @@ class Snapshots:
             return b""
 
     def store(self, command: StoreSnapshot) -> None:
-        """Keep a piece of the snapshot being pulled."""
+        """Store a chunk of the snapshot being pulled."""
         assert self._core is not None
         meta = command.meta
         held = command.offset + len(command.data)
@@ -291,8 +289,8 @@ class Snapshots:
             if not command.data:
                 sink, held = self._storage.resume_snapshot(meta)
                 self._pulling = (meta, sink)
-                came = "" if not held else f"; {held} of them are here from an earlier attempt"
-                _log.info("%s: pulls snapshot %d, %d bytes%s", self._name, meta.index, meta.size, came)
+                came = "" if not held else f" ({held} already received in an earlier attempt)"
+                _log.info("%s: pulling snapshot %d, %d bytes%s", self._name, meta.index, meta.size, came)
             assert self._pulling is not None and self._pulling[0] == meta
             sink = self._pulling[1]
             if command.data:
@@ -307,7 +305,7 @@ class Snapshots:
         present = self._machine.store.freeze()
         self._background(lambda: self._finish_pull(meta, sink, present))
 
-    # On another thread. Each returns what the loop's thread is to call afterwards.
+    # These methods run on a background thread. Each returns a callback for the event loop thread.
 
     def _write(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> Callable[[], None]:
         try:
@@ -318,14 +316,14 @@ class Snapshots:
         return lambda: self._cut_done(finished)
 
     def _finish_pull(self, meta: SnapshotMeta, sink: SnapshotSink, present: Frozen) -> Callable[[], None]:
-        """All bytes are here. Check that they are good before anything is given up for them."""
-        doubt = "its bytes are not what was offered"
+        """Verify a completely downloaded snapshot before it replaces any existing state."""
+        doubt = "its size or checksum does not match the offer"
         try:
             if sink.finish() == (meta.size, meta.sha256):
                 state = read_state(_pieces(meta.size, sink.read_at, self._chunk_bytes), breathe)
                 doubt = ""
                 if (state.index, state.digest()) != (meta.index, meta.state_hash):
-                    doubt = "its state is not the one that was offered"
+                    doubt = "its state does not match the offer"
             if doubt:
                 sink.abandon()
                 return lambda: self._pull_failed(meta, doubt, doubted=True)
@@ -333,7 +331,7 @@ class Snapshots:
         except OSError as error:
             problem = str(error)
             with contextlib.suppress(OSError):
-                sink.abandon()  # after a failed sync a second one of the same file would only seem to work (trap 37)
+                sink.abandon()  # after a failed sync, a retry could falsely report success (pitfall 37)
             return lambda: self._pull_failed(meta, problem)
         except ValueError as error:
             sink.abandon()
@@ -358,7 +356,7 @@ class Snapshots:
         self._cutting = False
         self._dismantle()
         self._counters.snapshots_failed += 1
-        _log.warning("%s: no snapshot: %s; the log keeps growing until one succeeds", self._name, problem)
+        _log.warning("%s: snapshot failed: %s. The log keeps growing until a snapshot succeeds.", self._name, problem)
 
     def _pull_done(self, ready: _Ready) -> None:
         core = self._core
@@ -366,7 +364,7 @@ class Snapshots:
         self._ready = ready
         core.snapshot_stored(core.now, ready.meta)
         if core.snapshot is not ready.meta:
-            # The log has passed the snapshot meanwhile.
+            # The log has advanced past the snapshot in the meantime.
             self._ready = None
             self._discard(ready.state.store.freeze())
 
@@ -376,7 +374,7 @@ class Snapshots:
             self._dismantle()
 
     def _dismantle(self) -> None:
-        """Free the rows of replaced states. No snapshot of them is being written now."""
+        """Free the rows of replaced states. Call this only while no snapshot is being written."""
         discarded, self._discarded = self._discarded, []
         if any(map(len, discarded)):
 
@@ -390,7 +388,7 @@ class Snapshots:
     def _pull_failed(self, meta: SnapshotMeta, problem: str, *, doubted: bool = False) -> None:
         assert self._core is not None
         self._counters.snapshots_failed += 1
-        _log.warning("%s: snapshot %d was not kept: %s", self._name, meta.index, problem)
+        _log.warning("%s: snapshot %d was discarded: %s", self._name, meta.index, problem)
         if self._pulling is not None and self._pulling[0] == meta:
             self._pulling[1].abandon()
             self._pulling = None
@@ -398,7 +396,8 @@ class Snapshots:
 
 
 def save(storage: Storage, meta: SnapshotMeta, chunks: Iterator[bytes], *, optional: bool = False) -> SnapshotMeta:
-    """Write a snapshot and keep it. Returns `meta` with its size and sha256. After an OSError nothing of it is left."""
+    """Write and store a snapshot, and return `meta` with its size and sha256. On OSError, the partial file is
+    removed."""
     sink = storage.snapshot_writer(meta.index, meta.term)
     sink.optional = optional
     try:
@@ -416,13 +415,13 @@ def save(storage: Storage, meta: SnapshotMeta, chunks: Iterator[bytes], *, optio
 
 
 def load(storage: Storage, meta: SnapshotMeta, chunk_bytes: int) -> State:
-    """Read the state in a kept snapshot. Raises StorageError if it is unreadable or does not match `meta`."""
+    """Read the state from a stored snapshot. Raises StorageError if it is unreadable or does not match `meta`."""
     try:
         state = read_state(_pieces(meta.size, partial(storage.read_snapshot, meta.index), chunk_bytes))
     except (OSError, ValueError) as error:
         raise StorageError(f"snapshot {meta.index} cannot be restored: {error}") from error
     if (state.index, state.digest()) != (meta.index, meta.state_hash):
-        raise StorageError(f"snapshot {meta.index} holds another state than its description says")
+        raise StorageError(f"snapshot {meta.index} contains a state that does not match its metadata")
     return state
 
 
@@ -439,5 +438,5 @@ def _pieces(size: int, read: Callable[[int, int], bytes], chunk_bytes: int) -> I
 def _until(deadline: float, chunks: Iterator[bytes]) -> Iterator[bytes]:
     for chunk in chunks:
         if time.monotonic() > deadline:
-            raise TimeoutError("writing it takes too long")
+            raise TimeoutError("writing the snapshot took too long")
         yield chunk

@@ -47,15 +47,16 @@ class ReplicaStatus:
         leading = core.leading
         if leading is None:
             return "" if core.leader is not None else None
-        return None if leading.transfer_state is not None else leading.transfer_failure or "it was given up"
+        return None if leading.transfer_state is not None else leading.transfer_failure or "it was aborted"
 
     def age(self, now: float) -> float:
-        """Return an upper bound on the staleness of the local state, in seconds. From any thread."""
+        """Return an upper bound on the staleness of the local state, in seconds. Any thread may call this."""
         return max(0.0, now - self._replica.freshness.fresh_at)
 
     def is_loading(self, now: float) -> bool:
-        """Return whether reads must wait: this member has no data yet, and its group can be reached. For one election
-        timeout after the start the group counts as reachable, because connections take time. From any thread."""
+        """Return whether reads must wait because this member has no data yet and its group is reachable. For one
+        election timeout after startup the group is assumed to be reachable, because connecting takes time. Any thread
+        may call this."""
         replica = self._replica
         if not replica.freshness.is_blank:
             return False
@@ -65,7 +66,7 @@ class ReplicaStatus:
         return is_new or bool(replica.refusals.reason or replica.refusals.elsewhere) or not self.lacks_majority()
 
     def lacks_majority(self) -> bool:
-        """Return whether no leader is known and no majority was heard within an election timeout."""
+        """Return whether no leader is known and no majority has been in contact within an election timeout."""
         if self.quorum_ok():
             return False
         membership = self._replica.core.membership

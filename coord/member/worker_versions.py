@@ -28,7 +28,7 @@ _log = Log("coord.host")
 
 #: Seconds for which a possible worker of version 1 still counts while it is not attached.
 _GRACE_SECONDS = 30.0
-#: The same while it uses the member's `bind` address. A worker moves from there to the host's socket within 2 s.
+#: The grace period while it is connected to the member's `bind` address. A worker moves to the local socket within 2 s.
 _RETURN_SECONDS = 5.0
 
 
@@ -36,11 +36,11 @@ class WorkerVersions:
     """Sets `Identity.speaks` of a member that the workers of a host share."""
 
     def __init__(self, replica: Replica, directory: str, is_worker: Callable[[bytes], bool], lowest: int) -> None:
-        """is_worker: whether a client's route belongs to a worker. lowest: the version that the member's own settings
-        require."""
+        """`is_worker` returns whether a client's route belongs to a worker. `lowest` is the version that the member's
+        own settings require."""
         self._replica, self._directory, self._is_worker, self._lowest = replica, directory, is_worker, lowest
-        #: By owner: processes that may be workers of version 1, and until when they count. The list of attached
-        #: processes does not tell workers from `coord.connect` clients.
+        #: Processes that may be version 1 workers, and until when they count, by owner. The list of attached processes
+        #: does not distinguish workers from `coord.connect` clients.
         self._version_1: dict[str, tuple[Process | None, float]] = {
             owner: (process, replica.now + _GRACE_SECONDS)
             for owner, process in attached(os.path.join(directory, CLIENTS)).items()

@@ -1,1 +1,2 @@
-"""Registers by CASPaxos, and three-phase commit on the same acceptors. Pure: no socket, thread, clock or file."""
+"""CASPaxos registers, and three-phase commit on the same acceptors. This package uses no sockets, threads, clocks or
+files."""

@@ -1,7 +1,7 @@
-"""The acceptor of all registers at one member.
+"""The Paxos acceptor for all registers on one member.
 
-An absent key counts as promised up to the *floor*. Dropping a tombstone raises the floor above its ballots and its
-version, so no late message brings the key back, and no proposer has to be told.
+A missing key is treated as promised up to a ballot counter called the *floor*. Dropping a tombstone raises the floor
+above its ballots and its version, so a delayed message cannot resurrect the key, and proposers need not be notified.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from coord.paxos.messages import ACCEPTED, KEYS, PROMISE, REFUSED, VALUE, Messag
 from coord.paxos.post import CELL, DROPPED, PROMISED, Post, Row
 from coord.paxos.synod import EMPTY, ZERO, Cell, ballot_of, parts_of
 
-#: Bits of "what is full".
+#: Flags for the limits that an acceptor has reached.
 NO_KEYS, NO_BYTES = 1, 2
-#: A page of a scan has so many keys, and so many bytes of their values, which a rescan then writes at once.
+#: Maximum keys and value bytes in one page of a scan. A rescan rewrites a whole page at once.
 _PAGE_KEYS, _PAGE_BYTES = 100, 256 << 10
 
 
@@ -30,15 +30,15 @@ class Acceptor:
 
     def clear(self) -> None:
         self.cells: dict[str, Cell] = {}
-        #: The keys without a value, the one that was touched last at the end.
+        #: The keys without a value, least recently updated first.
         self.tombstones: dict[str, None] = {}
-        #: Of the keys with a value.
+        #: Total size of the keys that have a value.
         self.bytes = 0
         self._index = KeyIndex()
 
     @property
     def count(self) -> int:
-        """Of the keys with a value."""
+        """The number of keys that have a value."""
         return len(self.cells) - len(self.tombstones)
 
     def cell(self, key: str) -> Cell:
@@ -92,7 +92,7 @@ class Acceptor:
             self._change((DROPPED, key, max(parts_of(cell[0])[0], cell[3]) + 1))
 
     def apply(self, row: Row) -> None:
-        """Take a row, as it is written or when it is read back."""
+        """Apply a row, either when it is written or when it is read back from disk."""
         key = row[1]
         if row[0] == CELL:
             self._keep(key, row[2:])

@@ -1,6 +1,7 @@
-"""One member's proposer, acceptor and sites, put together. A driver gives it frames, calls and the time, then `flush`.
+"""Combines one member's proposer, acceptor and three-phase commit sites. A driver passes in frames, calls and the time,
+and then calls `flush`.
 
-What must not live here: Raft, which decides the roster (`coord.member.registers`), and the format of log and snapshot.
+The roster of acceptors is decided by Raft (see `coord.member.registers`).
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ from coord.paxos.sites import Host, Sites
 if TYPE_CHECKING:
     import random
 
-#: Several messages share a frame up to this size; one alone may take more, but less than FRAME_BYTES_MAX.
+#: Messages are batched into frames up to this size. A single message may be larger, but less than FRAME_BYTES_MAX.
 _FRAME_BYTES, FRAME_BYTES_MAX = 64 << 10, 256 << 10
-#: With so many replies or writes waiting for the disk, the acceptor hears nothing more.
+#: The acceptor drops requests while more than this many replies or writes are waiting for the disk.
 _HELD_MAX = 2000
 _ROWS_PER_PIECE = 64
 
@@ -36,10 +37,10 @@ class Driver(Protocol):
     def transmit(self, name: str, body: bytes) -> None: ...
 
     def write(self, number: int, rows: bytes) -> None:
-        """Begin to make these durable. Numbers follow each other over all starts."""
+        """Start writing the rows durably. Write numbers are consecutive, even across restarts."""
 
     def durable(self) -> int:
-        """The number of the last write that is durable."""
+        """Return the number of the last durable write."""
         ...
 
 
@@ -55,7 +56,7 @@ class Paxos:
         max_bytes: int,
         tombstones: int = 1000,
     ) -> None:
-        """`start` must follow."""
+        """Create the components. Call `start` before using them."""
         self._who, self._driver = who, driver
         self.post = post = Post(rng)
         self.acceptor = acceptor = Acceptor(post, max_keys, max_bytes)
@@ -86,7 +87,7 @@ class Paxos:
     # -- on disk
 
     def start(self, now: float, pieces: Iterable[bytes], written: int) -> None:
-        """Take what `cut` and the writes up to the number `written` have left, and count this start."""
+        """Restore the state from a snapshot (`cut`) and the writes up to `written`, and increment the start number."""
         post = self.post
         post.now, post.written = now, written
         for piece in pieces:
@@ -109,7 +110,7 @@ class Paxos:
             (self.sites if row[0] >= SITE_ROW else self.acceptor).apply(row)
 
     def cut(self) -> Iterator[bytes]:
-        """After `flush`: all that the writes so far amount to. Any thread may take the pieces."""
+        """Return a snapshot of the state in chunks. Call this after `flush`. Any thread may consume the chunks."""
         post, cells = self.post, self.acceptor.cells.copy()
         first: list[Row] = [(ADOPTED, post.roster)] if post.roster.epoch else []
         first += [(STARTED, post.start), (DROPPED, "", self.acceptor.floor), *self.sites.rows()]
@@ -119,12 +120,12 @@ class Paxos:
     # -- the roster
 
     def adopt(self, roster: Roster) -> None:
-        """Take a committed roster, if it is newer."""
+        """Switch to a committed roster if it is newer than the current one."""
         post, me = self.post, self.post.me
         if roster.epoch > post.roster.epoch:
             self._take(roster)
             post.rows.append((ADOPTED, roster))
-            post.out.clear()  # or they would leave under the new epoch
+            post.out.clear()  # otherwise these messages would be sent under the new roster version
             if me not in (0, post.me):
                 self.proposer.end()
             self._restart()
@@ -144,23 +145,24 @@ class Paxos:
         self.pages.restart()
 
     def rescanned(self, epoch: int) -> bool:
-        """Whether this member has written every key under the joint roster of `epoch`. Begins that if it has not."""
+        """Return whether this member has rewritten every key under the joint roster `epoch`. Start the rescan if
+        needed."""
         if self._rescan is None or self._rescan.epoch != self.post.roster.epoch:
             self._rescan = Rescan(self.post, self.pages, self.proposer)
         return self._rescan.is_done and self._rescan.epoch == epoch
 
     def tell_roster(self, name: str) -> None:
-        """A member with another one answers with that."""
+        """Send this member's roster to `name`. A member with a different roster responds with its own."""
         roster = self.post.roster
         self._driver.transmit(name, self._pack((roster.epoch, [(ROSTER, roster if roster.epoch else ())])))
 
-    # -- a turn
+    # -- a loop iteration
 
     def add(self, call: Call) -> None:
         (self.pages if call.kind == LIST else self.proposer).add(call)
 
     def receive(self, sender: Who, body: bytes) -> None:
-        """ValueError, and nothing has changed, if `body` is not what `Driver.transmit` is given."""
+        """Handle a frame body from `Driver.transmit`. If it is invalid, raise ValueError without changing any state."""
         epoch, received = messages.decode(body)
         post = self.post
         if epoch != post.roster.epoch:
@@ -179,8 +181,8 @@ class Paxos:
             self._handlers[message[0]](sender, message)
 
     def flush(self) -> float:
-        """Do all that follows. Others are sent their messages before this member's own disk is waited for, and callers
-        are woken last. Returns when this is due again."""
+        """Process all pending work, and return when `flush` is next due. Messages are sent before waiting for the local
+        disk, and callers are woken last."""
         post, proposer, driver, held = self.post, self.proposer, self._driver, self.post.held
         while True:
             if proposer.ready:
@@ -233,7 +235,7 @@ class Paxos:
             done(answer)
 
     def end(self) -> None:
-        """Answer all who wait."""
+        """Complete all pending calls, because this member is stopping."""
         self.proposer.end()
         self.pages.end()
         self.sites.end()

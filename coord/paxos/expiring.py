@@ -1,11 +1,9 @@
-"""The value of a decision that has a ttl: a header, then the encoded value.
+"""The stored format of a decision with a TTL: a header followed by the encoded value.
 
     marker 1 | ttl 8 | deadline 8 | value
 
-Times are nanoseconds. No encoded value starts with the marker, which msgpack leaves unused. The caller that decides may
-have no leader to ask for the cluster time, so it writes the deadline as 0, and the leader fills it in.
-
-What must not live here: setting and enforcing deadlines (`coord.member.decision_expiry`).
+Times are in nanoseconds. No encoded value starts with the marker, because msgpack leaves that byte unused. The deciding
+caller may have no leader to get the cluster time from, so it writes a deadline of 0, and the leader fills it in.
 """
 
 from __future__ import annotations

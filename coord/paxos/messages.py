@@ -1,6 +1,7 @@
-"""What proposers and acceptors say to each other: tuples that begin with their kind, many in one frame.
+"""Messages between proposers and acceptors. Each is a tuple that starts with its kind, and a frame carries many of
+them.
 
-`id` names one round or batch of its sender, rises over all its starts, and is repeated in the answers.
+`id` identifies one round or batch of its sender. It increases across restarts and is echoed in the responses.
 """
 
 from __future__ import annotations
@@ -15,13 +16,14 @@ from coord.paxos.synod import LIMIT, is_ballot
 
 Message = tuple[Any, ...]
 
-#: (ROSTER, roster): the answer to a frame of another epoch, whose messages are dropped. () is the roster of epoch 0.
+#: (ROSTER, roster): the response to a frame with a different roster version, whose messages are dropped. () is the
+#: roster of version 0.
 ROSTER = 0
-#: (PREPARE, id, key, ballot) -> (PROMISE, id, key, accepted, value, version, notes, floor, what is full)
+#: (PREPARE, id, key, ballot) -> (PROMISE, id, key, accepted, value, version, notes, floor, limits reached)
 PREPARE, PROMISE = 1, 2
-#: (ACCEPT, id, key, the fields of a cell) -> (ACCEPTED, id, key, what is full)
+#: (ACCEPT, id, key, the fields of a cell) -> (ACCEPTED, id, key, limits reached)
 ACCEPT, ACCEPTED = 3, 4
-#: (REFUSED, id, key, promised): for PREPARE and ACCEPT; or for FORWARD, with a ballot of whom to try instead.
+#: (REFUSED, id, key, promised): rejects a PREPARE or ACCEPT. For a FORWARD, the ballot names the member to try instead.
 REFUSED = 5
 #: (READ, id, key) -> (VALUE, id, key, accepted, value, version)
 READ, VALUE = 6, 7
@@ -59,7 +61,7 @@ _SHAPES: dict[int, tuple[tuple[type, ...], Callable[[Message], object]]] = {
         lambda m: is_ballot(m[5]) and is_ballot(m[6]) and set(map(type, m[4])) == {int},
     ),
 }
-#: No array of a frame is longer.
+#: Maximum length of any array in a frame.
 ARRAY_MAX = 1024
 
 
@@ -68,17 +70,17 @@ def unpack(data: bytes | memoryview) -> Any:
 
 
 def decode(body: bytes) -> tuple[int, tuple[Message, ...]]:
-    """The sender's epoch and its messages, all checked. ValueError for any other bytes."""
+    """Validate a frame body and return the sender's roster version and messages. Raise ValueError if it is invalid."""
     try:
         epoch, messages = unpack(body)
         if type(epoch) is not int or type(messages) is not tuple:
-            raise ValueError("no epoch, or no messages")
+            raise ValueError("missing roster version or messages")
         for message in messages:
             kinds, check = _SHAPES[message[0]]
             if tuple(map(type, message)) != kinds or not check(message):
                 raise ValueError(f"bad message {message[0]}")
     except (TypeError, LookupError, msgpack.UnpackException) as error:
-        raise ValueError(f"no messages of registers: {type(error).__name__}") from error
+        raise ValueError(f"invalid register messages: {type(error).__name__}") from error
     return epoch, messages
 
 

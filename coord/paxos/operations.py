@@ -1,7 +1,9 @@
-"""What callers ask of a register, and what it does to the value: once, however often and by whomever it is proposed.
+"""Register operations and their effects. Each takes effect at most once, however often and by whichever member it is
+proposed.
 
-For that, *notes* travel with the value: the last batch of each member with its results, and the floor at the key's
-birth. Dropping a tombstone loses them. A batch that may have been accepted below that floor has an unknown outcome.
+For deduplication, metadata (`notes`) is stored with the value: each member's last batch with its results, and the floor
+when the key was created. Dropping a tombstone discards this metadata, so a batch that may have been accepted below that
+floor has an unknown outcome.
 """
 
 from __future__ import annotations
@@ -17,19 +19,20 @@ from coord.machine.values import pack
 from coord.paxos.acceptor import NO_BYTES
 from coord.paxos.messages import unpack
 
-#: 64 KiB, and the bytes with which msgpack begins a text.
+#: 64 KiB, plus the msgpack string header.
 VALUE_BYTES_MAX = (64 << 10) + 5
-#: What keys begin with, before the name.
+#: Key prefixes, which precede the name.
 REGISTER, DECISION = "r", "d"
-#: For `Call.number` of a SET: whatever the version is. 0: only if there is no value.
+#: As the `Call.number` of a SET, matches any version. 0 matches only a missing value.
 ANY = -1
-#: Kinds of calls. SETTLE: a GET that writes the value again. COLLECT: a SETTLE that then drops a tombstone. SET: with
-#: the value b"" it deletes. LIST: a page of the keys with a prefix, above the key in `value`.
-#: SET_EXPIRING: a SET of a `coord.paxos.expiring` value. Members that do not support these reject the unknown kind. The
-#: others check the protocol version and pass it on as a SET.
+#: Kinds of calls. SETTLE is a GET that rewrites the value. COLLECT is a SETTLE that then drops a tombstone. A SET of
+#: b"" deletes the value. LIST returns a page of the keys with a prefix, after the key in `value`. SET_EXPIRING is a SET
+#: of a `coord.paxos.expiring` value. Members that do not support it reject the unknown kind, and the others check the
+#: protocol version and pass it on as a SET.
 GET, SETTLE, COLLECT, SET, INCREMENT, LIST, SET_EXPIRING = range(7)
 WRITES = (SET, INCREMENT, SET_EXPIRING)
-#: Statuses. UNSENT: no effect, now or later. LOST: it may have had its effect, and nobody can tell any more.
+#: Statuses. UNSENT means that the call had no effect and never will. LOST means that its outcome can no longer be
+#: determined.
 OK, DIFFERS, NO_NUMBER, FULL, UNSENT, LOST = range(6)
 
 #: (kind, value, number)
@@ -39,7 +42,8 @@ Result = tuple[int, int]
 
 
 class Call:
-    """One caller's operation. `done` gets (status, number, value, version): the last two as its round left the key."""
+    """One caller's operation. `done` receives (status, number, value, version), where the value and version are those
+    at the end of the call's round."""
 
     __slots__ = ("_claim", "done", "expires_at", "key", "kind", "number", "value")
 
@@ -57,7 +61,8 @@ class Call:
         self._claim = bytearray(1)
 
     def claim(self) -> bool:
-        """True for the first who asks: the proposer, before it sends a write, or a caller that gives up."""
+        """Return True to the first caller only: either the proposer before it sends a write, or a caller that is timing
+        out."""
         try:
             self._claim.pop()
         except IndexError:
@@ -69,19 +74,19 @@ class Batch(NamedTuple):
     """The writes of one member's callers to one key, which take effect together."""
 
     id: int
-    #: It was never accepted under a ballot with a lower counter, and must not be.
+    #: The batch has never been accepted under a ballot with a lower counter than this, and must not be.
     bound: int
     operations: tuple[Operation, ...]
 
 
 class State:
-    """A register, as a proposer changes it."""
+    """The state of a register while a proposer modifies it."""
 
     __slots__ = ("birth", "done", "value", "version")
     birth: int
 
     def __init__(self, value: bytes, version: int, notes: bytes, floor: int) -> None:
-        """Without notes the key is born now. Its versions then go on above those of its earlier lives."""
+        """Without `notes` the key is new, and its versions start above those of any deleted key with the same name."""
         self.birth, done = unpack(notes) if notes else (floor, ())
         self.value, self.version = value, version if notes else floor
         self.done: dict[int, tuple[int, int, tuple[Result, ...]]] = {row[0]: row for row in done}
@@ -93,7 +98,7 @@ class State:
         self.done = {origin: row for origin, row in self.done.items() if origin in members}
 
     def apply(self, origin: int, batch: Batch, full: int, fresh: bool) -> tuple[Result, ...]:
-        """Apply a batch unless that was done, and return its results. fresh: it was never sent."""
+        """Apply a batch unless it was already applied, and return its results. `fresh` means that it was never sent."""
         last = self.done.get(origin)
         if last is not None and last[1] == batch.id:
             return last[2]

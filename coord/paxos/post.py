@@ -1,6 +1,6 @@
-"""What the parts of one member's Paxos share: the roster, ballots and ids, and what waits for the network or the disk.
+"""State shared by one member's Paxos components: the roster, ballots, IDs, and the queues for the network and the disk.
 
-A reply leaves only when all that was written before it is durable.
+A reply is sent only after all earlier writes are durable.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ STARTED, ADOPTED, CELL, PROMISED, DROPPED, SITE_ROW, SITE_GONE = range(7)
 Row = tuple[Any, ...]
 
 _ID_BITS = 40
-#: Seconds for which an answer is waited for, before the message is sent again or its recipient passed over.
+#: Bounds on the response timeout in seconds, after which a message is resent or its recipient is skipped.
 _PATIENCE_MIN, _PATIENCE_MAX = 0.02, 1.0
 
 
@@ -31,22 +31,22 @@ class Post:
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
         self.now = 0.0
-        #: No timer of any part is due before.
+        #: The earliest time at which any component's timer can be due.
         self.due = math.inf
         self.roster = Roster()
-        #: This member's number; 0: it has no seat.
+        #: This member's number in the roster, or 0 if it has no seat.
         self.me = 0
         #: The names of all seats by number; and all acceptors, old and incoming.
         self.names: dict[int, str] = {}
         self.acceptors: tuple[int, ...] = ()
-        #: The number of this start; and whether ballots may be drawn: that number is durable, and there is a seat.
+        #: The start number, and whether ballots may be issued, which requires a durable start number and a seat.
         self.start, self.ready = 0, False
         #: The highest counter seen in any ballot.
         self.counter = 0
         self._ids = 0
-        #: Seconds that a round takes, the last ones counting most.
+        #: Moving average of the duration of a round, in seconds.
         self.round_time = 0.002
-        #: Members that have left something unanswered, and said nothing since.
+        #: Members that failed to respond to a request and have sent nothing since.
         self.suspects: set[int] = set()
         self.out: dict[int, list[Message]] = {}
         self.rows: list[Row] = []
@@ -54,7 +54,7 @@ class Post:
         self.written = 0
         #: (write that it waits for, function, arguments)
         self.held: deque[tuple[int, Callable[..., None], tuple[Any, ...]]] = deque()
-        #: (done, answer) for callers, who are woken last.
+        #: (callback, result) pairs for callers, which are woken last.
         self.answers: list[tuple[Callable[[Any], None], Any]] = []
 
     def new_id(self) -> int:
@@ -83,7 +83,7 @@ class Post:
         self.held.append((self.written + 1 if self.rows else self.written, function, arguments))
 
     def after(self, seconds: float) -> float:
-        """The time `seconds` from now, at which the timers will be looked at."""
+        """Return the time `seconds` from now, and make sure that the timers are checked by then."""
         due = self.now + seconds
         if due < self.due:
             self.due = due

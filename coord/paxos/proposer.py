@@ -1,8 +1,8 @@
-"""The proposer of all registers at one member: one round at a time for each key, for all calls that wait.
+"""The Paxos proposer for all registers on one member. It runs one round at a time per key, batching the waiting calls.
 
-An accept carries the promise for the next one, so a key's *owner*, who wrote it last, needs one round trip. Whoever is
-refused forwards its batch to the owner instead of fighting it, and takes over if that does not answer. Safety never
-depends on who is taken for the owner.
+An accept message also requests the promise for the next round, so a key's *owner* (its last writer) needs only one
+round trip. A rejected proposer forwards its batch to the owner instead of competing with it, and takes over if the
+owner does not respond. Safety never depends on which member is considered the owner.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from coord.paxos.synod import ZERO, Ballot, parts_of
 
 COUNTED = ("reads", "prepares", "accepts", "forwards", "conflicts", "lost")
 _BATCH_CALLS = 64
-#: For so many keys at rest the promise for the next round is kept.
+#: Maximum number of idle keys for which the promise for the next round is cached.
 _RESTING_MAX = 1000
-#: Seconds for which a key counts as contended, and for which its owner is believed to be that.
+#: Seconds for which a key is considered contended, and for which its last known owner is trusted.
 _CONTENDED_SECONDS = 0.1
-#: Phases besides the kinds of the requests. WAIT: for a seat, or after a conflict. GATHER: for callers to come back.
+#: Phases other than the request kinds. WAIT waits for a seat or backs off after a conflict. GATHER waits for callers.
 _IDLE, _WAIT, _GATHER = -1, -2, -3
 
 
 class _Key:
-    #: Of the round under way.
+    #: The request of the current round.
     request: Message
     state: State
     ballot = ZERO
@@ -36,19 +36,19 @@ class _Key:
     phase, due, failures = _IDLE, math.inf, 0
     #: The ballot that is promised for the next round, on top of `state`. It is used once.
     warm: Ballot | None = None
-    #: Own writes that were sent. They are proposed until their outcome is known, whether or not anybody still waits.
+    #: This member's sent writes. They are retried until their outcome is known, even if no caller is still waiting.
     batch: Batch | None = None
     #: A ballot of the member to forward to, and until when.
     owner, owner_until = ZERO, -math.inf
-    #: The member whose batch was applied last, and until when others count as writing too.
+    #: The member whose batch was applied last, and until when the key is considered contended.
     last_origin, contended_until = 0, -math.inf
-    #: How many callers are gathered for.
+    #: The number of callers to wait for in the GATHER phase.
     expected = 0
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.waiting: deque[Call] = deque()
-        #: The calls of `batch`, or of the read under way.
+        #: The calls in `batch`, or in the read that is in flight.
         self.calls: list[Call] = []
         #: Forwarded batches that wait, by their member; and (member, id, results) of all batches in this round.
         self.guests: dict[int, Batch] = {}
@@ -62,7 +62,7 @@ class Proposer:
         self.counts = dict.fromkeys(COUNTED, 0)
         self.active: dict[str, _Key] = {}
         self._resting: dict[str, _Key] = {}
-        #: Keys to begin a round for, once all that has arrived is known.
+        #: Keys that need a new round, which starts after all received input has been handled.
         self.ready: list[_Key] = []
         #: Tombstones that a quorum has accepted, by round: the DROP, and the acceptors that it still waits for.
         self.collecting: dict[int, tuple[Message, set[int]]] = {}
@@ -87,7 +87,7 @@ class Proposer:
             self.ready.append(key)
 
     def restart(self) -> None:
-        """The roster has changed: no promise or answer of the old one counts."""
+        """Restart all rounds after a roster change, which invalidates all earlier promises and responses."""
         self._resting.clear()
         self.collecting.clear()
         for key in self.active.values():
@@ -96,13 +96,13 @@ class Proposer:
             self._again(key)
 
     def end(self) -> None:
-        """Answer all calls: this member stops, or its number has changed."""
+        """Complete all calls, because this member is stopping or its roster number has changed."""
         for key in self.active.values():
             self._post.answers += [(call.done, (LOST if call.kind >= SET else UNSENT, 0, b"", 0)) for call in key.calls]
             self._post.answers += [(call.done, (UNSENT, 0, b"", 0)) for call in key.waiting]
         self.active, self.ready = {}, []
 
-    # -- beginning a round
+    # -- starting a round
 
     def begin_all(self) -> None:
         ready, self.ready = self.ready, []
@@ -145,7 +145,7 @@ class Proposer:
         post.send_all(to or post.acceptors, request)
 
     def _make_batch(self, key: _Key, bound: int) -> None:
-        """Of the calls that wait. From here on their writes may have happened."""
+        """Build a batch from the waiting calls. From this point on, their writes may take effect."""
         operations, size = [], 0
         while key.waiting and len(key.calls) < _BATCH_CALLS and size < VALUE_BYTES_MAX:
             call = key.waiting.popleft()
@@ -190,7 +190,7 @@ class Proposer:
             return
         key.answers[sender] = message
         if self._post.roster.is_quorum(key.answers):
-            # One that has missed deletes takes itself for full. If they differ on that, the others are heard too.
+            # An acceptor that missed deletes may wrongly report being full. If the acceptors disagree, wait for all.
             differ = self._what_is_full(key) and not all(promise[8] for promise in key.answers.values())
             if not differ or len(key.answers) >= len(self._post.acceptors):
                 self._when_promised(key)
@@ -218,7 +218,7 @@ class Proposer:
         key.answers[sender] = message
         if not post.roster.is_quorum(key.answers):
             return
-        # One stall must not make this member slow to pass a silent owner over.
+        # Cap the sample, so that a single stall does not delay the detection of an unresponsive owner.
         post.round_time += (min(post.now - key.began, 3 * post.round_time + 0.001) - post.round_time) / 8
         if not state.value and not post.roster.incoming and any(call.kind == COLLECT for call in key.calls):
             self.collecting[message[1]] = (DROP, key.name, key.ballot), set(post.acceptors)
@@ -283,7 +283,7 @@ class Proposer:
         key.expected = min(len(key.calls) + len(key.waiting), _BATCH_CALLS)
         self._answer(key, value, version, results)
         if 0 < len(key.waiting) < key.expected:
-            # Or this member's callers take turns in two batches, and each gets half the share of the owner's callers.
+            # Otherwise this member's callers alternate in two batches, and get half the throughput of the owner's.
             key.phase, key.due = _GATHER, post.after(min(post.now - key.began, post.round_time) / 2)
         else:
             self._again(key)
@@ -297,11 +297,11 @@ class Proposer:
             for origin, id, _ in key.served:
                 if origin != self._post.me:
                     self._post.send(origin, (REFUSED, id, key.name, message[3]))
-        # Only towards higher ballots, so that no batch is sent round in a circle.
+        # Redirect only to higher ballots, so that a batch is never forwarded in a cycle.
         self._yield_to(key, ZERO if key.phase == FORWARD and message[3] <= key.owner else message[3])
 
     def _yield_to(self, key: _Key, ballot: Ballot) -> None:
-        """Go on through the member with this ballot; or, if that cannot be, with a round of this member."""
+        """Retry through the member that holds this ballot or, if that is not possible, with this member's own round."""
         post = self._post
         post.see(parts_of(ballot)[0])
         key.owner, key.owner_until = ballot, post.now + _CONTENDED_SECONDS
@@ -312,7 +312,7 @@ class Proposer:
             self._again(key)
 
     def _answer(self, key: _Key, value: bytes, version: int, results: tuple[Result, ...]) -> None:
-        """Reads count as the last operations of their round."""
+        """Complete the calls of a round. Reads are ordered after the round's writes."""
         written = iter(results)
         for call in key.calls:
             status, number = next(written, (LOST, 0)) if call.kind >= SET else (OK, 0)
@@ -347,7 +347,7 @@ class Proposer:
         elif key.phase == PREPARE and post.roster.is_quorum(key.answers):
             self._when_promised(key)
         else:
-            # The same request: a new ballot would undo what a slow disk is about to confirm.
+            # Resend the same request, because a new ballot would invalidate what a slow disk is about to confirm.
             key.failures += 1
             key.due = post.now + post.patience(key.failures)
             post.send_all([number for number in post.acceptors if number not in key.answers], key.request)

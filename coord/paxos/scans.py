@@ -1,4 +1,4 @@
-"""Work on many keys: listing them, writing all of them again for new acceptors, and dropping tombstones."""
+"""Operations on many keys: listing them, rewriting them all for new acceptors, and dropping tombstones."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from coord.paxos.post import Post
 from coord.paxos.proposer import Proposer
 
 _COLLECTED_AT_ONCE = 100
-#: Seconds between two passes over tombstones: while they get fewer, and at most, while an acceptor is away.
+#: Seconds between passes over the tombstones while they make progress, and the maximum backoff while an acceptor is
+#: down.
 _PASS_SECONDS, _PASS_SECONDS_MAX = 0.05, 60.0
 
 
@@ -28,7 +29,7 @@ class _Page:
 
 
 class Pages:
-    """Calls of the kind LIST. A quorum takes the floor in `number`, and the answer is (OK, their highest floor, ((key,
+    """Runs LIST calls. A quorum adopts the floor in `number`, and the result is (OK, their highest floor, ((key,
     whether it has a value), ...), whether there are more)."""
 
     def __init__(self, post: Post) -> None:
@@ -69,7 +70,7 @@ class Pages:
         page.answers[sender] = message
         if self._post.roster.is_quorum(page.answers):
             answers = page.answers.values()
-            # Beyond the end of the shortest page, not all of this quorum have told their keys.
+            # Beyond the end of the shortest page, some acceptors of this quorum have not reported their keys.
             end = min((answer[2][-1][0] for answer in answers if answer[3]), default=None)
             rows = sorted(row for answer in answers for row in answer[2] if end is None or row[0] <= end)
             newest = {key: has_value for key, _, has_value in rows}
@@ -81,9 +82,10 @@ class Pages:
 
 
 class Rescan:
-    """Writes every key again under one joint roster, a page at a time, and hands the floor to the incoming acceptors.
+    """Rewrites every key under one joint roster, a page at a time, and passes the floor to the incoming acceptors.
 
-    Acceptors answer only in their own epoch, so after a page no key of it can be made without the incoming ones."""
+    Acceptors respond only within their own roster version, so once a page is scanned, no key in its range can be
+    created without the incoming acceptors."""
 
     def __init__(self, post: Post, pages: Pages, proposer: Proposer) -> None:
         self._post, self._pages, self._proposer = post, pages, proposer
@@ -118,7 +120,7 @@ class Rescan:
 
 
 class Collector:
-    """Has this acceptor's oldest tombstones dropped, while it has more than `keep`."""
+    """Garbage-collects this acceptor's oldest tombstones while it has more than `keep`."""
 
     def __init__(self, post: Post, acceptor: Acceptor, proposer: Proposer, keep: int) -> None:
         self._post, self._acceptor, self._proposer = post, acceptor, proposer
@@ -130,7 +132,7 @@ class Collector:
         post, tombstones = self._post, self._acceptor.tombstones
         if post.roster.incoming or post.me not in post.acceptors:
             return
-        # The first acceptor begins first, so that they seldom compete.
+        # Each acceptor has a different threshold, so that they rarely compete.
         surplus = len(tombstones) - self.keep * (1 + post.acceptors.index(post.me))
         if surplus <= 0:
             return
@@ -145,4 +147,4 @@ class Collector:
 
 
 def _ignore(answer: Any) -> None:
-    """The next pass sees what became of it."""
+    """Do nothing. The next pass checks the result."""

@@ -1,8 +1,9 @@
-"""One member's part in three-phase commits: their messages, timers and records. The rules are in `three_phase`.
+"""One member's messages, timers and records for three-phase commits. The protocol rules are in `three_phase`.
 
-A site forgets a transaction when all participants have finished their branches. It keeps the highest *order* that it
-has forgotten of each coordinator, and answers GONE for whatever it does not know below that: either all have finished
-it, or this site never votes for it. So to a site that is still undecided, GONE means abort.
+A site (a participating member) discards a transaction once all participants have finished their branches. For each
+transaction coordinator, it keeps the highest sequence number (`order`) that it has discarded, and responds GONE for any
+unknown transaction up to that number. Either all participants have finished that transaction, or this site will never
+vote for it. An undecided site therefore treats GONE as an abort.
 """
 
 from __future__ import annotations
@@ -20,22 +21,22 @@ from coord.paxos.post import SITE_GONE, SITE_ROW, Post, Row
 from coord.paxos.synod import ZERO, Ballot, parts_of
 from coord.paxos.three_phase import ABORT, ASKED, COMMIT, FIRST, YES, Site
 
-#: Steps. ASK has the work as its value, REFUSE the reason. OUTCOME asks for DONE or GONE.
+#: Protocol steps. The value of ASK is the work, and the value of REFUSE is the reason. OUTCOME requests DONE or GONE.
 ASK, VOTE, PREPARE, PROMISE, ACCEPT, ACCEPTED, OUTBID, REFUSE, OUTCOME, DONE, GONE = range(11)
 RECORDS_MAX = 10_000
-#: Seconds: between repeats; of silence, at least, after which a site takes over; between repeats to absent sites.
+#: In seconds: the retry interval, the minimum silence before a site takes over, and the maximum retry interval.
 _REPEAT, _SILENCE, _REPEAT_MAX = 0.25, 1.0, 30.0
 _OUTCOMES_KEPT = 10_000
 
 
 class Resources(Protocol):
-    """Does the work on the resources, on other threads."""
+    """Runs the work on the transaction's resources, on other threads."""
 
     def prepare(self, id: str, work: bytes) -> None:
-        """Call `Sites.vote` afterwards."""
+        """Prepare the work, then call `Sites.vote`."""
 
     def finish_branches(self, id: str, committed: bool) -> None:
-        """Finish all branches within reach, also those of other sites. Call `Sites.finished` afterwards."""
+        """Finish all reachable branches, including those of other sites, then call `Sites.finished`."""
 
 
 class Host(Resources, Protocol):
@@ -46,12 +47,12 @@ class Host(Resources, Protocol):
 class Record:
     id: str
     order: int
-    #: The coordinator comes first.
+    #: The transaction coordinator is listed first.
     participants: tuple[int, ...]
     site: Site = field(default_factory=Site)
     #: This site's branches that are prepared and not finished.
     pending: tuple[str, ...] = ()
-    # The rest is not on disk.
+    # The remaining fields are not persisted.
     since: float = 0.0
     due: float = -math.inf
     repeats: int = 0
@@ -60,7 +61,7 @@ class Record:
     #: The round that this site leads: its step, ballot, and the value for each participant; and their answers.
     round: tuple[int, Ballot, Mapping[int, bytes]] | None = None
     answers: dict[int, Any] = field(default_factory=dict)
-    #: The coordinator's: until when it waits for votes, and whom it tells the outcome.
+    #: On the transaction coordinator: the deadline for votes, and the callback for the outcome.
     deadline: float = math.inf
     told: Callable[[Any], None] | None = None
     done: set[int] = field(default_factory=set)
@@ -73,19 +74,19 @@ class Sites:
     def __init__(self, post: Post, host: Host) -> None:
         self._post, self._host = post, host
         self.records: dict[str, Record] = {}
-        #: The outcomes of the records that were removed last, and when. Not in a snapshot.
+        #: The outcomes of the most recently removed records, with their removal times. Not included in snapshots.
         self._outcomes: OrderedDict[str, tuple[bytes, float]] = OrderedDict()
         #: Every commit that was evicted from `_outcomes` was decided before this time.
         self.horizon = -math.inf
         self._floors: dict[int, int] = {}
 
     def outcome(self, id: str) -> bytes | None:
-        """The phase of a transaction here; None: not known. Any thread may ask."""
+        """Return the transaction's phase on this site, or None if it is unknown. Any thread may call this."""
         record = self.records.get(id)
         return self._outcomes.get(id, (None,))[0] if record is None else record.site.phase
 
     def unfinished(self) -> list[Record]:
-        """Those that may keep rows locked here. Any thread may ask."""
+        """Return the transactions that may be keeping rows locked on this site. Any thread may call this."""
         return [one for one in list(self.records.values()) if one.pending or not one.site.is_decided]
 
     # -- on disk
@@ -93,7 +94,7 @@ class Sites:
     def apply(self, row: Row) -> None:
         if row[0] == SITE_ROW:
             _, id, order, participants, phase, cell, pending = row
-            # The work that was asked for has ended with its process.
+            # Work that had not been voted on was lost when its process exited.
             site = Site(ABORT if phase == ASKED else phase, cell)
             self.records[id] = Record(id, order, participants, site, pending, self._post.now)
         else:
@@ -136,8 +137,8 @@ class Sites:
         begun: Callable[[Any], None],
         told: Callable[[Any], None],
     ) -> None:
-        """Coordinate a transaction. work: by participant, this member first, which prepares after `begun`, and
-        votes."""
+        """Coordinate a transaction. `work` maps each participant to its work, with this member first. This member
+        prepares and votes after `begun` is called."""
         post = self._post
         record = self._add(Record(id, post.new_id(), tuple(work), deadline=post.now + seconds, told=told))
         self._lead(record, ASK, ZERO, work)
@@ -219,7 +220,7 @@ class Sites:
                 return
             if site == record.site:
                 self._say(record, sender, step + 1, ballot, site.cell[2])
-                return  # a repeat shows no progress, so it does not keep this site from taking over
+                return  # a retry shows no progress, so it must not stop this site from taking over
             self._save(record, site)
             self._say(record, sender, step + 1, ballot, site.cell[2])
         if record.round is None and not record.site.is_decided:
@@ -255,7 +256,7 @@ class Sites:
 
     def _forget(self, record: Record) -> None:
         if record.pending:
-            return  # it has another seat now, as after `coord recover`; a branch without a record is rolled back
+            return  # this site has a new seat, as after `coord recover`. A branch without a record is rolled back.
         row = SITE_GONE, record.id, record.participants[0], record.order
         self.apply(row)
         self._post.rows.append(row)
@@ -274,7 +275,7 @@ class Sites:
         step, ballot, values = record.round
         record.due = self._post.after(_REPEAT)
         for number, value in values.items():
-            # Those that have voted are asked too, so that they know the coordinator to be alive.
+            # Also resend to sites that have voted, so that they know the transaction coordinator is alive.
             if step == ASK or number not in record.answers:
                 self._say(record, number, step, ballot, b"" if number in record.answers else value)
 
@@ -302,7 +303,7 @@ class Sites:
             self._lead(record, PREPARE, self._post.new_ballot(), dict.fromkeys(record.participants, b""))
         elif record.round[0] == ASK and self._post.now >= record.deadline:
             silent = [self._post.names.get(one, "?") for one in record.participants if one not in record.answers]
-            record.reason = f"no vote came in time from {', '.join(silent)}"
+            record.reason = f"timed out waiting for a vote from {', '.join(silent)}"
             self._save(record, rules.learn(record.site, ABORT))
         else:
             if record.round[0] != ASK and record.repeats * _REPEAT >= _SILENCE and not record.blocked:

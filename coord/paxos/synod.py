@@ -1,10 +1,10 @@
-"""Ballots, and the two rules of an acceptor. Registers and three-phase commit both decide by them."""
+"""Paxos ballots and the two acceptor rules, shared by registers and three-phase commit."""
 
 from __future__ import annotations
 
 import struct
 
-#: Counter, member number, number of that member's start: big endian, so the bytes compare as the numbers do.
+#: Counter, member number and that member's start number. Big-endian, so the bytes sort in numeric order.
 Ballot = bytes
 _BALLOT = struct.Struct(">QII")
 ballot_of, parts_of = _BALLOT.pack, _BALLOT.unpack
@@ -23,14 +23,15 @@ def is_ballot(field: bytes) -> bool:
 
 
 def promise(cell: Cell, ballot: Ballot) -> Cell | None:
-    """The cell after a promise; None: refused."""
+    """Return the cell after promising `ballot`, or None if the ballot is rejected."""
     if ballot < cell[0] or ballot == cell[1]:
         return None
     return ballot, cell[1], cell[2], cell[3], cell[4]
 
 
 def accept(cell: Cell, offered: Cell) -> Cell | None:
-    """The cell after it has accepted `offered`, whose promise is for the proposer's next round; None: refused."""
+    """Return the cell after accepting `offered`, or None if it is rejected. `offered` includes the promise for the
+    proposer's next round."""
     if offered[1] == cell[1]:
         return cell
     return None if offered[1] < cell[0] else offered

@@ -1,7 +1,8 @@
-"""How three-phase commit decides: Paxos, with the participants of one transaction as its acceptors.
+"""The decision rules of three-phase commit: Paxos, with a transaction's participants as the acceptors.
 
-The coordinator has the first ballot, and needs no promises for it. It alone proposes COMMIT without having found it
-accepted, and only after all have voted yes. No timeout decides anything for a site that has voted yes.
+The transaction coordinator owns the first ballot and needs no promises for it. Only the coordinator may propose COMMIT
+without having found it already accepted, and only after all participants have voted yes. A site that has voted yes
+never decides because of a timeout.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ ASKED, YES, NO, COMMIT, ABORT = b"asked", b"yes", b"no", b"committed", b"aborted
 
 
 class Site(NamedTuple):
-    """What one participant keeps on disk for the decision."""
+    """The decision state that one participant keeps on disk."""
 
     phase: bytes = ASKED
     cell: Cell = EMPTY
@@ -30,12 +31,12 @@ class Site(NamedTuple):
 
 
 def vote(site: Site, yes: bool) -> Site | None:
-    """None: it is too late for a vote."""
+    """Return the site after voting, or None if it is too late to vote."""
     return Site(YES if yes else NO, site.cell) if site.phase == ASKED and site.cell[0] <= FIRST else None
 
 
 def promise(site: Site, ballot: Ballot) -> Site | None:
-    """A site that has not voted yes by now never does."""
+    """Return the site after promising `ballot`, or None if it is rejected. A site that has not voted yes aborts."""
     cell = synod.promise(site.cell, ballot)
     return None if cell is None else Site(ABORT if site.phase in (ASKED, NO) else site.phase, cell)
 
@@ -54,7 +55,8 @@ def may_precommit(votes: Mapping[int, bytes], participants: Sequence[int]) -> bo
 
 
 def choose(promises: Mapping[int, tuple[Ballot, bytes]], participants: Sequence[int]) -> bytes | None:
-    """What to propose after these promises, each (ballot accepted, value). None: they are too few."""
+    """Return the value to propose, given promises of the form (accepted ballot, value), or None if there are too
+    few."""
     if not is_majority(promises, participants):
         return None
     accepted, value = max(promises.values())

@@ -1,16 +1,14 @@
-"""The batch: a run of entries of one term, encoded once.
+"""Defines the batch: consecutive log entries of one term, encoded once.
 
-The batch is the unit of the log, of replication and of the disk. A leader makes it from what its callers encoded;
-the same bytes then go to its own disk, to every follower, to their disks, and to a follower that catches up later.
-Nothing between proposal and apply looks at a single entry.
-
-What must not live here: what an entry means (`coord.machine`), or where batches are kept (`coord.raft.log`).
+The log, replication and storage all work in whole batches. A leader builds a batch from entries that its callers
+encoded. The same bytes are then written to its disk, sent to every follower, written to their disks, and sent to any
+follower that catches up later. No code inspects individual entries between proposal and apply.
 
 Layout, little endian::
 
     crc32 4 | body length 4 | kind 1 | zero 3 | count 4 | term 8 | first index 8 | cluster time 8 | body
 
-The crc covers everything after itself. The body is `count` times: length 4 | payload.
+The CRC covers everything after the CRC field. The body has `count` entries, each a 4-byte length and a payload.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ import struct
 import zlib
 from collections.abc import Iterable, Iterator
 
-#: The kinds of entries. All entries of one batch are of one kind.
+#: Entry kinds. All entries in a batch have the same kind.
 COMMANDS, NOOP, MEMBERSHIP = 0, 1, 2
 KINDS = (COMMANDS, NOOP, MEMBERSHIP)
 
@@ -27,24 +25,24 @@ _HEADER = struct.Struct("<IIB3xIQQQ")
 _LENGTH = struct.Struct("<I")
 HEADER_BYTES = _HEADER.size
 ENTRY_OVERHEAD_BYTES = _LENGTH.size
-#: A header that claims a longer body is refused, whatever its crc says.
+#: A header that declares a longer body is rejected, even if its CRC is valid.
 BATCH_BYTES_MAX = 64 << 20
 
 
 class DamagedBatch(ValueError):
-    """These bytes are not a whole, undamaged batch."""
+    """The bytes are not a complete, valid batch."""
 
 
 def encode_entry(payload: bytes) -> bytes:
-    """Return `payload` as it stands in a batch's body."""
+    """Return `payload` with the length prefix that it has in a batch body."""
     return _LENGTH.pack(len(payload)) + payload
 
 
 class Batch:
-    """A run of `count` entries, indexes `first` to `last`, of one term; never changed once made.
+    """An immutable sequence of `count` entries from one term, with log indexes `first` to `last`.
 
-    Invariant: an (index, term) belongs to exactly one batch, everywhere. A leader never regroups entries that it has
-    appended, so logs always share whole batches, and truncation always falls between two.
+    Invariant: each (index, term) belongs to the same batch on every member. A leader never regroups entries after
+    appending them, so logs always share whole batches and are truncated only at batch boundaries.
     """
 
     __slots__ = ("data", "first", "kind", "last", "term", "time")
@@ -55,7 +53,7 @@ class Batch:
         self.term = term
         self.first = first
         self.last = first + count - 1
-        #: Cluster time in nanoseconds at which the leader made it; never falls along the log.
+        #: Cluster time in nanoseconds at which the leader created the batch. It never decreases along the log.
         self.time = time
         #: The whole encoding, header included.
         self.data = data
@@ -74,7 +72,7 @@ class Batch:
         return self.last - self.first + 1
 
     def payloads(self) -> Iterator[bytes]:
-        """Each entry's payload, in order."""
+        """Return an iterator over the entry payloads, in order."""
         if self.last == self.first:
             return iter((self.data[HEADER_BYTES + ENTRY_OVERHEAD_BYTES :],))
         data, offset, found = self.data, HEADER_BYTES, []
@@ -94,7 +92,7 @@ def make_batch(kind: int, term: int, first: int, time: int, entries: Iterable[by
 
 
 def read_batch(buffer: bytes | memoryview, offset: int = 0) -> Batch:
-    """Check and return the batch that starts at `offset`, with a copy of its bytes; DamagedBatch if there is none."""
+    """Validate and return a copy of the batch that starts at `offset`. Raise `DamagedBatch` if it is invalid."""
     size = len(buffer)
     if size - offset < HEADER_BYTES:
         raise DamagedBatch("shorter than a batch header")
@@ -112,7 +110,8 @@ def read_batch(buffer: bytes | memoryview, offset: int = 0) -> Batch:
 
 
 def _check_lengths(data: bytes, count: int) -> None:
-    """Check the entries' lengths. Wrong ones come from a sender with a bug, not from a bad disk: the crc is right."""
+    """Validate the entry lengths. The CRC has already matched, so a wrong length indicates a bug in the sender and not
+    disk corruption."""
     offset, end, unpack_from = HEADER_BYTES, len(data), _LENGTH.unpack_from
     for _ in range(count):
         if offset + ENTRY_OVERHEAD_BYTES > end:

@@ -1,10 +1,8 @@
-"""Decides when a leader sends a follower the commit index in a message of its own.
+"""Decides when a leader sends the commit index to a follower in a separate message.
 
 Every append carries the commit index. Under load the next append follows soon, and a separate message would only cost
 both members a wake-up. After a single write, sending it would delay the caller's reply. So the leader waits briefly,
 except for a follower on which a caller is waiting for the commit.
-
-What must not live here: what is sent (`coord.raft.leader`).
 """
 
 from __future__ import annotations
@@ -22,11 +20,11 @@ class Notices:
         self._pause = pause
         #: When to send the current commit index to every follower.
         self.due = float("-inf")
-        #: Whether a follower has yet to be sent it.
+        #: Whether any follower still needs to be sent the current commit index.
         self.waiting = False
         #: (last log index, sender) of each uncommitted `Propose`, oldest first.
         self.forwarded: deque[tuple[int, str]] = deque()
-        #: By follower: a committed log index for which one of its callers waits. It is sent without a pause.
+        #: For each follower, a committed log index that one of its callers is waiting for. It is sent without delay.
         self.awaited: dict[str, int] = {}
 
     def committed(self, now: float, commit: int) -> None:

@@ -1,15 +1,16 @@
-"""Raft as a value: inputs change it, `take()` says what to do. It has no socket, thread, clock, disk or random source.
+"""The Raft algorithm as a pure state machine: inputs change its state, and `take()` returns the commands to execute. It
+uses no sockets, threads, clocks or disks, and its random generator is passed in.
 
-Every input returns at once, and gets the time if it needs it (seconds, any origin, never falling). After one or several
-inputs the driver calls `take()` and performs the commands it returns, in order. What is written or sent is decided
-there, once per turn, so that all that arrived in a turn shares one disk write and one message to each member.
+Input methods never block. Those that need the time take it as an argument (monotonic seconds, any origin). After one or
+more inputs, the driver calls `take()` and executes the returned commands in order. Writes and sends are decided there,
+once per loop iteration, so all inputs of an iteration share one disk write and one message to each member.
 
-This file has the inputs, and what each leads to; `state` has the state, and the ways to change it. The rules are
-functions that take the state, one file for each idea: `election`, `leader`, `follower`, `follower_commit`,
-`membership_changes`, `leadership_transfer`, `snapshot_transfer`, `sender_check`; the arithmetic is in `quorum`,
-`progress`, `log`, `read_index`, `membership`.
+This module defines the inputs, and `state` defines the state and its mutators. The Raft rules are functions that take
+the state, with one module per topic: `election`, `leader`, `follower`, `follower_commit`, `membership_changes`,
+`leadership_transfer`, `snapshot_transfer` and `sender_check`. The supporting data structures are in `quorum`,
+`progress`, `log`, `read_index` and `membership`.
 
-Section numbers are those of the Raft paper; "trap N" is a known mistake of other systems, for which there is a test.
+Section numbers refer to the Raft paper. "Pitfall N" refers to a known bug in other systems, for which we have a test.
 """
 
 from __future__ import annotations
@@ -58,10 +59,10 @@ from coord.raft.state import State
 
 
 class Core(State):
-    """What the driver calls: the inputs, and `take`, which returns the commands that follow from them."""
+    """The driver's interface to Raft: the input methods, and `take`, which returns the resulting commands."""
 
     def deadline(self) -> float:
-        """When `tick` is next needed."""
+        """Return the time at which `tick` must next be called."""
         leading = self.leading
         if leading is None:
             due = self.election.due
@@ -78,8 +79,8 @@ class Core(State):
         self.now = now
 
     def tick(self, now: float) -> None:
-        """Time has passed. Call this at `deadline()`, but first give `step` every message that has already arrived, so
-        that a pause of a busy host does not look like a silent member."""
+        """Run expired timers. Call this at `deadline()`, after passing all received messages to `step`, so that a local
+        pause is not mistaken for an unresponsive peer."""
         self.begin(now)
         if self.halted:
             return
@@ -91,7 +92,8 @@ class Core(State):
         snapshot_transfer.tick(self)
 
     def step(self, now: float, sender: str, incarnation: int, message: Message) -> None:
-        """A message arrived. The driver has checked that its frame is of this group; who sent it is checked here."""
+        """Verify the sender of a message and handle the message. The driver has already checked that the frame belongs
+        to this group."""
         self.begin(now)
         self.speaker = incarnation
         if self.halted or self.withdrawn or not sender_check.known(self, sender, incarnation, message):
@@ -102,7 +104,7 @@ class Core(State):
         handle(self, sender, message)
 
     def read(self, now: float, read_id: int) -> None:
-        """Ask for an index that makes a read begun now linearizable: ReadOk or ReadFailed will name `read_id`."""
+        """Start a linearizable read by requesting a read index. A later `ReadOk` or `ReadFailed` contains `read_id`."""
         self.begin(now)
         if self.halted:
             self._out.append(ReadFailed([read_id]))
@@ -123,20 +125,22 @@ class Core(State):
                 leading.notices.awaited[name] = self.commit
 
     def transfer_leadership(self, now: float, to: str | None = None) -> str:
-        """Hand leadership to `to`, or to the best follower. "" when begun, else why not. The transfer has worked when
-        this member is no longer leader; it has failed when `leading.transfer_state` is None."""
+        """Start a leadership transfer to `to`, or to the best follower. Return "" if it started, or the reason why it
+        did not. The transfer has succeeded when this member is no longer the leader, and has failed when
+        `leading.transfer_state` is None."""
         self.begin(now)
         return leadership_transfer.begin(self, to) if not self.halted else f"stopped: {self.halted}"
 
     def change_members(self, now: float, change: Change) -> Verdict:
-        """Begin a change of the membership: append its first entry, or say why not. It is done once a membership that
-        satisfies it has committed; the leader takes the steps in between by itself."""
+        """Start a membership change by appending its first entry, or return the reason for rejecting it. The change is
+        complete once a membership that satisfies it has committed. The leader performs the intermediate steps
+        automatically."""
         self.begin(now)
         return membership_changes.begin(self, change) if not self.halted else Verdict(0, f"stopped: {self.halted}")
 
     def check_caught_up(self, name: str) -> bool:
-        """Return whether this member leads and `name` keeps up with its log. Call this with each heartbeat: a call ends
-        a round of catching up, and only a short round counts."""
+        """Return whether this member is the leader and `name` is keeping up with its log. Call this on every heartbeat:
+        a call can end a catch-up round, and only a short round counts as caught up."""
         progress = self.progress_of(name)
         if progress is None:
             return False
@@ -144,7 +148,7 @@ class Core(State):
         return progress.caught_up and self.now - progress.round_began <= self.settings.election_timeout[0]
 
     def forget_member(self, name: str) -> None:
-        """Free what is recorded about `name`, whose removal has committed."""
+        """Discard the state kept for member `name`, whose removal has committed."""
         self.gone.discard(name)
         for records in (self.seen, self.heard_as, self.speaks, self.refusing):
             records.pop(name, None)
@@ -153,7 +157,7 @@ class Core(State):
                 table.pop(name, None)
 
     def persisted(self, now: float, seq: int) -> None:
-        """Every Persist up to `seq` is on disk."""
+        """Record that every `Persist` up to `seq` is on disk."""
         self.now = now
         if self.halted:
             return
@@ -162,7 +166,7 @@ class Core(State):
             persist, _, epoch, last_index = self.writes.in_flight.popleft()
             if epoch == self.log.epoch:
                 self.log.persisted = max(self.log.persisted, min(last_index, self.log.last_index))
-            # An acknowledgement from an older term may name entries truncated since, and is of no use any more.
+            # An acknowledgement from an older term is obsolete, and may refer to entries that were truncated since.
             self._out += [
                 send
                 for send in persist.responses
@@ -170,7 +174,7 @@ class Core(State):
             ]
             state = persist.hard_state
             if state is not None and self.role == CANDIDATE and (state.term, state.vote) == (self.term, self.name):
-                # A candidate's own vote counts only once it is on disk (trap 2).
+                # A candidate's own vote counts only once it is on disk (pitfall 2).
                 election.count_vote(self, self.name, True)
                 self.looked = False
         leading = self.leading
@@ -183,25 +187,28 @@ class Core(State):
             follower_commit.announce(self, self.leading, before)
 
     def applied_to(self, index: int) -> None:
-        """The driver has applied everything up to `index`."""
+        """Record that the driver has applied all entries up to `index`."""
         assert self.applied <= index <= self.handed, f"applied {index}, handed {self.handed}"
         self.applied = index
 
     def found(self, now: float) -> None:
-        """A fresh member of what may be a fresh group: do not wait a whole election timeout for the first leader."""
+        """Schedule an early first election on a new member, so that a new group does not wait a full election timeout
+        for its first leader."""
         self.begin(now)
         if self.term == 0 and not self.lone:
             election.found(self)
 
     def peer_gone(self, now: float, peer: str, fate: str = "is gone") -> None:
-        """The transport has proof that `peer`'s process ended, or stands still as `fate` says. If it led, an election
-        need not wait. A false alarm does no harm: the others refuse their votes while they hear the leader."""
+        """Record that the transport has detected that `peer`'s process exited or is paused, as described by `fate`. If
+        it was the leader, an election can start early. A false alarm is harmless, because the other members deny their
+        votes while they are in contact with the leader."""
         self.begin(now)
         self.gone.add(peer)
         election.leader_gone(self, peer, fate)
 
     def refused_by(self, now: float, name: str, incarnation: int, reason: str) -> None:
-        """Member `name` refuses this very data directory, and not only some process of this member's name."""
+        """Record that member `name` rejects this specific data directory, as opposed to another process with the same
+        member name."""
         self.begin(now)
         if not self.halted and self.membership.has(name, incarnation):
             sender_check.refused_by(self, name, reason)
@@ -212,7 +219,7 @@ class Core(State):
         self.removed = reason
 
     def withdraw(self, now: float) -> None:
-        """Take no further part in this group: ignore all messages, and never campaign. The driver makes it durable."""
+        """Withdraw from this group: ignore all messages and never campaign. The driver persists this decision."""
         self.begin(now)
         self.withdrawn = True
         self.become_follower(self.term, None, "left the group, which has lost its majority")
@@ -231,7 +238,7 @@ class Core(State):
         self.election.due = at
 
     def snapshot_taken(self, meta: SnapshotMeta) -> None:
-        """A snapshot of the applied state at `meta.index` is durable. Entries up to the previous snapshot may go."""
+        """Record that a snapshot at `meta.index` is durable, and compact the log up to the previous snapshot."""
         previous = self.snapshot.index if self.snapshot else 0
         if meta.index <= previous:
             return
@@ -241,29 +248,30 @@ class Core(State):
         self.history.compact(previous)
 
     def snapshot_progress(self, now: float, index: int, held: int) -> None:
-        """`held` bytes of the snapshot being pulled are kept."""
+        """Record that `held` bytes of the snapshot being pulled have been stored."""
         self.begin(now)
         snapshot_transfer.progressed(self, index, held)
 
     def snapshot_stored(self, now: float, meta: SnapshotMeta) -> None:
-        """The pulled snapshot is complete, checked and durable."""
+        """Install the pulled snapshot, which is now complete, verified and durable."""
         self.begin(now)
         snapshot_transfer.install(self, meta)
 
     def snapshot_unreadable(self, now: float, name: str, index: int) -> None:
-        """The snapshot `index`, which `name` is pulling from this member, cannot be read. `name` must pull another, or
-        ask another member."""
+        """Record that the snapshot at `index`, which `name` is pulling from this member, cannot be read. `name` must
+        pull a different snapshot or use another source."""
         self.begin(now)
         snapshot_transfer.unreadable(self, name, index)
 
     def snapshot_failed(self, now: float, index: int, *, doubted: bool = False) -> None:
-        """The pulled snapshot could not be kept; `doubted`: it does not match the offer. A later offer starts anew."""
+        """Record that the pulled snapshot could not be stored. `doubted` means that it does not match the offer. A
+        later offer restarts the transfer."""
         self.begin(now)
         snapshot_transfer.failed(self, index, doubted=doubted)
 
     def take(self) -> list[Command]:
-        """What to do now, in this order. Sends come before the Persist: what they say is true without it, and a slow
-        disk must not hold them up (dissertation 10.2.1)."""
+        """Return the commands to execute, in order. Sends come before the `Persist`, because they do not depend on it
+        and a slow disk must not delay them (dissertation 10.2.1)."""
         if not self.looked and not self.halted:
             self._look()
             self.looked = True
@@ -271,7 +279,7 @@ class Core(State):
         return out
 
     def _look(self) -> None:
-        """Add what follows from all inputs since the last `take` together."""
+        """Generate the commands that result from all inputs since the last `take`."""
         if self.leading is not None:
             leader.replicate_all(self, self.leading)
         elif self.leader is not None:
@@ -306,5 +314,5 @@ _HANDLERS: dict[type, _Handler] = {
     SnapshotChunk: snapshot_transfer.on_chunk,
     Unknown: sender_check.on_unknown,
 }
-#: What `step` takes. All other messages between members are for the driver.
+#: The message types that `step` accepts. The driver handles all other peer messages.
 CORE_MESSAGES = frozenset(_HANDLERS)

@@ -1,10 +1,8 @@
 """Elections: which member may ask for votes, which voter grants them, and when a member campaigns without a timeout.
 
-Pre-vote (dissertation 9.6) keeps a member that cannot win from disturbing a group that has a leader (trap 7). It is not
-stickiness, which is a rule of its own: a voter refuses while it hears a leader (4.2.3, trap 8). Check-quorum, in
-`leader`, is the leader's half of that.
-
-What must not live here: handing leadership over (`coord.raft.leadership_transfer`).
+Pre-vote (dissertation 9.6) prevents a member that cannot win from disrupting a group that has a leader (pitfall 7).
+Leader stickiness is a separate rule: a voter denies its vote while it is in contact with a leader (4.2.3, pitfall 8).
+Check-quorum, in `leader`, is the corresponding rule on the leader's side.
 """
 
 from __future__ import annotations
@@ -32,15 +30,15 @@ from coord.raft.quorum import LOST, PENDING, WON, joint_result
 from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 from coord.raft.state import State
 
-#: How many attempts to be elected are cut short once the leader is known to be gone.
+#: Number of election attempts that use a shortened timeout once the leader is known to be gone.
 HURRIED_ROUNDS = 7
-#: How often a voter of a higher priority may refuse a pre-vote before it lets another member win.
+#: Number of times that a voter with a higher priority may deny a pre-vote before it lets another member win.
 VETOES_MAX = 3
 
 
-#: Messages that only a leader sends. A follower takes them even from a sender that it does not know, since the voters
-#: that elected it do: the follower may lack the entry that names the sender, and would never get it if it did not
-#: listen.
+#: Messages that only a leader sends. A follower accepts them even from an unknown sender, because the voters that
+#: elected the sender know it. The follower may lack the entry that added the sender, and could never receive that entry
+#: otherwise.
 _LEADERS_WORD = (
     Append,
     Heartbeat,
@@ -54,13 +52,14 @@ _LEADERS_WORD = (
 
 
 def found(core: State) -> None:
-    """This member has never heard of a leader, so most likely there is none to wait for: campaign as soon as the others
-    may have started. If there is one, a pre-vote does it no harm."""
+    """Schedule a campaign for when the other members have probably started. This member has never had a leader, so
+    there is probably none to wait for. If there is one, a pre-vote does not disrupt it."""
     core.election.due = core.now + core.settings.heartbeat * core.rng.uniform(1, 3)
 
 
 def hurry(core: State) -> None:
-    """The leader is known to be gone: campaign soon, each survivor at its own moment so that votes do not split."""
+    """Schedule an early campaign because the leader is known to be gone. Survivors are staggered to avoid a split
+    vote."""
     survivors = [name for name in core.membership.electorate() if name not in core.gone]
     rank = survivors.index(core.name) if core.name in survivors else len(survivors)
     step = core.settings.heartbeat / 2
@@ -68,8 +67,8 @@ def hurry(core: State) -> None:
 
 
 def may_campaign(core: State) -> bool:
-    """May this member ask for votes? Not if it is no voter, may have forgotten a promise, prefers not to lead while
-    others can, is pulling a snapshot, or has a stalled disk."""
+    """Return whether this member may campaign. It may not if it is not a voter, may have lost durable state, has
+    withdrawn, has a negative priority while others can lead, is pulling a snapshot, or has a stalled disk."""
     return (
         _is_voter(core)
         and not core.damage
@@ -81,22 +80,22 @@ def may_campaign(core: State) -> bool:
 
 
 def _is_voter(core: State) -> bool:
-    """Is this member a voter by the newest membership or, until that has committed, by the newest committed one? A
-    voter being removed may hold the only complete log, and then the others need it to lead once more (dissertation
-    4.2.2). If it has been removed already and does not know it, the others tell it."""
+    """Return whether this member is a voter in the latest membership or, until that commits, in the last committed one.
+    A voter that is being removed may have the only complete log, in which case it must lead once more (dissertation
+    4.2.2). If its removal has already committed without its knowledge, the other members notify it."""
     memberships = [core.membership]
     if core.history.latest_index > core.commit:
         memberships.append(core.history.at(core.commit)[1])
-    # The name is not enough: a new data directory also reads memberships in which its predecessor voted (trap 47).
+    # The name is not enough: a new data directory also reads memberships in which its predecessor voted (pitfall 47).
     return any(each.has(core.name, core.incarnation) and core.name in each.electorate() for each in memberships)
 
 
 def timed_out(core: State) -> None:
-    """No leader for a whole timeout, or the campaign got no answer in time."""
+    """Handle an election timeout: no leader was in contact, or the campaign did not finish in time."""
     state.reset_timer(core)
     if not may_campaign(core):
         if core.role != FOLLOWER or core.leader is not None:
-            # Also a learner: as long as it believed in a lost leader, it would not look for the present one.
+            # This includes learners, which would not search for the current leader while they still record the old one.
             core.become_follower(core.term, None, "heard no leader in time, and may not campaign")
         return
     if core.leader is not None:
@@ -114,9 +113,9 @@ def timed_out(core: State) -> None:
 
 
 def campaign(core: State, reason: str, *, transfer: bool) -> None:
-    """Stand for election in the next term; `reason` "" keeps that of the pre-vote. The requests wait until this
-    member's own vote is on disk, and with it the log: otherwise a crash could lose entries that a voter relied on when
-    it granted its vote."""
+    """Start an election in the next term. An empty `reason` keeps the reason of the pre-vote. Vote requests are sent
+    only after this member's own vote and its log are on disk. Otherwise a crash could lose entries that a voter relied
+    on when granting its vote."""
     core.become_candidate(reason)
     state.reset_timer(core)
     _retry_soon(core)
@@ -124,9 +123,9 @@ def campaign(core: State, reason: str, *, transfer: bool) -> None:
 
 
 def leader_gone(core: State, peer: str, fate: str) -> None:
-    """The process of `peer` is known to be gone, or to stand still. If it led, this member campaigns soon, but with
-    lease reads only once the read lease is over. From now on it also votes for others, so a majority has to know of
-    it."""
+    """Handle the exit or pause of `peer`'s process. If it was the leader, schedule an early campaign, but with lease
+    reads not before the read lease expires. This member now also votes for others, so an early election succeeds only
+    if a majority has detected the failure."""
     if core.role == LEADER or peer != core.leader:
         return
     core.become_follower(core.term, None, f"the process of leader {peer} {fate}")
@@ -139,11 +138,12 @@ def leader_gone(core: State, peer: str, fate: str) -> None:
 
 def on_vote_request(core: State, sender: str, message: VoteRequest) -> None:
     if message.term < core.term:
-        # Answered, not ignored: the sender learns the newer term (trap 9).
+        # Respond anyway, so that the sender learns the newer term (pitfall 9).
         core.send(sender, VoteResponse(core.term, False, message.pre))
         return
     if _hears_a_leader(core, message):
-        # Also for this member's own term: it may have learned of that after it promised an older leader a lease.
+        # This applies even in this member's own term, which it may have entered after granting a lease to an older
+        # leader.
         core.send(sender, VoteResponse(core.term, False, message.pre))
         return
     if message.term > core.term and not message.pre:
@@ -152,7 +152,7 @@ def on_vote_request(core: State, sender: str, message: VoteRequest) -> None:
     if granted and not message.pre:
         core.set_vote(candidate(core, sender))
         state.reset_timer(core)
-    # A granted pre-vote names the term that was asked for, any other answer this voter's own (trap 10).
+    # A granted pre-vote carries the requested term. Any other response carries this voter's term (pitfall 10).
     term = message.term if granted else core.term
     core.send(sender, VoteResponse(term, granted, message.pre))
     if granted or not message.pre:
@@ -161,8 +161,8 @@ def on_vote_request(core: State, sender: str, message: VoteRequest) -> None:
         core.election.vetoes += 1
         core.election.due = core.now
     elif core.settings.priority < 0 and not _up_to_date(core, message):
-        # Only this member and the lost leader may have some entries, and then nobody else can win. The wait lets any
-        # other member that has them ask first.
+        # Some entries may exist only here and on the lost leader, in which case no other member can win. The delay lets
+        # any other member that has them campaign first.
         core.election.needed = True
         core.election.due = min(core.election.due, core.now + core.settings.heartbeat)
 
@@ -175,14 +175,14 @@ def on_vote_response(core: State, sender: str, message: VoteResponse) -> None:
     asking = core.role == (PRE_CANDIDATE if message.pre else CANDIDATE)
     asked_for = core.term + 1 if message.pre else core.term
     if asking and message.term < core.term and _result(core) == WON:
-        return  # a founder's patience has ended meanwhile, but no message of an older term begins a new one
-    # A refusal may come from a voter in an older term that hears a leader there.
+        return  # the bootstrap wait has expired, but a message from an older term must not start a new term
+    # A rejection may come from a voter that is still in contact with the leader of an older term.
     if asking and (message.term == asked_for if message.granted else message.term <= core.term):
         count_vote(core, sender, message.granted)
 
 
 def count_vote(core: State, voter: str, granted: bool) -> None:
-    """A set, not a counter: a repeated answer counts once."""
+    """Record a vote and act on the election result. Votes are kept in sets, so a duplicate response counts once."""
     (core.election.granted if granted else core.election.refused).add(voter)
     result = _result(core)
     if result == WON:
@@ -197,8 +197,8 @@ def count_vote(core: State, voter: str, granted: bool) -> None:
 
 
 def _result(core: State) -> str:
-    """The result of the election. A group's first leader needs as many pre-votes as `Start.expect` says; otherwise some
-    members could found a second group while the others have one (trap 50)."""
+    """Return the result of the election. A group's first leader needs `Start.expect` pre-votes. Otherwise some members
+    could bootstrap a second group while the others already have one (pitfall 50)."""
     result = joint_result(core.quorums, core.election.granted, core.election.refused)
     if result != WON or core.role != PRE_CANDIDATE or core.log.last_index > 0:
         return result
@@ -212,15 +212,15 @@ def _ask(core: State, term: int, *, pre: bool, transfer: bool) -> None:
     for name in core.membership.electorate():
         if name != core.name:
             if core.election.attempts > 1:
-                # Too few answers so far: a voter may lack the entry that names this member and its address.
+                # Too few responses so far. A voter may lack the entry that contains this member and its address.
                 core.command(Introduce(name))
             core.send(name, request)
 
 
 def _retry_soon(core: State) -> None:
-    """With proof that the leader is gone, an attempt that failed or was not answered need not cost a whole election
-    timeout: most likely it came before the others had their proof. Each wait is twice as long as the last, and there
-    are only a few: if answers take longer than the wait, members that hurried for ever would never elect anybody."""
+    """Shorten the election timeout while the leader is known to be gone. A failed attempt most likely came before the
+    other members detected the failure. The delay doubles each time and the number of attempts is limited, because no
+    leader would ever be elected if responses always took longer than the delay."""
     if core.election.haste > 0:
         wait = core.settings.heartbeat / 8 * 2 ** (HURRIED_ROUNDS - core.election.haste)
         core.election.haste -= 1
@@ -228,14 +228,15 @@ def _retry_soon(core: State) -> None:
 
 
 def could_win(core: State, message: VoteRequest) -> bool:
-    """Could this candidate win, by all that this member knows? It does not matter who the candidate is, or whether it
-    says that a leader handed over to it. Nor does its term: if that is old, only this member's answer may tell it the
-    newer one (trap 9)."""
+    """Return whether this candidate could win, as far as this member knows. The candidate's identity and its `transfer`
+    flag are ignored. So is its term, because a candidate with a stale term may learn the newer one only from this
+    member's response (pitfall 9)."""
     return not _hears_a_leader(core, replace(message, transfer=False)) and _up_to_date(core, message)
 
 
 def _hears_a_leader(core: State, message: VoteRequest) -> bool:
-    """Stickiness: refuse while a leader is alive, unless that leader handed over to the candidate."""
+    """Return whether leader stickiness applies: a leader is alive and has not transferred leadership to the
+    candidate."""
     if message.transfer:
         return False
     patience = core.settings.election_timeout[0]
@@ -248,8 +249,8 @@ def _hears_a_leader(core: State, message: VoteRequest) -> bool:
 
 
 def _may_vote_for(core: State, sender: str, message: VoteRequest) -> bool:
-    # A learner votes when asked: the candidate may know of its promotion first (trap 12). A member that waits to be
-    # taken into a group does not vote, so that it helps nobody to found one.
+    # A learner votes when asked, because the candidate may learn of its promotion first (pitfall 12). A member that is
+    # waiting to join a group does not vote, so that it cannot help bootstrap another group.
     waits = message.last_index == core.log.last_index == 0 and core.name not in core.membership.members
     if core.damage or core.role == LEADER or waits:
         return False
@@ -258,19 +259,19 @@ def _may_vote_for(core: State, sender: str, message: VoteRequest) -> bool:
         if _prefers_itself(core, message):
             return False
     else:
-        # The same candidate asking again is granted again (trap 11).
+        # A repeated request from the same candidate is granted again (pitfall 11).
         free = core.vote in ("", candidate(core, sender))
     return free and _up_to_date(core, message)
 
 
 def _up_to_date(core: State, message: VoteRequest) -> bool:
-    """Does the candidate's log hold everything in this member's log that may be committed? (5.4.1)"""
+    """Return whether the candidate's log is at least as up to date as this member's (5.4.1)."""
     return (message.last_term, message.last_index) >= (core.log.last_term, core.log.last_index)
 
 
 def _prefers_itself(core: State, message: VoteRequest) -> bool:
-    """Election priority: does this member refuse because it would rather lead itself, and could, with a log as good?
-    Only a few times until there is a leader, so that a preference cannot leave the group without one."""
+    """Return whether this member denies a pre-vote because it has a higher priority and could win with an equally
+    recent log. The number of denials is limited, so that priorities cannot leave the group without a leader."""
     return (
         message.priority < core.settings.priority
         and core.election.vetoes < VETOES_MAX
@@ -281,17 +282,17 @@ def _prefers_itself(core: State, message: VoteRequest) -> bool:
 
 
 def is_ahead(core: State, message: Message) -> bool:
-    """May the sender be a member by entries that this member lacks? A leader surely is. A candidate may be, and may
-    need this very vote. A candidate without a log does not count, since it may have lost its disk; nor does a removed
-    one while there is a leader."""
+    """Return whether the sender may have become a member through entries that this member lacks. A leader always
+    qualifies. A candidate may qualify, and may need this member's vote. A candidate with an empty log does not, because
+    it may have lost its disk. Neither does a removed candidate while there is a leader."""
     if isinstance(message, _LEADERS_WORD):
         return core.role != LEADER and message.term >= core.term
     return isinstance(message, VoteRequest) and message.last_index > 0 and could_win(core, message)
 
 
 def candidate(core: State, sender: str) -> str:
-    """The name under which this member records a vote for `sender`. It includes the data directory if that is not the
-    one this member knows; otherwise two processes of one name could both get its vote in one term."""
+    """Return the name under which a vote for `sender` is recorded. It includes the incarnation if that differs from the
+    known one. Otherwise two processes with the same name could both get this member's vote in one term."""
     record, incarnation = core.membership.members.get(sender), core.speaker
     expected = (record.incarnation or core.seen.get(sender, ANY)) if record is not None else ANY
     is_member = incarnation == expected and core.membership.has(sender, incarnation)

@@ -13,12 +13,12 @@ class ElectionState:
     due: float
     #: Voters that granted their vote or pre-vote in the current campaign.
     granted: set[str] = field(default_factory=set)
-    #: Voters that refused it.
+    #: Voters that denied their vote or pre-vote in the current campaign.
     refused: set[str] = field(default_factory=set)
 
-    #: Campaigns started since there last was a leader.
+    #: Campaigns started since the last known leader.
     attempts: int = 0
-    #: Pre-votes refused for priority since there last was a leader. They are limited so that some member can win.
+    #: Pre-votes denied because of priority since the last known leader. They are limited so that some member can win.
     vetoes: int = 0
     #: Whether a candidate lacked entries that this member has. It then campaigns even with a negative priority.
     needed: bool = False
@@ -34,7 +34,7 @@ class ElectionState:
     patient_until: float
 
     def leader_elected(self) -> None:
-        """Reset the fields that count from the last leader."""
+        """Reset the counters and flags that apply only while there is no leader."""
         self.attempts = 0
         self.vetoes = 0
         self.needed = False

@@ -1,7 +1,4 @@
-"""A follower: what it takes from its leader, and what it answers (5.3).
-
-What must not live here: elections (`coord.raft.election`), snapshots (`coord.raft.snapshot_transfer`).
-"""
+"""The follower's side of log replication: handling the leader's messages and responding to them (5.3)."""
 
 from __future__ import annotations
 
@@ -25,8 +22,8 @@ from coord.raft.state import State
 
 
 def follow(core: State, sender: str, term: int) -> bool:
-    """Follow `sender`, which leads `term`. False: that term is over, and the sender must be told; or this member has
-    halted."""
+    """Accept `sender` as the leader of `term`. Return False if this member has halted, or if the term is stale, in
+    which case the caller must send the current term to the sender."""
     if term < core.term:
         return False
     if term == core.term and core.leader not in (None, sender):
@@ -34,7 +31,7 @@ def follow(core: State, sender: str, term: int) -> bool:
         return False
     if core.role != FOLLOWER or core.leader != sender or term > core.term:
         core.become_follower(term, sender, f"{sender} leads")
-        # The new leader's cluster time may be behind what an older leader said, and already be stamped into entries.
+        # The new leader's cluster time may be behind that of an older leader, and may already be recorded in entries.
         core.clock_base = 0
         core.election.leader_elected()
         core.refusing.clear()
@@ -66,7 +63,7 @@ def on_append(core: State, sender: str, message: Append) -> None:
     if not _fits(core, batches, previous):
         return
     _accept(core, batches)
-    # Exactly what this message proved, not where the log happens to end (trap 14).
+    # Acknowledge only what this message verified, even if the log is longer (pitfall 14).
     index = batches[-1].last if batches else previous
     core.verified = max(core.verified, index)
     follow_commit(core, message.commit, index)
@@ -110,7 +107,7 @@ def on_propose_response(core: State, sender: str, message: ProposeResponse) -> N
 
 
 def forward_reads(core: State) -> None:
-    """Ask the leader on behalf of all local reads of this turn, or again if it did not answer."""
+    """Send one read request to the leader for all local reads of this loop iteration, or retry an unanswered one."""
     assert core.leader is not None
     number = core.forwarded.ask(core.now, core.read_retry)
     if number is not None:
@@ -118,7 +115,8 @@ def forward_reads(core: State) -> None:
 
 
 def _accept(core: State, batches: list[Batch]) -> None:
-    """Append what is new; drop our own tail only where it truly conflicts, not because it is longer (trap 13)."""
+    """Append the new batches. Truncate the local log only where it conflicts, never just because it is longer (pitfall
+    13)."""
     log = core.log
     for batch in batches:
         if log.term_at(batch.first) == batch.term:
@@ -130,18 +128,18 @@ def _accept(core: State, batches: list[Batch]) -> None:
 
 def follow_commit(core: State, committed: int, verified: int) -> None:
     """Raise the commit index to the leader's, but only over whole batches, and only over entries that this member is
-    known to share with the leader (trap 17)."""
+    known to share with the leader (pitfall 17)."""
     index = committed if committed < verified else verified
     if index > core.commit:
         core.commit, _ = core.log.newest_not_above(index, core.term)
         if core.pull is not None and core.pull.meta.index <= core.commit:
-            # The log has caught up by itself. A pull that nobody serves must not keep this member from campaigning.
+            # The log caught up without the snapshot. A pull that no member serves must not prevent campaigning.
             core.pull = None
 
 
 def _fits(core: State, batches: list[Batch], previous: int) -> bool:
-    """Could a correct leader, whose log shares `previous` with this one, have sent these batches? Members share whole
-    batches, and a leader never takes back what it has already sent in its term."""
+    """Return whether a correct leader whose log matches this one at `previous` could have sent these batches. Members
+    share whole batches, and a leader never retracts entries that it has sent in its term."""
     log = core.log
     if not log.ends_batch(previous):
         return False
@@ -157,7 +155,7 @@ def _fits(core: State, batches: list[Batch], previous: int) -> bool:
 
 
 def _well_formed(batches: list[Batch], previous: int, term: int, leader_term: int) -> bool:
-    """Does the run follow on from (previous, term), and could a leader of `leader_term` have sent it?"""
+    """Return whether the batches directly follow (previous, term) and are valid for a leader of `leader_term`."""
     for batch in batches:
         if batch.first != previous + 1 or not term <= batch.term <= leader_term:
             return False

@@ -18,7 +18,7 @@ from coord.raft.state import State
 
 #: The protocol version that introduced `LeaderPersisted`.
 SINCE_PROTOCOL = 3
-#: A voter counts as unresponsive if the newest round that it has answered is this many heartbeats old.
+#: A voter is considered unresponsive if the last round that it acknowledged is this many heartbeats old.
 _SILENT_HEARTBEATS = 3
 
 
@@ -35,8 +35,9 @@ def announce(core: State, leading: LeaderState, before: int) -> None:
 
 
 def _is_allowed(core: State) -> bool:
-    """Return whether followers may commit. They commit any prefix that they have, so every uncommitted entry must be of
-    this term (trap 1) and none a membership. A read lease needs a leader that applies each entry first."""
+    """Return whether followers may commit. A follower commits any prefix that it has, so all uncommitted entries must
+    be from this term (pitfall 1) and none may be a membership change. Lease reads rule it out, because they require the
+    leader to apply each entry first."""
     return (
         core.leads_surely
         and core.history.latest_index <= core.commit

@@ -1,11 +1,10 @@
-"""How seeds that have no data agree on the first membership of their group: Paxos for one value.
+"""Single-decree Paxos, which seeds without data use to agree on the initial membership of their group.
 
-Raft cannot decide that, since it needs a membership to begin with. Each seed has a `Pledge`, which is on its disk
-before another sees it, and reads those of the others again and again. A pledge serves as every message of Paxos: a
-higher `promised` asks for a promise and gives one, `accepted` likewise. A quorum is `expect` seeds, more than half;
-with seeds from DNS, it is every listed process.
-
-What must not live here: asking the seeds (`coord.member.seeking`), and when to try (`coord.member.bootstrap`).
+Raft cannot make this decision, because it needs a membership to start with. Each seed has a bootstrap record
+(`Pledge`), which it persists before publishing, and it polls the records of the other seeds. The record stands in for
+every Paxos message: a higher `promised` is both a prepare request and a promise, and a higher `accepted` is both an
+accept request and an acceptance. A quorum is `expect` seeds, which must be more than half. With seeds from DNS, it is
+every listed process.
 """
 
 from __future__ import annotations
@@ -17,10 +16,10 @@ import msgpack
 
 from coord.raft.membership import Membership, read_membership
 
-#: (attempt, incarnation of the seed that makes it)
+#: (attempt number, incarnation of the proposing seed)
 Ballot = tuple[int, int]
 NO_BALLOT = (0, 0)
-#: More seeds join afterwards. A pledge with so many of the longest names and addresses fits in an answer to a member.
+#: Any further seeds join later. A record with this many maximum-length names and addresses fits in one response.
 FOUNDERS_MAX = 5
 PLEDGE_BYTES_MAX = 3 << 10
 _ATTEMPTS_MAX = 1 << 62
@@ -31,7 +30,7 @@ class Pledge(NamedTuple):
     promised: Ballot = NO_BALLOT
     #: The ballot under which it accepted `founders`.
     accepted: Ballot = NO_BALLOT
-    #: With the group's number and each founder's incarnation, so that no wiped disk passes for a founder.
+    #: Includes the group number and each initial member's incarnation, so that a wiped disk is not mistaken for one.
     founders: Membership | None = None
 
     def encode(self) -> bytes:
@@ -41,7 +40,7 @@ class Pledge(NamedTuple):
 
 
 def read_pledge(encoded: bytes) -> Pledge:
-    """Decode `Pledge.encode`'s bytes; ValueError for anything else."""
+    """Decode the output of `Pledge.encode`. Raise ValueError for any other input."""
     if len(encoded) > PLEDGE_BYTES_MAX:
         raise ValueError(f"a pledge of {len(encoded)} bytes")
     try:
@@ -59,19 +58,21 @@ def read_pledge(encoded: bytes) -> Pledge:
 
 
 def attempt(own: Pledge, incarnation: int) -> Pledge:
-    """The pledge with which a seed asks the others for their promises."""
+    """Return the bootstrap record that starts a new ballot (the Paxos prepare phase)."""
     return own._replace(promised=(min(own.promised[0] + 1, _ATTEMPTS_MAX), incarnation))
 
 
 def follow(own: Pledge, other: Pledge) -> Pledge:
-    """`own`, after accepting and promising what it may of another seed's pledge."""
+    """Return `own`, updated with the promise and the accepted value from another seed's record where Paxos allows
+    it."""
     if other.accepted >= own.promised:
         return other
     return own._replace(promised=max(own.promised, other.promised))
 
 
 def propose(own: Pledge, incarnation: int, others: Collection[Pledge], expect: int, founders: Membership) -> Pledge:
-    """`own`, with founders once its attempt has enough promises: those that may be chosen already, else `founders`."""
+    """Return `own` with a proposed membership once its ballot has enough promises. The proposal is the most recently
+    accepted membership, which may already be chosen, or `founders` if there is none."""
     promises = [pledge for pledge in (own, *others) if pledge.promised == own.promised]
     if own.promised[1] != incarnation or len(promises) < expect:
         return own
@@ -80,5 +81,5 @@ def propose(own: Pledge, incarnation: int, others: Collection[Pledge], expect: i
 
 
 def is_chosen(own: Pledge, others: Collection[Pledge], expect: int) -> bool:
-    """Whether the founders in `own` are final."""
+    """Return whether the initial membership in `own` has been chosen."""
     return own.founders is not None and sum(pledge.accepted == own.accepted for pledge in (own, *others)) >= expect

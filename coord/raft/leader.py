@@ -1,8 +1,4 @@
-"""A leader: its appends, heartbeats and rounds, what follows from the answers, and what commits (5.3, 5.4).
-
-What must not live here: one follower's bookkeeping (`coord.raft.progress`), quorum arithmetic (`coord.raft.quorum`),
-snapshots (`coord.raft.snapshot_transfer`).
-"""
+"""The leader's side of Raft: sending appends and heartbeats, handling responses, and committing entries (5.3, 5.4)."""
 
 from __future__ import annotations
 
@@ -32,15 +28,15 @@ from coord.raft.read_index import Reader
 from coord.raft.roles import LEADER
 from coord.raft.state import State
 
-#: Streams of proposals remembered for each member.
+#: Number of proposal streams tracked for each member.
 _STREAMS_KEPT = 4
 #: A stream is acknowledged each time it passes a multiple of this many entries, long before its sender's window fills.
 _ENTRIES_PER_RESPONSE = 128
 
 
 def lead(core: State) -> None:
-    """Become the leader of this term. Its first entry lets older ones commit (5.4.2), and says why there was an
-    election. If the log is empty, the first entry is the membership instead."""
+    """Become the leader of this term. The first entry allows older entries to commit (5.4.2) and records the reason for
+    the election. If the log is empty, the first entry is the membership instead."""
     core.change_role(LEADER, core.name, core.reason)
     core.election.leader_elected()
     core.clock_base, core.led_since = max(core.clock_base, core.log.last_time), core.now
@@ -74,20 +70,20 @@ def tick_leader(core: State, leading: LeaderState) -> None:
             return  # It was removed or demoted, and has stepped down.
         _introduce(core, leading)
     if core.now - core.quorum_contact() > core.settings.election_timeout[1]:
-        # Check-quorum: without it, a leader that is heard but hears nobody would lead for ever (trap 8).
+        # Check-quorum: without it, a leader that can send but not receive would remain leader forever (pitfall 8).
         core.become_follower(core.term, None, "heard from no quorum for an election timeout")
     elif not core.disk_stalled():
         leading.stall_handled = False
     elif core.voters != (core.name,) and leading.transfer_state is None:
-        # Heartbeats go on while a disk hangs, so only the leader itself can end this (trap 45).
+        # Heartbeats continue while the disk is stalled, so the leader must step down on its own (pitfall 45).
         if leading.stall_handled or leadership_transfer.begin(core, None):
             core.become_follower(core.term, None, "its disk has stalled")
         leading.stall_handled = True
 
 
 def _mind_the_host(core: State, leading: LeaderState, late: float) -> None:
-    """A host that paused this leader for long will do so again. So once awake, the leader hands over to a voter that
-    answers promptly; if none does, the other hosts are no better."""
+    """Transfer leadership after a long pause, because a machine that paused once is likely to pause again. The target
+    must be a voter that responds promptly. If there is none, the other machines are no better."""
     core.overslept += late
     if late > core.settings.election_timeout[0]:
         leading.woke_at = core.now
@@ -98,8 +94,8 @@ def _mind_the_host(core: State, leading: LeaderState, late: float) -> None:
 
 
 def replicate_all(core: State, leading: LeaderState) -> None:
-    """Send every follower the entries that it lacks, and a heartbeat if no append tells it of the newest round or
-    commit index."""
+    """Send each follower the entries that it lacks, and a heartbeat if no append carries the latest round or commit
+    index."""
     if leading.reads.gathering:
         leading.reads.ride(leading.rounds.begin(core.now), core.commit_bound)
     if core.quorums == ((core.name,),):
@@ -153,7 +149,7 @@ def _replicate(
         last = batches[-1].last if batches else previous
         message = built.get((previous, last))
         if message is None:
-            # The same object for every follower at the same place, so that it is encoded once.
+            # Followers at the same position share one message object, so that it is encoded only once.
             message = Append(core.term, previous, term, core.commit, leading.rounds.newest, batches)
             built[previous, last] = message
         core.send(name, message)
@@ -177,11 +173,11 @@ def on_append_response(core: State, sender: str, message: AppendResponse) -> Non
             if message.index > core.commit:
                 advance_commit(core, leading)
             leadership_transfer.proceed(core)
-        # A probe ends with its own answer, not with a late one to an earlier append.
+        # Only the response to the probe itself ends probing. A late response to an earlier append does not.
         probed = progress.state == PROBE and message.round >= progress.probe_round
         if probed or (progress.state == SNAPSHOT and core.log.term_at(progress.match) is not None):
-            # The snapshot need not be the newest, if the log reaches back to it: a member that had to begin again with
-            # each new one might never end.
+            # An older snapshot is sufficient if the log reaches back to it. A member that had to restart with each new
+            # snapshot might never catch up.
             progress.become_replicate()
 
 
@@ -200,9 +196,9 @@ def on_heartbeat_response(core: State, sender: str, message: HeartbeatResponse) 
 
 
 def _ask_again(core: State, leading: LeaderState, name: str, progress: Progress, message: HeartbeatResponse) -> None:
-    """The follower has received an append and not acknowledged it. Either the answer waits for the disk, or it was
-    lost, and then nothing else would ever bring it (trap 20). So ask for it with an empty append, at most once a
-    heartbeat."""
+    """Request a missing acknowledgement with an empty append, at most once per heartbeat. The follower has received the
+    entries, so its response is either waiting for the disk or lost. Nothing else would resend a lost response (pitfall
+    20)."""
     last, size, round_number = progress.inflight[0]
     sent_at = leading.rounds.sent_at(round_number)
     if message.disk_slow or message.verified < last or sent_at is None:
@@ -226,7 +222,7 @@ def on_read_request(core: State, sender: str, message: ReadRequest) -> None:
 
 
 def on_propose(core: State, sender: str, message: Propose) -> None:
-    """Take a member's entries in order and without a gap, whatever was lost or repeated on the way.
+    """Append a member's forwarded entries in order and without gaps, even if messages were lost or duplicated.
 
     No caller waits for the response, which only stops the sender from retrying after several heartbeats. So unless
     something went wrong, one response with the next heartbeat covers all messages until then.
@@ -235,7 +231,7 @@ def on_propose(core: State, sender: str, message: Propose) -> None:
     if leading is None or message.term != core.term:
         core.send(sender, ProposeResponse(core.term, message.stream, 0, False))
         return
-    # Several streams are remembered: a late message of an older one must not make the leader forget the newest.
+    # Track several streams, so that a late message from an old stream does not evict the current one.
     streams = leading.proposed.setdefault(sender, {})
     before = expected = streams.get(message.stream, 0)
     if message.number <= expected < message.number + len(message.entries):
@@ -260,8 +256,9 @@ def on_propose(core: State, sender: str, message: Propose) -> None:
 
 
 def _defer_for_others(core: State, leading: LeaderState, sender: str, first: int) -> None:
-    """The proposer needs its entries before it can reply. If it and the leader are a quorum, the commit needs no other
-    follower, so those get several writes and their commit index in one later append."""
+    """Defer replication to the followers that the commit does not need. The proposer needs its entries before it can
+    reply. If it forms a quorum with the leader, the other followers receive several writes and their commit index in
+    one later append."""
     if core.is_quorum_with(sender):
         for name, progress in leading.progress.items():
             if name != sender:
@@ -295,8 +292,9 @@ def confirm_reads(core: State, leading: LeaderState) -> None:
 
 
 def advance_commit(core: State, leading: LeaderState) -> bool:
-    """Commit what a quorum has on disk, if the last entry of it is of this term (5.4.2, trap 1). The leader's own copy,
-    too, counts only once it is durable, even if it is the whole quorum (trap 36). False: there is nothing new."""
+    """Commit the entries that a quorum has on disk, if the last of them is from this term (5.4.2, pitfall 1). The
+    leader's own copy counts only once it is durable, even if it is the only voter (pitfall 36). Return whether the
+    commit index advanced."""
     before, index = core.commit, held_by_all(core.quorums, core.match)
     if index <= before or core.log.term_at(index) != core.term:
         return False
@@ -306,13 +304,14 @@ def advance_commit(core: State, leading: LeaderState) -> bool:
     if leading.announced > before and leading.reads.confirming:
         confirm_reads(core, leading)
     if leading.term_start > before or core.history.latest_index > before:
-        # Only these commits let the members be changed; with each heartbeat the leader looks anyway.
+        # Only these commits can unblock a membership change. The leader also checks on every heartbeat.
         _settle_members(core, leading)
     return True
 
 
 def _settle_members(core: State, leading: LeaderState) -> None:
-    """Append a membership with what was learned about the members; if nothing was, go on with the change under way."""
+    """Append a membership with newly learned member details. If there are none, continue the pending membership
+    change."""
     pin = membership_to_pin(core, leading) if core.leads_surely else None
     if pin is not None:
         core.append_membership(pin)
@@ -321,9 +320,9 @@ def _settle_members(core: State, leading: LeaderState) -> None:
 
 
 def membership_to_pin(core: State, leading: LeaderState) -> Membership | None:
-    """The membership in force, with what this leader has learned since: the group number, each member's incarnation,
-    the protocol version that it speaks, and so the version in force. None when nothing is new, while a change is under
-    way, or while handing over, since one more entry would make the target's log too short."""
+    """Return the current membership, updated with the group number, each member's incarnation and supported protocol
+    version, and the resulting cluster protocol version. Return None if nothing is new, during a membership change, or
+    during a leadership transfer, where another entry would leave the target's log incomplete."""
     index, membership = core.history.latest_index, core.membership
     if index > core.commit or leading.transfer_state is not None or membership.outgoing:
         return None
@@ -344,17 +343,17 @@ def membership_to_pin(core: State, leading: LeaderState) -> Membership | None:
 def _as_heard(core: State, name: str, record: MemberRecord) -> MemberRecord:
     incarnation, speaks = core.seen.get(name, 0), core.speaks.get(name, 0)
     if name == core.name:
-        # While this leader is being replaced, the record is its successor's.
+        # While this leader is being replaced, the record belongs to its successor.
         incarnation = core.incarnation if core.membership.has(name, core.incarnation) else 0
     if not record.incarnation and incarnation:
         record = replace(record, incarnation=incarnation)
-    # Also when the member speaks an older version than before: it may go back until the version in force has risen.
+    # Record a lower version too: a member may be downgraded until the cluster protocol version has been raised.
     news = speaks not in (0, record.protocol) and record.incarnation
     return replace(record, protocol=speaks) if news else record
 
 
 def _introduce(core: State, leading: LeaderState) -> None:
-    """Introduce this leader to members that have not answered it yet, or not for a while: they may not know it, or its
+    """Send an introduction to members that have not responded yet or not recently. They may not know this leader, its
     address, or even which group they belong to."""
     for name, progress in leading.progress.items():
         if progress.acked_round == 0 or core.now - progress.contact > core.settings.election_timeout[0]:
@@ -372,15 +371,15 @@ def _leading_in(core: State, sender: str, term: int) -> LeaderState | None:
 
 
 def _ends_a_batch(core: State, index: int) -> bool:
-    """A correct acknowledgement names the end of a batch that this leader sent, or an index that committed long ago."""
+    """Return whether `index` is valid in an acknowledgement: it ends a batch in the log, or was already compacted."""
     return index < core.log.base or core.log.ends_batch(index)
 
 
 def _refused(core: State, leading: LeaderState, sender: str, progress: Progress, message: AppendResponse) -> None:
-    """The logs differ at `message.index`. Find an earlier place in one step with the follower's hint (5.3)."""
+    """Handle a log mismatch at `message.index`, using the follower's hint to skip back in one step (5.3)."""
     if progress.state == REPLICATE:
-        # Ignore refusals of appends sent before the present attempt began: when messages overtake each other, a whole
-        # window is refused, and each of these answers would cost another window.
+        # Ignore rejections of appends sent before the current attempt started. When messages are reordered, a whole
+        # window is rejected, and each rejection would cause another window to be resent.
         if message.index >= progress.match and message.round >= progress.probe_round:
             progress.become_probe(progress.match + 1)
             progress.probe_round = leading.rounds.begin(core.now)
@@ -389,7 +388,7 @@ def _refused(core: State, leading: LeaderState, sender: str, progress: Progress,
         return
     progress.paused = False
     if message.index <= progress.match:
-        # The follower acknowledged this entry and has lost it: a damaged disk. So its acknowledgements no longer count.
+        # The follower has lost an entry that it acknowledged, so its disk is damaged. Discard its acknowledgements.
         progress.match = 0
     log = core.log
     if message.index <= log.base or message.hint_index < log.base:

@@ -37,9 +37,9 @@ class LeaderState:
     #: The highest log index sent in a `LeaderPersisted`. A follower may have committed up to here.
     announced: int = 0
 
-    #: There is no read lease before this time (trap 32).
+    #: There is no read lease before this time (pitfall 32).
     lease_not_before: float
-    #: There is no read lease until this log index has committed (trap 32).
+    #: There is no read lease until this log index has committed (pitfall 32).
     lease_after_index: int = 0
 
     #: The leadership transfer in progress.
@@ -48,7 +48,7 @@ class LeaderState:
     transfer_failure: str = ""
     #: Whether a transfer was already attempted for the current disk stall.
     stall_handled: bool = False
-    #: When the process resumed from a long pause, until a transfer was attempted because of it.
+    #: When the process resumed from a long pause. Cleared once a leadership transfer has been considered.
     woke_at: float = -math.inf
 
     #: Requested membership changes that wait for enough voters to respond, and when each was requested.

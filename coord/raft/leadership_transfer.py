@@ -1,7 +1,8 @@
-"""Leadership transfer (dissertation 3.10). A target that cannot take over says so (trap 35).
+"""Leadership transfer (dissertation 3.10). A target that cannot take over rejects the transfer explicitly (pitfall 35).
 
-The leader stops taking entries, waits until the target holds all of its log, gives up its lease, and tells the target
-to campaign at once. The message names the last index, so one entry appended after an abort makes it void (trap 32).
+The leader stops accepting entries, waits until the target has its whole log, gives up its lease, and asks the target to
+campaign immediately. The request contains the last log index, so appending one entry after an abort invalidates it
+(pitfall 32).
 """
 
 from __future__ import annotations
@@ -13,12 +14,12 @@ from coord.raft.progress import PROBE, REPLICATE
 from coord.raft.state import State
 from coord.raft.transfers import Transfer
 
-#: How often a leader of negative priority tries each of the others: during a transfer it takes no entries.
+#: Transfer attempts per target for a leader with a negative priority. Limited because transfers block writes.
 _TRIES_MAX = 3
 
 
 def begin(core: State, to: str | None) -> str:
-    """Start handing over. "" when begun, else why not."""
+    """Start a leadership transfer. Return "" if it started, or the reason why it did not."""
     leading = core.leading
     if leading is None:
         return "not the leader"
@@ -39,8 +40,9 @@ def begin(core: State, to: str | None) -> str:
 
 
 def best_target(core: State, leading: LeaderState, since: float) -> str | None:
-    """Of the voters that answered a message sent after `since` and whose disk is not slow, the one with most of the
-    log. One that did not take over when asked comes last: it may prefer never to lead, and would be asked for ever."""
+    """Return the voter with the longest log among those that have a healthy disk and responded to a message sent after
+    `since`. Voters that declined earlier transfers rank last, because they may be configured never to lead and would
+    otherwise be chosen every time."""
     fit = [
         name
         for name, member in core.membership.members.items()
@@ -56,7 +58,7 @@ def best_target(core: State, leading: LeaderState, since: float) -> str | None:
 
 
 def proceed(core: State) -> None:
-    """Tell the target to campaign once it has the whole log."""
+    """Send `TimeoutNow` to the target once it has the whole log."""
     state = core.leading.transfer_state if core.leading is not None else None
     if state is None or state.told or core.match(state.target) < core.log.last_index:
         return
@@ -71,21 +73,21 @@ def tick(core: State) -> None:
 
 
 def repeat(core: State, leading: LeaderState) -> None:
-    """With each heartbeat: tell the target again, since the message may have been lost. Without a transfer under way, a
-    leader of negative priority looks for a successor."""
+    """Resend `TimeoutNow` on each heartbeat, in case it was lost. If no transfer is in progress and this leader has a
+    negative priority, look for a successor."""
     if leading.transfer_state is not None:
         if leading.transfer_state.told:
             _tell(core, leading.transfer_state)
     elif core.settings.priority < 0:
         target = best_target(core, leading, core.now - core.settings.election_timeout[0])
-        # No entries are taken while a target catches up, so choose only one that has all committed entries already.
+        # Writes are blocked while a target catches up, so choose only a target that has all committed entries.
         if target is not None and leading.progress[target].declined < _TRIES_MAX and core.match(target) >= core.commit:
             begin(core, target)
 
 
 def abort(core: State, leading: LeaderState, reason: str) -> None:
-    """Go on leading. The new entry makes a late TimeoutNow void; the read lease waits until no election started by one
-    can succeed."""
+    """Abort the transfer and remain the leader. A new entry invalidates any delayed `TimeoutNow`, and the read lease is
+    suspended until no election started by that message can succeed."""
     assert leading.transfer_state is not None
     target, told = leading.transfer_state.target, leading.transfer_state.told
     leading.transfer_state, leading.transfer_failure = None, reason

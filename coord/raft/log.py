@@ -1,7 +1,4 @@
-"""The log in memory: whole batches after a base, and how far they are durable here.
-
-What must not live here: disks (`coord.storage`), commit rules (`coord.raft.leader`), what entries mean.
-"""
+"""The in-memory Raft log: the batches after a base index, and how much of them is durable on this member."""
 
 from __future__ import annotations
 
@@ -12,17 +9,17 @@ from coord.raft.batch import Batch
 
 
 class Log:
-    """Consecutive batches with the log indexes base+1 to last_index; their terms never fall.
+    """Consecutive batches with log indexes base+1 to last_index. Their terms never decrease.
 
     Invariant: persisted <= last_index.
     """
 
     def __init__(self, base: int, base_term: int | None, base_time: int, batches: Sequence[Batch] = ()) -> None:
-        #: Log index before the first batch kept. `base_term` is None if not known: no append can be matched there.
+        #: Log index before the first retained batch. If `base_term` is unknown (None), no append can match there.
         self.base = base
         self.base_term = base_term
         self.base_time = base_time
-        #: Index, term and cluster time (nanoseconds) of the newest entry. Kept, since they are asked for all the time.
+        #: Index, term and cluster time (nanoseconds) of the last entry. Cached because they are read frequently.
         self.last_index, self.last_term, self.last_time = base, base_term or 0, base_time
         self._batches: list[Batch] = []
         #: First index of each batch, for bisection.
@@ -30,9 +27,9 @@ class Log:
         self.bytes = 0
         for batch in batches:
             self.append(batch)
-        #: Log index up to which the present entries are known to be durable on this member's disk.
+        #: Log index up to which the current entries are known to be durable on this member's disk.
         self.persisted = self.last_index
-        #: Raised by each truncation and reset: a sync begun before one proves nothing about entries that came after it.
+        #: Incremented by each truncation and reset. A sync that started earlier does not cover entries appended later.
         self.epoch = 0
 
     @property
@@ -40,7 +37,7 @@ class Log:
         return self.base + 1
 
     def _note_end(self) -> None:
-        """The last batch, or the base, has changed."""
+        """Update the cached index, term and time after the last batch or the base has changed."""
         if self._batches:
             last = self._batches[-1]
             self.last_index, self.last_term, self.last_time = last.last, last.term, last.time
@@ -48,7 +45,7 @@ class Log:
             self.last_index, self.last_term, self.last_time = self.base, self.base_term or 0, self.base_time
 
     def term_at(self, index: int) -> int | None:
-        """Term of the entry at `index`; None if the log does not know it, or no longer does."""
+        """Return the term of the entry at `index`, or None if the entry is missing or compacted."""
         if index == self.base:
             return self.base_term
         if index == self.last_index:
@@ -58,12 +55,12 @@ class Log:
         return self._batches[self._position(index)].term
 
     def batch_at(self, index: int) -> Batch:
-        """The batch that holds `index`."""
+        """Return the batch that contains `index`."""
         assert self.base < index <= self.last_index, f"index {index} outside {self.first_index}-{self.last_index}"
         return self._batches[self._position(index)]
 
     def ends_batch(self, index: int) -> bool:
-        """Is `index` where a batch ends, or the base?"""
+        """Return whether `index` is the last index of a batch, or the base."""
         if index in (self.last_index, self.base):
             return True
         return self.base < index < self.last_index and self.batch_at(index).last == index
@@ -77,7 +74,7 @@ class Log:
         self.bytes += len(batch.data)
 
     def truncate_from(self, index: int) -> None:
-        """Drop `index` and everything after it; `index` begins a batch."""
+        """Remove the entries from `index` onward. `index` must be the first index of a batch."""
         position = self._position(index)
         assert self._firsts[position] == index, f"truncation inside {self._batches[position]!r} at {index}"
         self.bytes -= sum(len(batch.data) for batch in self._batches[position:])
@@ -87,7 +84,7 @@ class Log:
         self.epoch += 1
 
     def between(self, low: int, high: int) -> list[Batch]:
-        """The batches from the one that begins at `low` to the one that ends at `high`."""
+        """Return the batches from index `low` to index `high`, which must both be batch boundaries."""
         if low > high:
             return []
         found = self._batches[bisect_right(self._firsts, low) - 1 : bisect_right(self._firsts, high)]
@@ -95,7 +92,7 @@ class Log:
         return found
 
     def from_index(self, index: int, max_bytes: int) -> list[Batch]:
-        """The batches from the one that begins at `index`, at least one, together at most `max_bytes`."""
+        """Return the batches starting at `index`, up to `max_bytes` in total. At least one batch is returned."""
         position = self._position(index)
         assert self._firsts[position] == index, f"{index} is inside {self._batches[position]!r}"
         end, size = position, 0
@@ -107,17 +104,18 @@ class Log:
         return self._batches[position:end]
 
     def bytes_after(self, index: int) -> int:
-        """Encoded size of all batches that begin after `index`."""
+        """Return the encoded size of all batches that start after `index`."""
         if index >= self.last_index:
             return 0
         position = bisect_right(self._firsts, index)
         return sum(len(batch.data) for batch in self._batches[position:])
 
     def newest_not_above(self, index: int, term: int) -> tuple[int, int]:
-        """The largest index up to `index` whose term is at most `term`, and that term; the base when there is none.
+        """Return the largest index up to `index` whose term is at most `term`, with its term. Return the base if there
+        is no such index.
 
-        This is how leader and follower skip a whole diverging tail in one step (Raft 5.3, trap 19). Only ends of
-        batches count: logs that share an entry share its whole batch.
+        This lets the leader and follower skip a whole conflicting suffix in one step (Raft 5.3, pitfall 19). Only batch
+        boundaries are considered, because logs that share an entry share its whole batch.
         """
         if index >= self.last_index:
             index = self.last_index
@@ -131,7 +129,7 @@ class Log:
         return self.base, self.base_term or 0
 
     def compact(self, index: int) -> None:
-        """Forget batches that end at or before `index`."""
+        """Discard the batches that end at or before `index`."""
         count = bisect_right(self._firsts, index)
         if count and self._batches[count - 1].last > index:
             count -= 1
@@ -144,7 +142,7 @@ class Log:
         self._note_end()
 
     def reset(self, base: int, base_term: int, base_time: int) -> None:
-        """Forget everything: a snapshot at `base` takes its place."""
+        """Discard all batches, because a snapshot at `base` replaces them."""
         self.base, self.base_term, self.base_time = base, base_term, base_time
         self._batches, self._firsts, self.bytes = [], [], 0
         self._note_end()

@@ -1,11 +1,8 @@
-"""The membership, as the log has it: who the members are, and who votes.
+"""The group membership as recorded in the log: the members and which of them vote.
 
-A membership takes effect when it is appended, not when it commits (dissertation 4.1), so a truncation can take it back:
-`MembershipHistory` keeps those since the snapshot, and restores the one before (trap 24). The voters change through
-joint consensus (4.3): while `outgoing` is not empty, a majority of each set must agree to everything.
-
-What must not live here: quorum arithmetic (`coord.raft.quorum`), which changes may be made when
-(`coord.raft.membership_changes`).
+A membership takes effect when it is appended, not when it commits (dissertation 4.1), so a truncation can undo it.
+`MembershipHistory` keeps all memberships since the snapshot in order to restore the previous one (pitfall 24). Voters
+change through joint consensus (4.3): while `outgoing` is not empty, every decision needs a majority of both sets.
 """
 
 from __future__ import annotations
@@ -18,15 +15,15 @@ import msgpack
 
 from coord.raft.batch import MEMBERSHIP, Batch
 
-#: An incarnation not yet known. Real ones are random and never 0.
+#: Stands for an unknown incarnation. Real incarnations are random and never 0.
 ANY = 0
-#: As for a host's name; and what the first protocol version allows.
+#: Maximum name length (the same as for a hostname), and the lower limit of protocol version 1.
 NAME_BYTES_MAX, SHORT_NAME_BYTES = 253, 63
-#: The version in force in a group that has not agreed on another.
+#: The cluster protocol version until the group agrees on a higher one.
 FIRST_PROTOCOL = 1
 _PROTOCOL_LIMIT = 256
 
-#: What `Change` can ask for.
+#: The kinds of `Change`.
 ADD, PROMOTE, DEMOTE, REMOVE, REPLACE = "add", "promote", "demote", "remove", "replace"
 CHANGES = (ADD, PROMOTE, REMOVE, REPLACE, DEMOTE)
 
@@ -34,38 +31,39 @@ CHANGES = (ADD, PROMOTE, REMOVE, REPLACE, DEMOTE)
 @dataclass(slots=True, frozen=True)
 class MemberRecord:
     address: str
-    #: Random, minted when a data directory is formatted. A wiped disk comes back with another (trap 46).
+    #: A random ID generated when a data directory is formatted. A wiped disk gets a new one (pitfall 46).
     incarnation: int = ANY
     voter: bool = True
-    #: A learner that is to vote as soon as it has caught up.
+    #: Whether this learner will be promoted as soon as it has caught up.
     promote: bool = False
-    #: It was a voter and is being removed: it is among the outgoing voters only, and goes when they do.
+    #: Whether this voter is being removed. It is only in the outgoing set, and is removed along with that set.
     leaving: bool = False
-    #: The newest version of the protocol it is known to speak; 0: not yet known.
+    #: The newest protocol version that the member supports, or 0 if unknown.
     protocol: int = 0
-    #: A learner that gave up its vote when it stopped, and asks for it again when it runs.
+    #: Whether this learner gave up its vote on shutdown, and will request it back when it restarts.
     away: bool = field(default=False, repr=False)
 
     @property
     def has_vote(self) -> bool:
-        """Is it a voter, or still an outgoing one? While its incarnation is not known, only a founder has a vote."""
+        """Whether the member is a current or outgoing voter. Only an initial member can vote while its incarnation is
+        unknown."""
         return self.voter or self.leaving
 
 
 @dataclass(slots=True, frozen=True)
 class Membership:
-    """The members by name, in name order, and the group's own random number (0 until the first leader sets it).
+    """The members, sorted by name, and the group's random ID (0 until the first leader sets it).
 
-    A *ghost* keeps the place of a voter whose disk is lost until its successor has caught up. It counts as a voter that
-    never answers, so the group needs as many of the other voters as before. Its id cannot be a member's name.
+    A placeholder voter (see `ghosts`) stands in for a voter that lost its disk, until the successor has caught up. It
+    counts as a voter that never responds, so the quorum size does not change. Its ID is never a valid member name.
     """
 
     members: Mapping[str, MemberRecord]
     group_number: int = 0
-    #: While the voters change: those before the change.
+    #: The previous voters during joint consensus.
     outgoing: tuple[str, ...] = ()
     ghosts: tuple[str, ...] = ()
-    #: The version of the protocol in force: all members speak it. Never falls.
+    #: The cluster protocol version, which all members support. It never decreases.
     protocol: int = FIRST_PROTOCOL
     voters: tuple[str, ...] = field(init=False, compare=False, repr=False)
     #: The sets of voters; a majority of each must agree.
@@ -84,11 +82,11 @@ class Membership:
         return hash((tuple(self.members.items()), self.group_number, self.outgoing, self.ghosts, self.protocol))
 
     def electorate(self) -> list[str]:
-        """Every member with a vote, in either set."""
+        """Return the names of all current and outgoing voters."""
         return [name for name, member in self.members.items() if member.voter or name in self.outgoing]
 
     def with_record(self, name: str, record: MemberRecord) -> Membership:
-        """With that member added, or changed."""
+        """Return a copy with the member `name` added or updated."""
         members = {**self.members, name: record}
         return replace(self, members={each: members[each] for each in sorted(members)})
 
@@ -99,7 +97,7 @@ class Membership:
         return replace(self, members={each: record for each, record in self.members.items() if each != name})
 
     def has(self, name: str, incarnation: int) -> bool:
-        """Whether the member `name` with this very data directory is one of them, as far as is known."""
+        """Return whether `name` is a member and `incarnation` is not known to be the wrong data directory."""
         record = self.members.get(name)
         if record is None:
             return False
@@ -117,48 +115,49 @@ class Membership:
 
 
 class Change(NamedTuple):
-    """A requested change of the membership. `expected`: the log index of the membership it was decided on. If another
-    is in force, the change is refused, so that one sent twice is made once (trap 29)."""
+    """A requested membership change. `expected` is the log index of the membership that the request was based on. The
+    change is rejected if the membership has changed since, so a duplicate request is applied only once (pitfall 29)."""
 
     kind: str
     name: str
     expected: int
     #: ADD, REPLACE: the address that the other members connect to.
     address: str = ""
-    #: ADD, DEMOTE, REPLACE: it is to stay a learner.
+    #: For ADD, DEMOTE and REPLACE: whether the member should remain a learner.
     learner: bool = False
-    #: Make the change even if too few of the remaining voters have answered lately.
+    #: Make the change even if too few of the remaining voters have responded recently.
     force: bool = False
 
 
 def ghost_of(name: str, incarnation: int) -> str:
-    """The id of the ghost of `name` with that data directory. It has a space, which no member's name has."""
+    """Return the ID of the placeholder voter for `name` and `incarnation`. It contains a space, unlike any member
+    name."""
     return f"{name} {incarnation:016x}"
 
 
 def is_name(name: str) -> bool:
-    """Whether a member may have this name: 1 to 253 visible ASCII characters, no space, and no "~". Only clients' names
-    have a "~", so that no message of a client is ever taken for a member's."""
+    """Return whether `name` is a valid member name: 1 to 253 printable ASCII characters other than space and "~". Only
+    client names contain "~", so a client's message is never mistaken for a member's."""
     return name.isascii() and name.isprintable() and not {" ", "~"} & {*name} and 0 < len(name) <= NAME_BYTES_MAX
 
 
 def is_long(name: str) -> bool:
-    """Whether software that speaks only the first protocol version refuses this name."""
+    """Return whether the name is too long for releases that support only protocol version 1."""
     return len(name) > SHORT_NAME_BYTES
 
 
 def ghost_name(ghost: str) -> str:
-    """The name of the member whose place that ghost keeps."""
+    """Return the name of the member that a placeholder voter stands in for."""
     return ghost.partition(" ")[0]
 
 
 def membership_of(addresses: Mapping[str, str]) -> Membership:
-    """The membership a group starts with: all are voters, and no incarnation is known yet."""
+    """Return the initial membership of a group, in which all members are voters with unknown incarnations."""
     return Membership({name: MemberRecord(addresses[name]) for name in sorted(addresses)})
 
 
 def read_membership(payload: bytes) -> Membership:
-    """Decode `Membership.encode`'s bytes; ValueError for anything else."""
+    """Decode the output of `Membership.encode`. Raise ValueError for any other input."""
     try:
         decoded = msgpack.unpackb(payload, strict_map_key=True)
         group_number, rows, outgoing, ghosts, protocol = decoded
@@ -197,14 +196,14 @@ def _is_whole(membership: Membership) -> bool:
         and type(membership.protocol) is int
         and 0 < membership.protocol < _PROTOCOL_LIMIT
         and all(isinstance(id, str) for id in (*outgoing, *ghosts))
-        # The outgoing voters may still include a ghost that is gone from `ghosts`.
+        # The outgoing voters may still include a placeholder voter that is no longer in `ghosts`.
         and all(id in members or _is_ghost(id) for id in outgoing)
         and all(map(_is_ghost, ghosts))
         and len(set(outgoing)) == len(outgoing)
         and len(set(ghosts)) == len(ghosts)
         and any(member.voter for member in members.values())
         and not any(m.leaving and (m.voter or name not in outgoing) for name, m in members.items())
-        # The members are sorted, so that equal memberships are equal bytes.
+        # Members are sorted so that equal memberships have identical encodings.
         and list(members) == sorted(members)
     )
 
@@ -215,26 +214,26 @@ def _is_ghost(id: str) -> bool:
 
 
 def membership_in(batch: Batch) -> Membership:
-    """The membership a MEMBERSHIP batch sets; ValueError when its bytes are not one."""
+    """Return the membership in a MEMBERSHIP batch. Raise ValueError if the payload is invalid."""
     assert batch.kind == MEMBERSHIP
     (payload,) = batch.payloads()
     return read_membership(payload)
 
 
 class MembershipHistory:
-    """Every membership from the snapshot on, by the index that set it. The last one is in force."""
+    """All memberships since the snapshot, each with its log index. The last one is the current membership."""
 
     def __init__(self, index: int, membership: Membership) -> None:
         self._entries: list[tuple[int, Membership]] = [(index, membership)]
-        #: The one in force, and the index that set it. Kept, since they are asked for all the time.
+        #: The current membership and its log index. Cached because they are read frequently.
         self.latest_index, self.latest = index, membership
 
     def electorate(self) -> set[str]:
-        """Every member with a vote in any of them."""
+        """Return the members that have a vote in any recorded membership."""
         return {name for _, membership in self._entries for name in membership.electorate()}
 
     def names(self, name: str, incarnation: int) -> bool:
-        """Has that data directory been the member `name` in any of them?"""
+        """Return whether any recorded membership lists member `name` with this incarnation."""
         records = (membership.members.get(name) for _, membership in self._entries)
         return any(record is not None and record.incarnation == incarnation for record in records)
 
@@ -244,7 +243,7 @@ class MembershipHistory:
         self.latest_index, self.latest = self._entries[-1]
 
     def truncate_from(self, index: int) -> bool:
-        """Forget memberships set at `index` or later; tell whether that changed the one in force."""
+        """Discard the memberships at `index` or later. Return whether the current membership changed."""
         before = len(self._entries)
         while len(self._entries) > 1 and self._entries[-1][0] >= index:
             self._entries.pop()
@@ -252,7 +251,7 @@ class MembershipHistory:
         return len(self._entries) != before
 
     def at(self, index: int) -> tuple[int, Membership]:
-        """The membership in force at `index`, and the index that set it."""
+        """Return the log index and value of the membership in effect at `index`."""
         found = self._entries[0]
         for entry in self._entries:
             if entry[0] > index:
@@ -261,17 +260,17 @@ class MembershipHistory:
         return found
 
     def between(self, low: int, high: int) -> list[tuple[int, Membership]]:
-        """Those set after `low`, up to `high`."""
+        """Return the memberships with a log index above `low` and at most `high`."""
         if self.latest_index <= low:
             return []
         return [entry for entry in self._entries if low < entry[0] <= high]
 
     def after(self, index: int) -> tuple[int, Membership] | None:
-        """The first membership set after `index`, and where."""
+        """Return the log index and value of the first membership after `index`, or None."""
         return next((entry for entry in self._entries if entry[0] > index), None)
 
     def compact(self, index: int) -> None:
-        """Keep only what a log that starts after `index` can still need."""
+        """Discard the memberships that are not needed by a log that starts after `index`."""
         kept = self.at(index)
         self._entries = [kept, *(entry for entry in self._entries if entry[0] > index)]
 

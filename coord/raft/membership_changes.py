@@ -1,12 +1,10 @@
-"""Changing the members: which changes may be made, and what a leader does until one is complete (dissertation 4).
+"""Membership changes: which are allowed, and the steps that a leader takes to complete them (dissertation 4).
 
-One change is made at a time. A change that leaves the places of the voters as they are (a new learner, or a ghost for a
-lost voter) is one entry. Any other goes through joint consensus: an entry with both sets of voters is in force as soon
-as it is appended; once a majority of each set has committed it, another entry drops the old set. A new voter is a
-learner first. The leader promotes it by itself when it has caught up, that is, when the last round of catching up was
-shorter than an election timeout (4.2.1, trap 27).
-
-What must not live here: what a membership is (`coord.raft.membership`), quorum arithmetic (`coord.raft.quorum`).
+Only one change runs at a time. A change that keeps the same voting seats (adding a learner, or substituting a
+placeholder for a lost voter) takes one entry. Any other change uses joint consensus: an entry with both sets of voters
+takes effect as soon as it is appended, and once a majority of each set has committed it, a second entry drops the old
+set. A new voter starts as a learner. The leader promotes it automatically once it has caught up, meaning that its last
+catch-up round took less than an election timeout (4.2.1, pitfall 27).
 """
 
 from __future__ import annotations
@@ -35,17 +33,18 @@ from coord.raft.state import State
 
 #: Every membership is one entry, read and written whole, so its size is limited.
 MEMBERS_MAX = 99
-#: No demotion leaves fewer voters: two survive no failure.
+#: A demotion must leave at least this many voters, because two voters cannot tolerate a failure.
 VOTERS_MIN = 3
-#: Bytes that a membership may have after ADD: a change may lengthen it for a time, and it must fit in a message.
+#: Maximum encoded size after ADD. A later change may grow the membership temporarily, and it must fit in a message.
 _MEMBERSHIP_BYTES_MAX = 12 << 10
-#: How many changes may wait for answers from the voters that must decide after them.
+#: Maximum number of changes that may be waiting for responses from the voters of the resulting membership.
 _ASKED_MAX = 16
 
 
 @dataclass(slots=True, frozen=True)
 class Verdict:
-    """`index`: log index of the change's entry, or 0 and the reason why not; `again`: a repeat may soon succeed."""
+    """The outcome of a change request. `index` is the log index of its entry, or 0 if it was rejected for `reason`.
+    `again` means that a retry may succeed soon."""
 
     index: int
     reason: str = ""
@@ -53,16 +52,16 @@ class Verdict:
 
 
 def begin(core: State, change: Change) -> Verdict:
-    """Leader: append the first entry of the change, or say why not."""
+    """Append the first entry of the change on the leader, or return the reason for rejecting it."""
     leading = core.leading
     if leading is None:
         return Verdict(0, "not the leader", again=True)
     membership, index = core.membership, core.history.latest_index
     if not core.leads_surely or leading.transfer_state is not None:
-        # Before an entry of its own term has committed, others may have another membership in their logs (trap 22).
+        # Until an entry of this term commits, other members may have a different membership in their logs (pitfall 22).
         return Verdict(0, "leadership is changing hands", again=True)
     if index > core.commit or membership.outgoing:
-        return Verdict(0, f"another change is under way: {under_way(membership)}", again=True)
+        return Verdict(0, f"another change is in progress: {under_way(membership)}", again=True)
     if change.expected != index:
         return Verdict(0, f"the members have changed since, at {index}", again=True)
     reason = objection(membership, change)
@@ -70,8 +69,8 @@ def begin(core: State, change: Change) -> Verdict:
         return Verdict(0, reason)
     changed = changed_by(membership, change)
     if changed.quorums != membership.quorums and not change.force:
-        # A voter that was heard a moment ago may be dead by now, and without a quorum nothing would ever be decided
-        # again. So enough voters must first answer a message that was sent after the change was asked for.
+        # A voter that responded a moment ago may be dead by now, and losing the quorum would block the group
+        # permanently. So enough voters must first respond to a message sent after the change was requested.
         asked_at, patience = leading.asked_for.get(change, float("-inf")), core.settings.election_timeout[1]
         if core.now - asked_at > patience:
             leading.asked_for = dict(list(leading.asked_for.items())[-_ASKED_MAX:])
@@ -81,83 +80,84 @@ def begin(core: State, change: Change) -> Verdict:
             return Verdict(0, _too_few(core, changed, change, asked_at), again=patient)
     leading.asked_for = {}
     if change.kind == REPLACE and change.name == core.name:
-        # The followers would send their answers to the leader's successor.
+        # The followers would send their responses to the member that replaces this leader.
         problem = leadership_transfer.begin(core, None)
         return Verdict(0, problem or "leadership is handed over first", again=True)
     if change.kind == REPLACE:
-        # The successor begins anew: what the leader knows is about another data directory.
+        # The successor starts from scratch. The recorded progress belongs to the old data directory.
         leading.progress.pop(change.name, None)
     core.append_membership(changed)
     return Verdict(core.history.latest_index)
 
 
 def objection(membership: Membership, change: Change) -> str:
-    """Why `change` cannot be made to `membership`, no matter who is alive; "" if it can."""
+    """Return why `change` is invalid for `membership`, regardless of which members are alive, or "" if it is valid."""
     record = membership.members.get(change.name)
     names = ", ".join(membership.members)
     if reason := too_new(membership, change.kind, change.name):
         return reason
     if change.kind == ADD:
         if record is not None:
-            return f"{change.name!r} is a member already; members are {names}"
+            return f"{change.name!r} is already a member. The members are {names}"
         if len(membership.members) >= MEMBERS_MAX:
             return f"a group has at most {MEMBERS_MAX} members"
         nowhere = [name for name, member in membership.members.items() if not member.address]
         if nowhere:
-            return f"{nowhere[0]!r} listens nowhere, so nobody can join it; start it with bind= and peers="
+            return f"{nowhere[0]!r} has no listen address, so other members cannot join. Start it with bind= and peers="
         if not fits(changed_by(membership, change)):
-            return "the names and addresses of so many members do not fit in a message; use shorter ones"
+            return "the names and addresses of all members would not fit in one message. Use shorter ones"
         return ""
     if record is None:
-        return f"{change.name!r} is no member; members are {names}"
+        return f"{change.name!r} is not a member. The members are {names}"
     if change.kind == PROMOTE and (record.voter or record.promote):
-        return f"{change.name!r} is a voter already, or becomes one as soon as it has caught up"
+        return f"{change.name!r} is already a voter, or will become one as soon as it has caught up"
     if change.kind == DEMOTE and (reason := _keeps_vote(membership, change)):
         return reason
     after = changed_by(membership, change)
     if after == membership:
-        return f"{change.name!r} was never heard, so nothing of it is to be replaced: start it"
+        return f"{change.name!r} has never connected, so there is nothing to replace. Start it instead"
     if not any(member.voter for member in after.members.values()):
-        return f"{change.name!r} is the last voter; without it there is no group"
+        return f"{change.name!r} is the last voter, and a group needs at least one"
     alive_at_best = sum(member.voter for member in after.members.values())
     if alive_at_best < majority(len(after.voters)):
-        # Not even by force: the entry could never commit.
+        # Rejected even with `force`, because the entry could never commit.
         return (
             f"without {change.name!r} only {alive_at_best} of {len(after.voters)} voters would be left until its "
-            "successor has caught up, and could decide nothing; add another member first"
+            "successor has caught up, which is not a majority. Add another member first"
         )
     return ""
 
 
 def fits(membership: Membership) -> bool:
-    """Is there room for it in a message? A long name needs more: among the outgoing voters, and for a ghost."""
+    """Return whether the membership fits in a message. Long names need extra room, because they can appear again as an
+    outgoing voter and as a placeholder voter."""
     repeated = sum(2 * len(name) for name in membership.members if is_long(name))
     return len(membership.encode()) + repeated <= _MEMBERSHIP_BYTES_MAX
 
 
 def too_new(membership: Membership, kind: str, name: str) -> str:
-    """Why some member may be unable to read such a change; "" if all can."""
+    """Return why some member may be unable to decode such a change, or "" if all members can."""
     if membership.protocol > FIRST_PROTOCOL or not (kind == DEMOTE or is_long(name)):
         return ""
     what = "a demotion" if kind == DEMOTE else f"a name of more than {SHORT_NAME_BYTES} characters"
-    return f"{what} needs protocol version 2, which is in force once all members have run with a release that has it"
+    return f"{what} needs protocol version 2, which is enabled once all members have run a release that supports it"
 
 
 def _keeps_vote(membership: Membership, change: Change) -> str:
     name, record = change.name, membership.members[change.name]
     if changed_by(membership, change) == membership or not (record.voter or record.promote or record.away):
-        return f"{name!r} is a learner already"
+        return f"{name!r} is already a learner"
     if name in map(ghost_name, membership.ghosts):
-        return f"{name!r} has yet to take the place of its lost predecessor; wait until it votes, or remove it"
+        return f"{name!r} has not yet replaced its lost predecessor. Wait until it is a voter, or remove it"
     if record.voter and sum(member.voter for member in membership.members.values()) <= VOTERS_MIN:
-        return f"without {name!r} fewer than {VOTERS_MIN} voters would be left; add another member first"
+        return f"without {name!r} fewer than {VOTERS_MIN} voters would be left. Add another member first"
     if record.voter and not record.incarnation:
-        return f"{name!r} was never heard; start it, or remove it"
+        return f"{name!r} has never connected. Start it or remove it"
     return ""
 
 
 def changed_by(membership: Membership, change: Change) -> Membership:
-    """The membership that begins `change`. Pure."""
+    """Return the first membership of `change`, without modifying any state."""
     name, record = change.name, membership.members.get(change.name)
     if change.kind == ADD:
         return membership.with_record(name, MemberRecord(change.address, voter=False, promote=not change.learner))
@@ -183,20 +183,20 @@ def changed_by(membership: Membership, change: Change) -> Membership:
 
 
 def promoted(membership: Membership, name: str) -> Membership:
-    """The joint membership that makes the learner `name` a voter, in place of its own ghost if there is one."""
+    """Return the joint membership that promotes the learner `name` and drops its placeholder voter, if any."""
     record = replace(membership.members[name], voter=True, promote=False)
     ghosts = tuple(ghost for ghost in membership.ghosts if ghost_name(ghost) != name)
     return replace(membership.with_record(name, record), ghosts=ghosts, outgoing=membership.voters)
 
 
 def settled(membership: Membership) -> Membership:
-    """The membership that leaves the outgoing voters behind."""
+    """Return the membership that ends joint consensus by dropping the outgoing voters."""
     staying = {name: member for name, member in membership.members.items() if not member.leaving}
     return replace(membership, members=staying, outgoing=())
 
 
 def under_way(membership: Membership) -> str:
-    """What is being changed, as text for users."""
+    """Describe the pending membership change for users."""
     if not membership.outgoing:
         return "its entry has not committed yet"
     leaving = [name for name, member in membership.members.items() if member.leaving]
@@ -207,12 +207,12 @@ def under_way(membership: Membership) -> str:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What a leader does by itself.
+# Steps that the leader performs automatically.
 
 
 def advance(core: State, leading: LeaderState) -> None:
-    """Leader, after each commit and with each heartbeat: take the next step of the change under way. Each step waits
-    until the one before has committed."""
+    """Perform the next step of the pending membership change, once the previous step has committed. The leader calls
+    this after commits and on each heartbeat."""
     membership, index = core.membership, core.history.latest_index
     if not core.leads_surely or index > core.commit or leading.transfer_state is not None:
         return
@@ -241,7 +241,7 @@ def note_address(core: State, now: float, name: str, incarnation: int, address: 
 
 
 def drop_departed(core: State, leading: LeaderState) -> None:
-    """Leader: send nothing more to removed members that know of their removal, or had enough time to hear of it."""
+    """Stop replicating to removed members that know of their removal or have had enough time to learn of it."""
     index = core.history.latest_index
     for name, progress in list(leading.progress.items()):
         if name not in core.membership.members:
@@ -252,9 +252,9 @@ def drop_departed(core: State, leading: LeaderState) -> None:
 
 
 def note_catch_up(core: State, progress: Progress) -> None:
-    """A round of catching up ends when the follower has every entry that the log had when the round began. If the last
-    round took less than an election timeout, the follower has caught up: the entries since then will take no longer, so
-    commits will not wait for it."""
+    """Update whether a follower has caught up. A catch-up round ends when the follower has every entry that existed
+    when the round started. If that took less than an election timeout, the remaining entries will take no longer, so
+    the follower will not delay commits."""
     if progress.match >= progress.round_target:
         progress.caught_up = (
             progress.state == REPLICATE and core.now - progress.round_began <= core.settings.election_timeout[0]
@@ -263,7 +263,7 @@ def note_catch_up(core: State, progress: Progress) -> None:
 
 
 def _caught_up(core: State) -> list[str]:
-    """The learners that may become voters now. Their data directories are known and committed by then."""
+    """Return the learners that can be promoted now. Their incarnations are known and committed."""
     found = []
     for name, record in core.membership.members.items():
         progress = core.progress_of(name)
@@ -277,7 +277,7 @@ def _caught_up(core: State) -> list[str]:
 
 
 def _resign(core: State) -> None:
-    """The change that removed or demoted this leader is complete, so it hands over to a voter (trap 28)."""
+    """Transfer leadership or step down, now that this leader's removal or demotion is complete (pitfall 28)."""
     if leadership_transfer.begin(core, None):
         if core.name in core.membership.members:
             core.become_follower(core.term, None, "demoted")
@@ -286,16 +286,16 @@ def _resign(core: State) -> None:
 
 
 def _answers(core: State, name: str, since: float) -> bool:
-    """Has `name` answered a message that was sent after `since`? A ghost never does."""
+    """Return whether `name` has responded to a message sent after `since`. A placeholder voter never responds."""
     if name == core.name:
         return True
     progress = core.progress_of(name)
-    # `contact` begins with an assumed time, before the member has answered.
+    # Until the first response, `contact` is only an assumed time.
     return progress is not None and progress.acked_round > 0 and progress.contact >= since
 
 
 def _can_decide(core: State, membership: Membership, since: float) -> bool:
-    """Are the voters that answered messages sent after `since` enough to commit anything under `membership`?"""
+    """Return whether the voters that responded to messages sent after `since` form a quorum of `membership`."""
     return all(
         sum(_answers(core, name, since) for name in voters) >= majority(len(voters)) for voters in membership.quorums
     )
@@ -304,6 +304,7 @@ def _can_decide(core: State, membership: Membership, since: float) -> bool:
 def _too_few(core: State, membership: Membership, change: Change, since: float) -> str:
     silent = [name for name, record in membership.members.items() if record.voter and not _answers(core, name, since)]
     return (
-        f"to {change.kind} {change.name!r} would leave too few voters that answer: no answer from {', '.join(silent)}; "
-        "bring them back first, or force it"
+        f"cannot {change.kind} {change.name!r}, because too few responsive voters would remain: "
+        f"no answer from {', '.join(silent)}. "
+        "Bring them back first, or force it"
     )

@@ -1,8 +1,7 @@
-"""Raft's messages, and the commands that the core gives its driver: plain typed values, nothing else.
+"""Data classes for Raft's messages and for the commands that the core returns to its driver.
 
-They are made per batch or per round, never per entry, so clarity wins over speed here. `coord.wire.peer_codec` turns
-them into bytes; `coord.raft.core` decides when and why a message is sent. Other messages between members are in
-`coord.wire.peer_messages`.
+They are created per batch or per round, never per entry, so they favor clarity over speed. `coord.wire.peer_codec`
+encodes them, and `coord.raft.core` decides when to send them. Other peer messages are in `coord.wire.peer_messages`.
 """
 
 from __future__ import annotations
@@ -13,25 +12,26 @@ from coord.raft.batch import Batch
 from coord.raft.membership import Membership
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Between members. Every message carries the sender's term.
+# Messages between members. Every message carries the sender's term.
 
 
 @dataclass(slots=True)
 class VoteRequest:
-    """A candidate asks for a vote in `term`; with `pre`, only asks whether it would get one (dissertation 9.6)."""
+    """A candidate's request for a vote in `term`. With `pre`, it is a non-binding pre-vote (dissertation 9.6)."""
 
     term: int
     last_index: int
     last_term: int
     pre: bool = False
-    #: The leader handed over to this candidate, so voters may grant the vote although they still hear that leader.
+    #: The leader transferred leadership to this candidate, so voters may grant the vote even while in contact with it.
     transfer: bool = False
     priority: int = 0
 
 
 @dataclass(slots=True)
 class VoteResponse:
-    """`term` is the requested one when a pre-vote is granted, the voter's own otherwise (trap 10)."""
+    """The response to a `VoteRequest`. `term` is the requested term for a granted pre-vote, and otherwise the voter's
+    own term (pitfall 10)."""
 
     term: int
     granted: bool
@@ -40,7 +40,7 @@ class VoteResponse:
 
 @dataclass(slots=True)
 class Append:
-    """Whole consecutive batches that follow (prev_index, prev_term); may carry none, as a probe."""
+    """Consecutive batches that follow (prev_index, prev_term). An append without batches is a probe."""
 
     term: int
     prev_index: int
@@ -55,10 +55,10 @@ class Append:
 class AppendResponse:
     term: int
     success: bool
-    #: Success: the log index up to which the append proved that the logs agree. Failure: the refused `prev_index`.
+    #: On success, the log index up to which the logs are verified to match. On failure, the rejected `prev_index`.
     index: int
     round: int
-    #: Failure: where the leader may look next; the follower's newest entry of a term not above `prev_term`.
+    #: On failure, where the leader should probe next: the follower's last entry with a term of at most `prev_term`.
     hint_index: int = 0
     hint_term: int = 0
     disk_slow: bool = False
@@ -67,7 +67,7 @@ class AppendResponse:
 @dataclass(slots=True)
 class Heartbeat:
     """The leader is alive, and has committed up to `commit`. The follower commits only entries that it is known to
-    share with this leader (trap 17)."""
+    share with this leader (pitfall 17)."""
 
     term: int
     commit: int
@@ -78,7 +78,7 @@ class Heartbeat:
 class HeartbeatResponse:
     term: int
     round: int
-    #: How far this follower's log is known to agree with the leader's. It begins anew in each term and at each restart.
+    #: Index up to which the follower's log is known to match the leader's. It resets in each term and on restart.
     verified: int
     disk_slow: bool = False
 
@@ -94,7 +94,7 @@ class LeaderPersisted:
 
 @dataclass(slots=True)
 class ReadRequest:
-    """A follower asks for an index at which its reads `number` and earlier are linearizable."""
+    """A follower's request for a read index that covers its read requests up to `number`."""
 
     term: int
     number: int
@@ -102,7 +102,8 @@ class ReadRequest:
 
 @dataclass(slots=True)
 class ReadResponse:
-    """`index` 0: refused; ask again, perhaps another leader."""
+    """The response to a `ReadRequest`. An `index` of 0 means that it was rejected and should be retried, possibly with
+    another leader."""
 
     term: int
     number: int
@@ -111,20 +112,21 @@ class ReadResponse:
 
 @dataclass(slots=True)
 class Propose:
-    """A follower forwards what its callers proposed. `number` is that of the first entry in its `stream`, so that the
-    leader takes them in order and without a gap (first in, first out). `stream` is random, and drawn anew whenever the
+    """Proposals that a follower forwards to the leader. `number` is the sequence number of the first entry in `stream`,
+    which lets the leader append entries in order and without gaps. `stream` is a random ID that changes whenever the
     follower starts over."""
 
     term: int
     stream: int
     number: int
-    #: Each as `encode_entry` made it.
+    #: Entries encoded by `encode_entry`.
     entries: list[bytes] = field(default_factory=list)
 
 
 @dataclass(slots=True)
 class ProposeResponse:
-    """The leader has taken all entries of `stream` numbered below `expected`; `accepting` False: no more for now."""
+    """Confirms that the leader has accepted all entries of `stream` numbered below `expected`. If `accepting` is False,
+    the leader is not accepting more entries at the moment."""
 
     term: int
     stream: int
@@ -134,7 +136,7 @@ class ProposeResponse:
 
 @dataclass(slots=True)
 class TimeoutNow:
-    """The leader hands leadership over: campaign at once, provided that your log ends at `last_index`."""
+    """Asks the target of a leadership transfer to campaign immediately, if its log ends at `last_index`."""
 
     term: int
     last_index: int
@@ -148,7 +150,7 @@ class TransferRefused:
 
 @dataclass(slots=True)
 class SnapshotOffer:
-    """Your log ends before mine begins: pull this snapshot."""
+    """Asks a follower to pull this snapshot, because it needs entries that the leader has compacted."""
 
     term: int
     round: int
@@ -157,8 +159,8 @@ class SnapshotOffer:
 
 @dataclass(slots=True)
 class SnapshotPull:
-    """Send me the bytes of snapshot `index` from `offset` on. An `offset` at the very end says: I have all of them, and
-    they do not match the offer."""
+    """A request for the bytes of snapshot `index`, starting at `offset`. An `offset` equal to the snapshot size reports
+    that the complete download does not match the offer."""
 
     term: int
     index: int
@@ -175,8 +177,8 @@ class SnapshotChunk:
 
 @dataclass(slots=True)
 class Unknown:
-    """Tells a sender why this member refuses its messages: it does not count as the member of its name, or belongs to
-    another group. For the sender's log and its user; never answered."""
+    """Explains why this member rejects a sender's messages: the sender is not recognized under its name, or belongs to
+    another group. The reason is for the sender's log and its user. This message never gets a response."""
 
     term: int
     reason: str
@@ -204,12 +206,13 @@ Message = (
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What a member keeps on disk.
+# State that a member keeps on disk.
 
 
 @dataclass(slots=True, frozen=True)
 class HardState:
-    """What a member must never forget (Raft, figure 2). Written to the same stream as the entries (traps 2 to 5)."""
+    """The term and vote, which must survive a restart (Raft, figure 2). They are written to the same stream as the
+    entries (pitfalls 2 to 5)."""
 
     term: int = 0
     #: Name of the member voted for in `term`, or "".
@@ -218,13 +221,13 @@ class HardState:
 
 @dataclass(slots=True, frozen=True)
 class SnapshotMeta:
-    """The description of a snapshot. It is equal on every member that took one at the same log index."""
+    """Snapshot metadata. It is identical on every member that took a snapshot at the same log index."""
 
     index: int
     term: int
     #: Cluster time, nanoseconds, as of `index`.
     time: int
-    #: The membership as of `index`, and the index of the entry that set it (trap 25).
+    #: The membership as of `index`, and the index of the entry that set it (pitfall 25).
     membership: Membership
     membership_index: int
     size: int
@@ -233,12 +236,12 @@ class SnapshotMeta:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What the core asks of its driver, which performs these commands in the order given.
+# Commands from the core to its driver, which executes them in order.
 
 
 @dataclass(slots=True)
 class Send:
-    """Send now; nothing need be on disk first. May be lost."""
+    """Send a message now, without waiting for the disk. Delivery is not guaranteed."""
 
     to: str
     message: Message
@@ -248,9 +251,9 @@ class Send:
 class Persist:
     """Make all of this durable, in order, with one sync; then call `core.persisted(seq)`.
 
-    In order: replace everything by `reset`, a snapshot already durable in its own file; drop entries from
-    `truncate_from` on; append `batches`; record `hard_state`. `responses` are true only after that: the core hands them
-    out, as Send, from `persisted`.
+    The order is: replace the log with `reset` (a snapshot that is already durable in its own file), drop the entries
+    from `truncate_from` onward, append `batches`, and record `hard_state`. `responses` are valid only after the sync,
+    so the core emits them as `Send` commands from `persisted`.
     """
 
     seq: int
@@ -258,14 +261,14 @@ class Persist:
     reset: SnapshotMeta | None = None
     truncate_from: int | None = None
     batches: list[Batch] = field(default_factory=list)
-    #: The commit index when this was made; recovery may start applying up to here. Only ever a hint (trap 43).
+    #: The commit index when this command was created. Recovery may apply up to here. It is only a hint (pitfall 43).
     commit: int = 0
     responses: list[Send] = field(default_factory=list)
 
 
 @dataclass(slots=True)
 class Apply:
-    """These batches are committed: apply them, in order, then call `core.applied_to(last index)`."""
+    """Apply these committed batches in order, then call `core.applied_to` with the last index."""
 
     batches: list[Batch]
 
@@ -280,7 +283,7 @@ class ReadOk:
 
 @dataclass(slots=True)
 class ReadFailed:
-    """The reads `ids` were not confirmed; ask again."""
+    """The reads in `ids` were not confirmed and should be retried."""
 
     ids: list[int]
 
@@ -295,7 +298,7 @@ class RoleChange:
 
 @dataclass(slots=True)
 class MembershipChange:
-    """The membership in force changed (at append), or has committed (`committed`)."""
+    """Reports that a new membership has taken effect on append, or has committed if `committed` is set."""
 
     membership: Membership
     index: int
@@ -304,7 +307,7 @@ class MembershipChange:
 
 @dataclass(slots=True)
 class Introduce:
-    """Send `to` an Introduction."""
+    """Send an `Introduction` to the member `to`."""
 
     to: str
 
@@ -320,14 +323,14 @@ class SendSnapshot:
 
 @dataclass(slots=True)
 class RenewSnapshot:
-    """The newest snapshot cannot be read, or a member that pulled it found that it does not match the offer: take
-    another of the present state, even at the same log index."""
+    """Take a new snapshot of the current state, even at the same log index. The latest snapshot is unreadable, or a
+    member that pulled it found that it does not match the offer."""
 
 
 @dataclass(slots=True)
 class StoreSnapshot:
-    """Bytes of a snapshot being pulled. Keep them, then call `core.snapshot_progress(index, bytes held)`. Once all are
-    there, checked against `meta.sha256` and durable, call `core.snapshot_stored(meta)`."""
+    """Store a chunk of the snapshot being pulled, then call `core.snapshot_progress` with the number of bytes stored.
+    Once the snapshot is complete, verified against `meta.sha256` and durable, call `core.snapshot_stored`."""
 
     meta: SnapshotMeta
     offset: int
@@ -336,14 +339,14 @@ class StoreSnapshot:
 
 @dataclass(slots=True)
 class InstallSnapshot:
-    """Replace the applied state by this snapshot, which is durable here."""
+    """Replace the applied state with this snapshot, which is already durable on this member."""
 
     meta: SnapshotMeta
 
 
 @dataclass(slots=True)
 class ProposalsTaken:
-    """The leader has taken this member's proposals of `stream` numbered below `expected`."""
+    """The leader has accepted this member's proposals in `stream` that are numbered below `expected`."""
 
     stream: int
     expected: int
@@ -352,7 +355,7 @@ class ProposalsTaken:
 
 @dataclass(slots=True)
 class Refused:
-    """Member `by` does not accept this process as the member of its name, and says why."""
+    """Reports that member `by` does not recognize this process under its member name, and why."""
 
     by: str
     reason: str
@@ -360,7 +363,7 @@ class Refused:
 
 @dataclass(slots=True)
 class Halt:
-    """Stop this member: going on would be unsafe."""
+    """Stop this member, because continuing would be unsafe."""
 
     reason: str
 

@@ -1,22 +1,20 @@
-"""The leader's view of one follower: what it holds, what to send next, what is on its way.
-
-What must not live here: building messages (`coord.raft.leader`), or counting quorums (`coord.raft.quorum`).
-"""
+"""The leader's replication state for one follower: matched entries, the next entry to send, and appends in flight."""
 
 from __future__ import annotations
 
 from collections import deque
 
-#: The leader sends one append at a time, to find the place up to which the logs agree.
+#: The leader sends one append at a time to find the last index at which the logs match.
 PROBE = "probe"
-#: The logs agree: appends are sent ahead of their answers, within the window.
+#: The logs match, so appends are pipelined up to the window size.
 REPLICATE = "replicate"
-#: The follower's log ends before the leader's begins: it is pulling a snapshot.
+#: The follower needs entries that the leader has compacted, so it is pulling a snapshot.
 SNAPSHOT = "snapshot"
 
 
 class Progress:
-    """Invariants: match < next; in PROBE at most one append is unanswered; in SNAPSHOT none is sent."""
+    """Replication progress of one follower. Invariants: match < next, at most one append is in flight in PROBE, and no
+    append is sent in SNAPSHOT."""
 
     __slots__ = (
         "acked_round",
@@ -46,17 +44,18 @@ class Progress:
 
     def __init__(self, next_index: int, now: float) -> None:
         self.state = PROBE
-        #: Highest index known durable on the follower, in this leader's log. Only rises within a term.
+        #: Highest index of this leader's log that is known to be durable on the follower. Only increases within a term.
         self.match = 0
         self.next = next_index
-        #: PROBE: an append is unanswered. The answer to a later heartbeat ends the pause, so that a lost append cannot
-        #: block replication for ever (trap 20).
+        #: In PROBE: whether an append is in flight. The response to a later heartbeat ends the pause, so that a lost
+        #: append cannot block replication forever (pitfall 20).
         self.paused = False
-        #: The newest round when this attempt's first probe was sent; 0: none was. An older answer is to an earlier
-        #: attempt. If a probe is sent again, the first one's answer still counts: it may have waited for a disk.
+        #: The latest round when this attempt's first probe was sent, or 0. Older responses belong to an earlier
+        #: attempt. If a probe is resent, the response to the first one still counts, because it may have waited for a
+        #: disk.
         self.probe_round = 0
-        #: The newest round when the last probe was sent. PROBE: if the answer to a later round comes first, the probe
-        #: or its answer was lost, or the answer waits for the disk.
+        #: The latest round when the last probe was sent. In PROBE, if a later round is acknowledged first, then the
+        #: probe or its response was lost, or the response is waiting for the disk.
         self.probe_sent = 0
         #: REPLICATE: (last index, bytes, newest round when it was sent) of each unanswered append, oldest first.
         self.inflight: deque[tuple[int, int, int]] = deque()
@@ -66,13 +65,13 @@ class Progress:
         self.deferred_until = 0.0
         #: Commit index last sent.
         self.sent_commit = 0
-        #: The newest round sent, and the newest answered.
+        #: The latest round sent, and the latest round acknowledged.
         self.sent_round = 0
         self.acked_round = 0
-        #: When the newest answered round was sent: the follower surely followed this leader then. Before the first
-        #: answer: when this object was made.
+        #: When the latest acknowledged round was sent, at which time the follower was known to follow this leader.
+        #: Before the first response, the time at which this object was created.
         self.contact = now
-        #: Seconds from sending the newest answered round to its answer; 0: no answer yet.
+        #: Round-trip time of the latest acknowledged round in seconds, or 0 before the first response.
         self.round_trip = 0.0
         self.disk_slow = False
         #: How many leadership transfers to this follower have failed.
@@ -80,12 +79,12 @@ class Progress:
         #: SNAPSHOT: the log index of the snapshot, and when it was last offered or pulled from.
         self.snapshot_index = 0
         self.offered_at = 0.0
-        #: Catching up: the `match` that ends the present round of catching up; when that round began; whether the last
-        #: one was short enough.
+        #: The `match` that ends the current catch-up round, when that round started, and whether the previous round was
+        #: short enough.
         self.round_target = next_index - 1
         self.round_began = now
         self.caught_up = False
-        #: Of a removed member: how long the leader keeps telling it of its removal.
+        #: For a removed member, the time until which the leader keeps notifying it of its removal.
         self.leave_by = float("inf")
 
     def may_send(self, max_messages: int, max_bytes: int) -> bool:
@@ -94,8 +93,8 @@ class Progress:
         return self.state == REPLICATE and len(self.inflight) < max_messages and self.inflight_bytes < max_bytes
 
     def defer(self, first: int, last: int, until: float) -> None:
-        """Let the new entries `first` to `last` wait, unless an unsent entry before them must not. Later entries do not
-        extend the wait."""
+        """Defer sending the new entries `first` to `last`, unless an earlier unsent entry cannot be deferred. Later
+        entries do not extend the delay."""
         if self.state != REPLICATE:
             return
         if self.next == first:
@@ -104,7 +103,7 @@ class Progress:
             self.deferred_to = last
 
     def sent(self, last_index: int, size: int, newest_round: int) -> None:
-        """An append up to `last_index` was sent."""
+        """Record that an append ending at `last_index` was sent."""
         if self.state == PROBE:
             self.paused = True
             self.probe_round = self.probe_round or newest_round
@@ -115,7 +114,7 @@ class Progress:
             self.inflight_bytes += size
 
     def acked(self, index: int) -> bool:
-        """The follower holds everything up to `index`; True when that is news."""
+        """Record that the follower has all entries up to `index`. Return whether `match` advanced."""
         while self.inflight and self.inflight[0][0] <= index:
             self.inflight_bytes -= self.inflight.popleft()[1]
         news = index > self.match
@@ -126,9 +125,9 @@ class Progress:
         return news
 
     def lost_since(self, round_number: int, verified: int) -> bool:
-        """Must the leader send something again? The answer to a round says that the follower's log is known to agree up
-        to `verified`. An append that was sent before that round and is not included was lost; and a follower that
-        restarted no longer knows what it acknowledged (trap 20)."""
+        """Return whether the leader must resend entries, given that the follower reported a match up to `verified` in
+        round `round_number`. An append sent before that round and not covered by `verified` was lost. A follower that
+        restarted has also forgotten what it acknowledged (pitfall 20)."""
         if verified < self.match:
             return True
         return bool(self.inflight) and self.inflight[0][2] < round_number and verified < self.inflight[0][0]

@@ -1,7 +1,7 @@
-"""Quorum arithmetic: pure functions over names. Sorting a handful of numbers is fast, and obviously right (trap 18).
+"""Quorum arithmetic, as pure functions. Sorting so few values is fast and easy to verify (pitfall 18).
 
-While the voters change, two sets of them must agree: the smaller of their two values counts, and an election must be
-won in both.
+During joint consensus, both sets of voters must agree. The smaller of their two values applies, and an election must be
+won in both sets.
 """
 
 from __future__ import annotations
@@ -12,23 +12,23 @@ from typing import TypeVar
 WON, LOST, PENDING = "won", "lost", "pending"
 
 Ordered = TypeVar("Ordered", int, float)
-#: One set of voters, or two that must both agree; none of them empty.
+#: One set of voters, or two sets that must both agree. No set is empty.
 Quorums = Sequence[Collection[str]]
 
 
 def majority(count: int) -> int:
-    """How many of `count` voters make a quorum."""
+    """Return the quorum size for `count` voters."""
     return count // 2 + 1
 
 
 def held_by_quorum(voters: Collection[str], value: Callable[[str], Ordered]) -> Ordered:
-    """The largest v such that a majority of `voters` have a value of v or more."""
+    """Return the largest v such that a majority of `voters` have a value of at least v."""
     ranked = sorted(map(value, voters))
     return ranked[-majority(len(ranked))]
 
 
 def vote_result(voters: Collection[str], granted: Set[str], refused: Set[str]) -> str:
-    """WON, LOST (a majority is no longer possible) or PENDING. Only the votes of `voters` count."""
+    """Return WON, LOST (a majority is no longer possible) or PENDING. Only the votes of `voters` count."""
     needed = majority(len(voters))
     if sum(name in granted for name in voters) >= needed:
         return WON
@@ -38,14 +38,14 @@ def vote_result(voters: Collection[str], granted: Set[str], refused: Set[str]) -
 
 
 def held_by_all(quorums: Quorums, value: Callable[[str], Ordered]) -> Ordered:
-    """The largest v such that in each of `quorums` a majority has a value of v or more."""
+    """Return the largest v such that a majority of each set in `quorums` has a value of at least v."""
     if len(quorums) == 1:
         return held_by_quorum(quorums[0], value)
     return min(held_by_quorum(voters, value) for voters in quorums)
 
 
 def joint_result(quorums: Quorums, granted: Set[str], refused: Set[str]) -> str:
-    """WON when every one of `quorums` is won, LOST when any of them is lost, else PENDING."""
+    """Return WON if the vote is won in every set of `quorums`, LOST if it is lost in any, and otherwise PENDING."""
     results = {vote_result(voters, granted, refused) for voters in quorums}
     if LOST in results:
         return LOST

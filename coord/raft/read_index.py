@@ -1,12 +1,10 @@
-"""Linearizable reads without a log entry (dissertation 6.4), and what else their rounds prove.
+"""Linearizable reads without a log entry (ReadIndex, dissertation 6.4), and the heartbeat rounds that confirm them.
 
-A *round* is a number that rises within a leader's term and is never used twice (trap 31: a reused one lets an old
-answer confirm a new read). Every append and heartbeat carries the newest; the answer repeats it. When a quorum has
-answered round r, this member was still the leader when r was *sent*. Three things follow for that moment: reads that
-arrived before it are confirmed; the quorum was reachable (check-quorum); and, if lease reads are on, no other leader
-can be elected until the shortest election timeout has passed since (traps 32 to 34).
-
-What must not live here: sending (`coord.raft.leader`), or waiting until the state includes an index (the driver).
+A *round* is a number that increases within a leader's term and is never reused, because reuse would let an old response
+confirm a new read (pitfall 31). Every append and heartbeat carries the latest round, and the response echoes it. Once a
+quorum has acknowledged round r, this member is known to have been the leader when r was *sent*. This has three
+consequences. Reads that arrived before that moment are confirmed. A quorum was reachable (check-quorum). With lease
+reads, no other leader can be elected for the minimum election timeout after that moment (pitfalls 32 to 34).
 """
 
 from __future__ import annotations
@@ -26,23 +24,23 @@ class Rounds:
 
     def __init__(self) -> None:
         self.newest = 0
-        #: Some rounds, rising, and when each was sent.
+        #: A subset of the rounds in increasing order, and when each was sent.
         self._numbers: list[int] = []
         self._times: list[float] = []
 
     def begin(self, now: float) -> int:
-        """Begin a round, to be sent to every member now."""
+        """Start a round, which the caller sends to every member now. Return its number."""
         self.newest += 1
         self._numbers.append(self.newest)
         self._times.append(now)
         if len(self._numbers) > _ROUNDS_KEPT:
-            # Drop every other one, not the oldest: however many rounds a busy leader begins before an answer comes, the
-            # answer must still prove something, or check-quorum would end a healthy leader.
+            # Drop every second round instead of the oldest ones. A busy leader may start many rounds before a response
+            # arrives, and that response must still count, or check-quorum would depose a healthy leader.
             del self._numbers[1::2], self._times[1::2]
         return self.newest
 
     def sent_at(self, number: int) -> float | None:
-        """When round `number` was sent, or a little before; None for one never begun."""
+        """Return when round `number` was sent, or a slightly earlier time. Return None if it was never started."""
         position = bisect_right(self._numbers, number)
         return self._times[position - 1] if position and number <= self.newest else None
 
@@ -50,11 +48,11 @@ class Rounds:
 class PendingReads:
     """Reads waiting for their round, oldest first.
 
-    Invariant: the rounds in `_confirming` rise and so do the indexes.
+    Invariant: both the rounds and the indexes in `_confirming` are in increasing order.
     """
 
     def __init__(self) -> None:
-        #: Arrived before an entry of the leader's term had committed: their index cannot be known yet (trap 30).
+        #: Reads that arrived before an entry of this term committed, so their index is not known yet (pitfall 30).
         self._parked: list[Reader] = []
         #: Reads that the next round will confirm.
         self._gathering: list[Reader] = []
@@ -77,13 +75,14 @@ class PendingReads:
         return bool(self._confirming)
 
     def ride(self, round_number: int, index: int) -> None:
-        """The gathered reads are confirmed when `round_number` is: they must see the state as of `index`."""
+        """Assign the gathered reads to round `round_number`, with `index` as their read index."""
         self._confirming.append((round_number, index, self._gathering))
         self._gathering = []
 
     def confirmed(self, round_number: int, commit: int) -> list[tuple[int, list[Reader]]]:
-        """Take what a quorum's answer to `round_number` confirms: (index, readers). Reads whose index is above `commit`
-        stay: another leader could drop those entries, and the reader would wait for an index that never comes."""
+        """Remove and return the (index, readers) pairs confirmed by a quorum's response to `round_number`. Reads with
+        an index above `commit` stay pending, because another leader could drop those entries and the reader would then
+        wait forever."""
         taken = []
         while self._confirming and self._confirming[0][0] <= round_number and self._confirming[0][1] <= commit:
             _, index, readers = self._confirming.popleft()
@@ -91,7 +90,7 @@ class PendingReads:
         return taken
 
     def drop(self) -> list[Reader]:
-        """Take everything unanswered: the leader stepped down."""
+        """Remove and return all pending reads, after the leader has stepped down."""
         readers = [*self._parked, *self._gathering]
         for _, _, confirming in self._confirming:
             readers += confirming
@@ -100,10 +99,10 @@ class PendingReads:
 
 
 class ForwardedReads:
-    """A follower's reads on their way to its leader, numbered so that an answer serves all earlier ones too.
+    """A follower's pending read requests to its leader. They are numbered so that a response also covers earlier ones.
 
-    Numbers start from a random one: an answer to a question from before a restart may still be on its way, and must not
-    pass for the answer to a newer question (the same mistake as trap 31, at the other end).
+    Numbering starts at a random value, because a response to a request from before a restart may still be in flight and
+    must not be matched to a newer request (the follower's equivalent of pitfall 31).
     """
 
     def __init__(self, number: int) -> None:
@@ -114,14 +113,14 @@ class ForwardedReads:
 
     @property
     def waits(self) -> bool:
-        """Whether some are not answered yet."""
+        """Whether any read is still waiting for a response."""
         return bool(self._asked or self._gathering)
 
     def add(self, read_id: int) -> None:
         self._gathering.append(read_id)
 
     def ask(self, now: float, retry_after: float) -> int | None:
-        """The number of the request to send now, or None: there is no new read, and no answer is overdue."""
+        """Return the number of the request to send now, or None if there is no new read and no response is overdue."""
         if self._gathering:
             self.number += 1
             self._asked.append((self.number, self._gathering))
@@ -135,7 +134,7 @@ class ForwardedReads:
         return self.asked_at + retry_after if self._asked else float("inf")
 
     def answered(self, number: int) -> list[int]:
-        """Take the reads that an answer to request `number` serves."""
+        """Remove and return the reads covered by the response to request `number`."""
         taken: list[int] = []
         while self._asked and self._asked[0][0] <= number <= self.number:
             taken += self._asked.popleft()[1]

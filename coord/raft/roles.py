@@ -1,4 +1,4 @@
-"""The roles of a member, and the only changes between them.
+"""The Raft roles and the allowed transitions between them.
 
 ::
 
@@ -6,8 +6,8 @@
         ▲                      │                                     │                            │
         └──────────────────────┴── a leader, a newer term, or lost ──┴────────────────────────────┘
 
-A lone voter passes through PRE_CANDIDATE at once, and the target of a leadership transfer skips it. A member that
-restarts is a follower, whatever it was before (trap 6).
+A sole voter passes through PRE_CANDIDATE immediately, and the target of a leadership transfer skips it. A member always
+restarts as a follower (pitfall 6).
 """
 
 from __future__ import annotations

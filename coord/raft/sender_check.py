@@ -1,7 +1,4 @@
-"""Checks of the sender: whether a message comes from the member it names, and whether this member still is one.
-
-What must not live here: whether a frame is of this group at all (`coord.wire.peer_codec`).
-"""
+"""Verifies that a message comes from the member that it names, and that this member still belongs to the group."""
 
 from __future__ import annotations
 
@@ -21,17 +18,17 @@ from coord.raft.quorum import majority
 from coord.raft.roles import LEADER
 from coord.raft.state import State
 
-#: Answers needed from an awaited member that already has entries: see `is_awaited`.
+#: Responses required from a new member that already has entries. See `is_awaited`.
 _ANSWERS = 3
-#: Election timeouts for which a refusal counts. One without a leader asks for votes in each, and is refused again.
+#: Election timeouts for which a rejection counts. A leaderless member campaigns in each one and is rejected again.
 _REFUSAL_COUNTS = 4
 
 
 def known(core: State, sender: str, incarnation: int, message: Message) -> bool:
-    """Is this message to be handled? A sender that does not count as the member of its name, such as one whose disk has
-    forgotten its promises, is told so and ignored."""
+    """Return whether to handle this message. A sender that is not recognized under its name, for example after losing
+    its disk, gets an `Unknown` response and is otherwise ignored."""
     if sender == core.name or incarnation == ANY:
-        # Nobody else may speak for this member: its vote would count before this member's disk has it (trap 2).
+        # Reject messages in this member's own name, or its vote could count before it is on disk (pitfall 2).
         return False
     if core.membership.pinned.get(sender) == incarnation and not core.heard_as:
         return True
@@ -48,8 +45,8 @@ def known(core: State, sender: str, incarnation: int, message: Message) -> bool:
             core.heard_as[sender] = incarnation
         return True
     if (may_be and not expected) or _follows_for_another(core, sender, message):
-        # The sender has yet to prove who it is, and counts for nothing until then. But if its data directory is an old
-        # one, it learns from the log that it lost its place.
+        # The sender counts towards no quorum until it has proved its identity. If its data directory is an old one, the
+        # log will show it that it was replaced.
         return True
     if not isinstance(message, Unknown):
         core.send(sender, Unknown(core.term, why_not(core, sender, incarnation)))
@@ -62,41 +59,42 @@ def _removed_as(core: State, name: str) -> int:
 
 
 def _follows_for_another(core: State, sender: str, message: Message) -> bool:
-    """Leader: does one that was replaced answer, as it still runs where its successor is awaited? What is sent to that
-    address reaches it, so it would follow for ever if nobody took up its answers."""
+    """Return whether this leader got a response from a replaced member that still runs at its successor's address. That
+    member receives the successor's messages, and would keep following forever if its responses were ignored."""
     record = core.membership.members.get(sender)
     awaited = record is not None and not (record.has_vote or record.incarnation or core.seen.get(sender))
     return awaited and core.role == LEADER and isinstance(message, AppendResponse | HeartbeatResponse)
 
 
 def _expected(core: State, sender: str, incarnation: int, message: Message) -> int:
-    """The incarnation of the member `sender`; ANY as long as it is not known."""
+    """Return the incarnation of the member `sender`, or ANY if it is not known yet."""
     record = core.membership.members[sender]
     expected = record.incarnation or core.seen.get(sender, ANY)
     if expected:
         return expected
     if record.has_vote:
-        # A founder is the first data directory heard under its name: no other had the name before.
+        # For an initial member, trust the first incarnation seen, because the name has never been used before.
         core.seen[sender] = incarnation
     elif (leading := core.leading) is not None and is_awaited(core, leading, sender, incarnation, message):
         core.seen[sender] = incarnation
-        # Record it in the log at once: a member removed before that would not know that it belonged, and go on.
+        # Record it in the log immediately. A member removed before then would not know that it had been a member, and
+        # would keep running.
         leading.heartbeat_due = core.now
         if leading.progress[sender].match:
-            # `match` may be what another data directory has.
+            # `match` may refer to a different data directory.
             leading.progress[sender] = Progress(core.log.last_index + 1, core.now)
     return core.seen.get(sender, ANY)
 
 
 def is_awaited(core: State, leading: LeaderState, sender: str, incarnation: int, message: Message) -> bool:
-    """Leader: is this the data directory for which `sender` was added or replaced? Once the log has it, that is final;
-    and others may use the name: old ones that still run or come back, and may not have heard that they lost their
-    place. So the sender must answer a message sent since the change, and have no entries yet.
+    """Return whether the sender is the data directory for which `sender` was added or replaced. The leader's decision
+    is final once it is in the log. Old data directories may still use the name without knowing that they were replaced,
+    so the sender must respond to a message sent since the change and have an empty log.
 
-    One that has entries may have got them from the leader before. An old one stops itself when it reads in the log that
-    it lost its place. So a sender with entries must answer three times, each time to a message sent after its last
-    answer. This shows that it holds the newest membership (1), was told that this has committed (2), and still runs
-    after that (3).
+    A sender that has entries may have received them from the previous leader, whereas an old data directory halts when
+    it reads its own replacement in the log. So a sender with entries must respond three times, each time to a message
+    sent after its previous response. This shows that it (1) has the latest membership, (2) knows that this membership
+    has committed, and (3) is still running afterwards.
     """
     if message.term != core.term or core.history.names(sender, incarnation):
         return False
@@ -119,7 +117,7 @@ def is_awaited(core: State, leading: LeaderState, sender: str, incarnation: int,
 
 
 def why_not(core: State, sender: str, incarnation: int) -> str:
-    """Why the sender is not accepted as the member of that name, as text for its user."""
+    """Explain to the sender's user why the sender is not accepted under its member name."""
     record = core.membership.members.get(sender)
     if record is None:
         return f"{core.name} knows no member {sender!r}; members are {', '.join(core.membership.members)}"
@@ -137,14 +135,15 @@ def why_not(core: State, sender: str, incarnation: int) -> str:
 
 def on_unknown(core: State, sender: str, message: Unknown) -> None:
     if core.removed and core.role == LEADER and message.term > core.term:
-        # A new leader is elected, which does not answer a member that was removed.
+        # A new leader has been elected, and it does not respond to removed members.
         core.become_follower(core.term, None, "removed from the group, which has another leader")
     core.command(Refused(sender, message.reason))
 
 
 def refused_by(core: State, name: str, reason: str) -> None:
-    """Member `name` refuses this data directory. Once a majority does, the group has removed it, or given its place to
-    another, while it heard nobody; then it stops. One that lags behind, or has lost entries, stops nobody."""
+    """Record that member `name` rejects this data directory, and halt once a majority does. A majority means that this
+    member was removed or replaced while it was out of contact. A single member that lags or has lost entries cannot
+    cause a halt."""
     if core.leader is not None:
         return
     core.refusing[name] = core.now
@@ -152,14 +151,14 @@ def refused_by(core: State, name: str, reason: str) -> None:
     refuse = {each for each, at in core.refusing.items() if at >= since}
     if core.belonged and all(len(refuse.intersection(voters)) >= majority(len(voters)) for voters in core.quorums):
         core.removed = (
-            f"a majority of its group refuses {core.name!r}: {reason}; to let it join again, give it an empty data "
+            f"a majority of its group refuses {core.name!r}: {reason}. To rejoin, give it an empty data "
             "directory, and add or replace it"
         )
 
 
 def incarnation_of(core: State, name: str) -> int:
-    """The incarnation to which messages for `name` go: the one in the membership, unless this member accepts another
-    sender of that name."""
+    """Return the incarnation to address messages for `name` to. This is the one in the membership, unless this member
+    has accepted another sender with that name."""
     if core.heard_as and (heard := stand_in(core, name)) is not None:
         return heard
     record = core.membership.members.get(name)
@@ -167,13 +166,13 @@ def incarnation_of(core: State, name: str) -> int:
 
 
 def stand_in(core: State, name: str) -> int | None:
-    """The incarnation that is accepted under `name` though the membership does not name it, since its log may be ahead.
-    A leader accepts none: its own log decides, and it has to reach the member that this names."""
+    """Return the incarnation accepted as `name` because its log may be ahead, although the membership does not list it.
+    A leader returns None, because its own log is authoritative and it must reach the member listed there."""
     return None if core.role == LEADER else core.heard_as.get(name)
 
 
 def join(core: State, now: float, others: Membership) -> None:
-    """Join a group with the members `others`, without a log yet: the log will say what this member is in it."""
+    """Join the group of the members `others` with an empty log. This member learns its own role from the log later."""
     core.begin(now)
     assert core.log.last_index == 0, f"a log to {core.log.last_index}, of no group"
     core.become_follower(core.term, None, "taken into a group")

@@ -1,9 +1,9 @@
-"""Bringing a member that fell behind the log up to date (section 7): the leader offers a snapshot, the member pulls it.
+"""Snapshot transfer to a member that needs compacted entries (section 7). The leader offers, and the member pulls.
 
-The member that pulls sets the pace: it asks for one piece at a time, from the end of what it has, so a lost piece, a
-new leader or a restart costs only a repeat. Any member that has the same snapshot can serve it, and the leader is asked
-only if no other can: all members take snapshots at the same log indexes, and equal states make equal bytes. The driver
-reads and writes the files.
+The receiver controls the pace. It requests one chunk at a time, starting after the bytes that it has, so a lost chunk,
+a new leader or a restart costs only one retry. All members take snapshots at the same log indexes, and equal states
+produce identical bytes. So any member with the same snapshot can serve it, and the leader is the last resort. The
+driver reads and writes the files.
 """
 
 from __future__ import annotations
@@ -25,19 +25,20 @@ from coord.raft.progress import SNAPSHOT, Progress
 from coord.raft.state import State
 from coord.raft.transfers import Pull
 
-#: Pieces sent in one turn; each is a read of the disk. Other members wait for the next turn.
+#: Chunks sent per loop iteration. Each needs a disk read. Further requests wait for the next iteration.
 _PIECES_PER_TURN = 4
-#: Seconds from one turn to the next one, at least.
+#: Minimum time in seconds between two iterations that send chunks.
 _NEXT_TURN = 0.001
-#: While a member pulls, the leader takes no newer snapshot until the log since the newest one is this many times as
-#: large. Only two are kept, so the next but one would replace the snapshot being pulled, and the member would begin
-#: again, perhaps for ever.
+#: While a member is pulling, the leader postpones snapshots until the log since the last one is this many times its
+#: size. Only two snapshots are kept, so the second new one would replace the one being pulled, and the member might
+#: restart its transfer forever.
 _LOG_PER_SNAPSHOT = 4
 
 
 def offer(core: State, leading: LeaderState, name: str, progress: Progress) -> None:
-    """Leader: offer a snapshot to `name`, which needs entries that the log no longer has. If it is already pulling one
-    that is still kept, it goes on with that: a slow member that began again with each newer one might never end."""
+    """Offer a snapshot to `name`, which needs entries that the leader has compacted. If the member is already pulling a
+    snapshot that still exists, offer that one again. A slow member that restarted with each new snapshot might never
+    finish."""
     meta = _kept(core, progress.snapshot_index) or core.snapshot
     if meta is None:
         # Only possible while this member itself has not finished its first snapshot: keep probing.
@@ -62,7 +63,8 @@ def on_offer(core: State, sender: str, message: SnapshotOffer) -> None:
         return
     pull = core.pull
     if pull is not None and pull.meta != meta and pull.held and pull.term != message.term:
-        # A new leader offers another snapshot. It may also have the one under way; if not, it offers its own again.
+        # A new leader offers a different snapshot. Try to resume the current one. If the leader lacks it, it offers its
+        # own again.
         pull.term, pull.without = message.term, set()
         pull.source, pull.asked_at, pull.asked = sender, core.now, True
         pull.retry_at = core.now + 2 * core.settings.heartbeat
@@ -76,9 +78,9 @@ def on_offer(core: State, sender: str, message: SnapshotOffer) -> None:
 
 
 def on_pull(core: State, sender: str, message: SnapshotPull) -> None:
-    """Any member answers, whatever the terms of the two are: a snapshot is of committed state, which is the same in
-    every term, and the receiver only keeps the bytes until it has checked all of them. `sender_check` has already seen
-    that the sender is a member."""
+    """Serve a snapshot request, regardless of either member's term. A snapshot contains committed state, which is the
+    same in every term, and the receiver verifies all bytes before using them. `sender_check` has already verified that
+    the sender is a member."""
     leading = core.leading
     progress = core.progress_of(sender) if message.term == core.term else None
     if progress is not None and progress.state != SNAPSHOT:
@@ -87,18 +89,18 @@ def on_pull(core: State, sender: str, message: SnapshotPull) -> None:
     if progress is not None:
         progress.offered_at = core.now
         if meta is not None:
-            # The follower goes on with the snapshot that it has begun, even if it was offered a newer one.
+            # The follower continues with the snapshot that it started, even if it was offered a newer one.
             progress.snapshot_index = meta.index
     if meta is None and leading is not None and progress is not None:
-        # Newer snapshots have taken the place of the one asked for.
+        # The requested snapshot has been replaced by newer ones.
         offer(core, leading, sender, progress)
     elif meta is None:
         _not_here(core, sender, message.index, message.offset)
     elif 0 <= message.offset < meta.size:
         _serve(core, sender, message)
     elif message.offset == meta.size:
-        # The sender has every byte, and they do not match the offer: this copy is most likely corrupt, and would be
-        # pulled in vain for ever. The state in memory is good, so take another snapshot of that.
+        # The sender's complete download does not match the offer. This copy is probably corrupt, so every retry would
+        # fail. The in-memory state is intact, so take a new snapshot.
         if progress is not None:
             progress.snapshot_index = 0
         if meta is core.older_snapshot:
@@ -107,7 +109,7 @@ def on_pull(core: State, sender: str, message: SnapshotPull) -> None:
 
 
 def on_chunk(core: State, sender: str, message: SnapshotChunk) -> None:
-    """A piece may come from any member, and may be late."""
+    """Handle a snapshot chunk, which may come from any member and may arrive late."""
     pull = core.pull
     if pull is None or pull.storing or message.index != pull.meta.index or sender in pull.bad:
         return
@@ -144,7 +146,7 @@ def progressed(core: State, index: int, held: int) -> None:
 
 
 def unreadable(core: State, name: str, index: int) -> None:
-    """The snapshot that `name` pulls is gone or cannot be read here: make sure that nobody is offered it again."""
+    """Stop offering the snapshot that `name` is pulling, because it is missing or unreadable on this member."""
     progress = core.progress_of(name)
     if progress is not None and progress.snapshot_index == index:
         progress.snapshot_index = 0
@@ -157,9 +159,9 @@ def unreadable(core: State, name: str, index: int) -> None:
 
 
 def failed(core: State, index: int, *, doubted: bool) -> None:
-    """The pulled snapshot was not kept. `doubted`: it is complete, but does not match the offer. If all bytes came from
-    one member, that member is told, makes another snapshot, and is not asked again. Then the snapshot is pulled once
-    more, all from one member."""
+    """Handle a pulled snapshot that was not stored. `doubted` means that it is complete but does not match the offer.
+    If all bytes came from one member, that member is notified, takes a new snapshot, and is not used as a source again.
+    The snapshot is then pulled again from a single member."""
     pull = core.pull
     if pull is None or pull.meta.index != index:
         return
@@ -178,7 +180,7 @@ def failed(core: State, index: int, *, doubted: bool) -> None:
 
 
 def install(core: State, meta: SnapshotMeta) -> None:
-    """The snapshot is durable: it takes the place of the log, unless the log has caught up meanwhile."""
+    """Replace the log with the durable snapshot, unless the log has caught up in the meantime."""
     if core.pull is not None and core.pull.meta.index <= meta.index:
         core.pull = None
     if meta.index <= core.commit or core.leading is not None:
@@ -194,7 +196,7 @@ def install(core: State, meta: SnapshotMeta) -> None:
 
 
 def tick(core: State) -> None:
-    """Ask again for a missing piece; offer again to a member that stopped pulling; send the pieces that wait."""
+    """Retry an overdue chunk request, repeat the offer to members that stopped pulling, and send queued chunks."""
     pull = core.pull
     if pull is not None and core.leader is not None and core.now >= pull.retry_at:
         if pull.asked and not pull.storing and pull.source != core.leader:
@@ -209,7 +211,7 @@ def tick(core: State) -> None:
 
 
 def due(core: State) -> float:
-    """When `tick` is next needed for a snapshot."""
+    """Return when `tick` must next be called for a snapshot transfer."""
     deadline = core.handouts.turn + _NEXT_TURN if core.handouts.waiting else float("inf")
     if core.pull is not None and core.leader is not None and not core.pull.storing:
         deadline = min(deadline, core.pull.retry_at)
@@ -217,7 +219,7 @@ def due(core: State) -> float:
 
 
 def wanted(core: State) -> bool:
-    """Leader: is the newest snapshot being pulled, so that a newer one had better wait?"""
+    """Return whether this leader should postpone a new snapshot because a member is pulling the latest one."""
     leading, meta = core.leading, core.snapshot
     if leading is None or meta is None:
         return False
@@ -227,7 +229,7 @@ def wanted(core: State) -> bool:
 
 
 def _kept(core: State, index: int) -> SnapshotMeta | None:
-    """The snapshot of `index`, if it is one of the two that are kept."""
+    """Return the snapshot at `index`, if it is one of the two retained snapshots."""
     for meta in (core.snapshot, core.older_snapshot):
         if meta is not None and meta.index == index:
             return meta
@@ -235,7 +237,7 @@ def _kept(core: State, index: int) -> SnapshotMeta | None:
 
 
 def _serve(core: State, name: str, message: SnapshotPull) -> None:
-    """Have a piece read and sent, now or in a later turn. At most one piece waits for each member."""
+    """Send a chunk now, or queue it for a later loop iteration. At most one chunk is queued per member."""
     handouts = core.handouts
     if core.now > handouts.turn:
         handouts.turn, handouts.pieces = core.now, 0
@@ -255,18 +257,19 @@ def _serve_waiting(core: State) -> None:
 
 
 def _not_here(core: State, name: str, index: int, offset: int) -> None:
-    """Send an empty piece: `name` is to ask another member at once."""
+    """Send an empty chunk, which makes `name` try another member immediately."""
     core.send(name, SnapshotChunk(core.term, index, offset, b""))
 
 
 def _look_up(core: State, pull: Pull) -> None:
-    """Ask the driver, by an empty piece, how many bytes an earlier pull of the same snapshot has left."""
+    """Store an empty chunk, so that the driver reports how many bytes remain from an earlier pull of this snapshot."""
     pull.storing = True
     core.command(StoreSnapshot(pull.meta, 0, b""))
 
 
 def _choose(core: State, pull: Pull) -> str:
-    """The member to ask: the one asked last, while it answers; else any other, and at last the leader; "" if none."""
+    """Return the member to pull from: the previous source if it still responds, then any other follower, then the
+    leader. Return "" if there is none."""
     leader = core.leader or ""
     out = pull.without | pull.bad | core.gone
     if pull.source in core.membership.members and pull.source not in out | {leader}:
@@ -284,11 +287,11 @@ def _ask(core: State) -> None:
         return
     source = _choose(core, pull)
     if not source:
-        # No member is left, and the leader knows that its own copy is bad. It will offer another.
+        # No source is left. The leader knows that its own copy is corrupt, and will offer a new snapshot.
         core.pull = None
         return
     if pull.alone and pull.givers and source not in pull.givers:
-        # The member that gave all bytes so far has stopped. They may not fit those of another, so begin again.
+        # The only source so far has stopped responding. Its bytes may not match another member's, so start again.
         pull.givers, pull.held = set(), 0
     pull.retry_at = core.now + 2 * core.settings.heartbeat
     pull.source, pull.asked_at, pull.asked = source, core.now, True

@@ -1,7 +1,4 @@
-"""What a member knows when it starts, before it has heard anything.
-
-What must not live here: reading it from a disk (`coord.storage`), what follows from it (`coord.raft.core`).
-"""
+"""The state that a member starts with, before it receives any message."""
 
 from __future__ import annotations
 
@@ -16,26 +13,27 @@ from coord.raft.messages import HardState, SnapshotMeta
 
 @dataclass(slots=True, eq=False, repr=False)
 class Start:
-    """What was read from the member's disk; the defaults are those of an empty one."""
+    """The state read from the member's disk. The defaults describe an empty disk."""
 
-    #: The membership as of the snapshot, or else the one that the group is founded with. For a member that joins a
-    #: group: the members it knows of, without itself.
+    #: The membership as of the snapshot, or else the initial membership. For a joining member, the other members that
+    #: it knows of.
     membership: Membership
     membership_index: int = 0
     hard_state: HardState = field(default_factory=HardState)
     snapshot: SnapshotMeta | None = None
     batches: Sequence[Batch] = ()
-    #: The commit index as last recorded, at most the last log index (trap 43).
+    #: The commit index as last recorded, at most the last log index (pitfall 43).
     commit: int = 0
-    #: Why this member may have forgotten a promise; it then never votes and acknowledges nothing. "" when it has not.
+    #: Why this member may have lost durable state, or "". A damaged member never votes or acknowledges entries.
     damage: str = ""
-    #: How many members, this one included, must agree to the group's first leader; 0: all of them, or after an election
-    #: timeout a majority.
+    #: How many members, including this one, must agree to the group's first leader. 0 means all members, or a majority
+    #: after one election timeout.
     expect: int = 0
 
 
 def log_of(start: Start) -> Log:
-    """The log as recovered. It may reach back before the snapshot; without batches it begins at the snapshot."""
+    """Return the recovered log. It may start before the snapshot. If there are no batches, it starts at the
+    snapshot."""
     snapshot = start.snapshot
     if not start.batches:
         return Log(snapshot.index, snapshot.term, snapshot.time) if snapshot else Log(0, 0, 0)
@@ -46,7 +44,7 @@ def log_of(start: Start) -> Log:
 
 
 def history_of(start: Start, log: Log) -> MembershipHistory:
-    """Every membership in the log. The newest is in force, committed or not (trap 24)."""
+    """Return all memberships in the log. The latest one is in effect even if it is uncommitted (pitfall 24)."""
     history = MembershipHistory(start.membership_index, start.membership)
     for batch in log.between(log.first_index, log.last_index):
         if batch.kind == MEMBERSHIP and batch.first > start.membership_index:

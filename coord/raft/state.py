@@ -1,7 +1,7 @@
-"""One member's Raft state, and the ways to change it: its role, its log, and what is to be written, sent and applied.
+"""One member's Raft state, and the methods that change its role and log and queue writes, sends and applies.
 
-The rules (`election`, `leader` and so on) take this state and call each other; nothing here calls them. What must not
-live here: rules of Raft that concern more than one of these parts.
+The rule modules (`election`, `leader` and so on) operate on this state and call each other. This module never calls
+them.
 """
 
 from __future__ import annotations
@@ -42,27 +42,27 @@ from coord.raft.transfers import Handouts, Pull
 if TYPE_CHECKING:
     import random
 
-#: Nanoseconds in a second: cluster time counts them.
+#: Nanoseconds per second. Cluster time is measured in nanoseconds.
 _NANOSECONDS = 1_000_000_000
 
 
 def reset_timer(core: State) -> None:
-    """Wait a whole election timeout from now, drawn anew (5.2)."""
+    """Restart the election timer with a new random timeout (5.2)."""
     low, high = core.settings.election_timeout
     core.election.due = core.now + core.rng.uniform(low, high)
 
 
 def may_have_promised(core: State) -> bool:
-    """May this member have promised a read lease to an earlier leader? Even the only voter may have: that leader may
-    not know yet that it was removed (trap 33)."""
+    """Return whether this member may have granted a read lease to an earlier leader. Even a sole voter may have,
+    because that leader may not know yet that it was removed (pitfall 33)."""
     return core.settings.lease_reads and core.history.electorate() != {core.name}
 
 
 class State:
     """One member's Raft state.
 
-    Invariants, checked on the way: the term never falls; within a term, the vote is given once and stays (trap 3);
-    commit never falls and never passes last_index; handed <= commit; applied <= handed.
+    Invariants: the term never decreases, a vote never changes within a term (pitfall 3), the commit index never
+    decreases, and applied <= handed <= commit <= last_index.
     """
 
     def __init__(
@@ -84,8 +84,8 @@ class State:
         #: None unless this member leads. Other threads must read the attribute once and use that value.
         self.leading: LeaderState | None = None
         self.election = ElectionState(due=now, expect=start.expect, patient_until=now + settings.election_timeout[0])
-        #: When the leader was last heard. With lease reads, a start counts as hearing it: a promise made to it before
-        #: was only in memory.
+        #: When the last message from the leader arrived. With lease reads, startup counts as contact, because a lease
+        #: granted before the restart was recorded only in memory.
         self.leader_contact = now if settings.lease_reads else -math.inf
         #: Follower: the log is known to match that of this term's leader up to this index.
         self.verified = 0
@@ -95,8 +95,8 @@ class State:
         self.answered_round = 0
         #: Follower: reads that wait for an index from the leader.
         self.forwarded = ForwardedReads(rng.getrandbits(62))
-        #: Leader: the cluster time when it began to lead. Others: the latest cluster time received, so that the clock
-        #: keeps running while elections are frequent.
+        #: On a leader, the cluster time when it was elected. On other members, the latest cluster time received, so
+        #: that the clock keeps running during frequent elections.
         self.clock_base = 0
         #: When this member last became the leader. Cluster time runs from `clock_base` at that moment.
         self.led_since = 0.0
@@ -142,10 +142,10 @@ class State:
         #: Log index up to which the driver has applied them.
         self.applied = index
         self.history = history_of(start, self.log)
-        #: The membership in force: the newest in the log, committed or not (dissertation 4.1). Equal to
+        #: The current membership: the latest in the log, committed or not (dissertation 4.1). Equal to
         #: `history.latest`, but not a property, because every message needs it several times.
         self.membership = self.history.latest
-        #: Log index of the newest membership known to be committed; the one a group starts with needs no commit.
+        #: Log index of the latest membership known to be committed. The initial membership needs no commit.
         self.membership_committed = start.membership_index
         #: Whether a committed membership has named this data directory.
         self.belonged = False
@@ -154,7 +154,7 @@ class State:
 
     def _init_peers(self) -> None:
         """Set the fields that record what is known about other members."""
-        #: Incarnations of members as first received, until the log has them (trap 46).
+        #: Incarnations of members as first received, until the log has them (pitfall 46).
         self.seen: dict[str, int] = {}
         #: Incarnations of senders that are accepted although the membership does not name them.
         self.heard_as: dict[str, int] = {}
@@ -168,7 +168,7 @@ class State:
         self.refusing: dict[str, float] = {}
 
     # ----------------------------------------------------------------------------------------------------------------
-    # What other modules may read.
+    # Queries for other modules.
 
     @property
     def voters(self) -> tuple[str, ...]:
@@ -185,7 +185,7 @@ class State:
 
     @property
     def accepting(self) -> bool:
-        """Would `propose` take entries now?"""
+        """Whether `propose` would accept entries now."""
         leading = self.leading
         return (
             leading is not None
@@ -196,14 +196,15 @@ class State:
 
     @property
     def leads_surely(self) -> bool:
-        """Is this a leader with a committed entry of its own term? Only then does `commit_bound` cover all that was
-        ever committed."""
+        """Whether this member is a leader that has committed an entry in its own term. Only then does `commit_bound`
+        cover every committed entry."""
         leading = self.leading
         return leading is not None and self.commit >= leading.term_start
 
     @property
     def commit_bound(self) -> int:
-        """Leader: no member has committed beyond this log index in this term. See `coord.raft.follower_commit`."""
+        """On a leader, the highest log index that any member may have committed in this term. See
+        `coord.raft.follower_commit`."""
         assert self.leading is not None
         return max(self.commit, self.leading.announced)
 
@@ -214,7 +215,7 @@ class State:
         return leading.progress.get(name) if leading is not None else None
 
     def quorum_contact(self) -> float:
-        """The latest time at which a quorum, this leader included, surely followed it. Any thread may call this."""
+        """Return the latest time at which a quorum was known to follow this leader. Any thread may call this."""
         leading = self.leading
         progress = leading.progress if leading is not None else {}
 
@@ -229,12 +230,13 @@ class State:
         return held_by_all(self.quorums, lambda voter: int(voter in (self.name, name))) == 1
 
     def match(self, name: str) -> int:
-        """Leader: the log index up to which that voter has this log on disk. A ghost has nothing."""
+        """Return the index up to which that voter has the leader's log on disk. It is 0 for a placeholder voter."""
         progress = self.leading.progress.get(name) if self.leading is not None else None
         return self.log.persisted if name == self.name else progress.match if progress is not None else 0
 
     def lease_until(self) -> float:
-        """Until when no other leader can be elected; in the past when there is no lease (traps 32, 33)."""
+        """Return the time until which no other leader can be elected, or a past time if there is no lease (pitfalls 32,
+        33)."""
         leading = self.leading
         if (
             leading is None
@@ -247,19 +249,19 @@ class State:
         return self.quorum_contact() + self.settings.election_timeout[0] * (1 - 2 * self.settings.clock_drift)
 
     def cluster_time(self) -> int:
-        """Leader: the cluster time that it would stamp into an entry now, in nanoseconds. It runs while there is a
-        leader and stands still while there is none (LogCabin's cluster clock)."""
+        """Return the cluster time that this leader would record in a new entry, in nanoseconds. The clock runs while
+        there is a leader and is paused otherwise (LogCabin's cluster clock)."""
         running = int((self.now - self.led_since) * _NANOSECONDS)
         return max(self.clock_base + running, self.log.last_time)
 
     def disk_stalled(self) -> bool:
-        """Has the oldest unanswered Persist waited longer than allowed? (trap 45)"""
+        """Return whether the oldest pending `Persist` has exceeded the disk stall timeout (pitfall 45)."""
         awake, in_flight = self.now - self.overslept, self.writes.in_flight
         return bool(in_flight) and awake - in_flight[0][1] > self.settings.disk_stall_timeout
 
     def awaits_disk(self) -> bool:
-        """Can anything go on once the writes under way are on disk? Not for a leader whose own copy would commit
-        nothing, since too few other members have one, unless a follower waits to hear of that copy."""
+        """Return whether completing the in-flight writes would allow any progress. It would not for a leader that is
+        still waiting for other members' copies, unless a follower is waiting to learn of the leader's copy."""
         if not self.writes.in_flight:
             return False
         if self.leading is None or self.leading.notices.forwarded:
@@ -274,8 +276,9 @@ class State:
         return 2 * self.settings.heartbeat
 
     def propose(self, now: float, entries: Sequence[bytes]) -> int:
-        """Append entries (each encoded by `encode_entry`) to the leader's log. Returns the log index of the first, or
-        0: refused, with no effect at all (not the leader, handing over, or too much uncommitted)."""
+        """Append entries, each encoded by `encode_entry`, to the leader's log. Return the log index of the first entry.
+        Return 0 and do nothing if this member is not the leader, is transferring leadership, or has too much
+        uncommitted data."""
         self.begin(now)
         if not entries or not self.accepting:
             return 0
@@ -290,35 +293,35 @@ class State:
         return first
 
     def begin(self, now: float) -> None:
-        """An input arrives: `take` has to look what follows from it."""
+        """Record the time of a new input, and make the next `take` process its effects."""
         self.now, self.looked = now, False
 
     # ----------------------------------------------------------------------------------------------------------------
     # Output for the driver.
 
     def send(self, to: str, message: Message) -> None:
-        """Send at once, or, while this member's term or vote is not yet on disk, as soon as it is: no message may say
-        more than a restart would remember."""
+        """Send a message now, or as soon as this member's term and vote are on disk. A message must never reveal state
+        that a restart would lose."""
         if self.in_doubt():
             self.send_when_durable(to, message)
         elif not self.halted and self._may_say(message):
             self._out.append(Send(to, message))
 
     def send_when_durable(self, to: str, message: Message) -> None:
-        """Send once everything this core has so far asked to persist is on disk."""
+        """Send a message once all writes requested so far are on disk."""
         if self._may_say(message):
             self.writes.riding.append(Send(to, message))
 
     def _may_say(self, message: Message) -> bool:
-        """A damaged member may have forgotten a newer term: its answers must not let an older leader commit, confirm
-        reads or go on leading."""
+        """Return whether this member may send the message. A damaged member may have lost a newer term, so its
+        responses must not let an older leader commit, confirm reads or remain the leader."""
         return not self.damage or not isinstance(message, AppendResponse | HeartbeatResponse)
 
     def command(self, command: Command) -> None:
         self._out.append(command)
 
     def halt(self, reason: str) -> None:
-        """Stop: going on would be unsafe. Nothing more is sent or promised."""
+        """Stop this member because continuing would be unsafe. It sends no further messages or acknowledgements."""
         if not self.halted:
             self.halted = reason
             self.writes.riding = []
@@ -326,7 +329,7 @@ class State:
 
     @property
     def _unsaved(self) -> bool:
-        """Has the term or the vote changed since the last Persist that recorded them?"""
+        """Whether the term or vote has changed since the last `Persist` that recorded them."""
         return self.term != self.writes.saved.term or self.vote != self.writes.saved.vote
 
     def in_doubt(self) -> bool:
@@ -376,10 +379,10 @@ class State:
             self._out.append(RoleChange(*state, self.reason))
 
     # ----------------------------------------------------------------------------------------------------------------
-    # Changes of role and log: the rules call these.
+    # Role and log changes, called by the rule modules.
 
     def set_term(self, term: int) -> None:
-        """Enter a newer term. There is no vote in it yet, and only here is a vote cleared (trap 3)."""
+        """Enter a newer term and clear the vote. This is the only place where a vote is cleared (pitfall 3)."""
         assert term > self.term, f"term {term} after {self.term}"
         self.term = term
         self.vote = ""
@@ -402,7 +405,7 @@ class State:
             reset_timer(self)
 
     def become_pre_candidate(self, reason: str) -> None:
-        """Ask whether an election could be won, without changing term or vote (dissertation 9.6)."""
+        """Start a pre-vote, without changing the term or the vote (dissertation 9.6)."""
         self.change_role(PRE_CANDIDATE, None, reason)
         self.election.granted, self.election.refused = {self.name}, set()
 
@@ -413,7 +416,7 @@ class State:
         self.set_vote(self.name)
 
     def append_entries(self, kind: int, entries: Sequence[bytes]) -> None:
-        """Leader: one more batch at the end of the log."""
+        """Append the entries to the leader's log as one batch."""
         assert self.role == LEADER
         first = self.log.last_index + 1
         self.append(make_batch(kind, self.term, first, self.cluster_time(), entries, len(entries)))
@@ -422,7 +425,7 @@ class State:
         self.append_entries(MEMBERSHIP, [encode_entry(membership.encode())])
 
     def append(self, batch: Batch) -> None:
-        """Extend the log, and remember to persist it."""
+        """Append a batch to the log and queue it for the disk."""
         self.log.append(batch)
         self.writes.appended.append(batch)
         if batch.kind == MEMBERSHIP:
@@ -439,7 +442,8 @@ class State:
         while self.writes.appended and self.writes.appended[-1].first >= index:
             self.writes.appended.pop()
         if index < unasked:
-            # The disk must drop only what it was asked to write; the other entries came and went within this turn.
+            # Truncate the disk only if it was asked to write these entries. Others were appended in this loop
+            # iteration.
             self.writes.truncate = index
         before = self.membership
         if self.history.truncate_from(index):
@@ -447,7 +451,7 @@ class State:
             self.command(MembershipChange(self.membership, self.history.latest_index, False))
 
     def reset_log(self, meta: SnapshotMeta) -> None:
-        """A snapshot takes the place of the whole log."""
+        """Replace the whole log with a snapshot."""
         self.log.reset(meta.index, meta.term, meta.time)
         self.verified = 0
         before = self.membership
@@ -474,13 +478,13 @@ class State:
 
 
 def came_into_force(core: State, before: Membership) -> None:
-    """The membership in force has changed from `before`: by an entry appended or truncated, or by a snapshot."""
+    """Update the state after an append, a truncation or a snapshot has changed the membership from `before`."""
     core.membership = core.history.latest
     members, leading = core.membership.members, core.leading
     for name, record in members.items():
         old = before.members.get(name)
         if not record.incarnation and (old is None or old.incarnation or _is_replaced(old, record)):
-            # What was heard under this name came from another data directory, and so do answers to earlier messages.
+            # Earlier messages under this name, and responses to earlier requests, came from another data directory.
             core.seen.pop(name, None)
             if leading is not None and not record.has_vote:
                 leading.awaited[name] = (ANY, leading.rounds.begin(core.now) - 1, 0)
@@ -492,7 +496,7 @@ def came_into_force(core: State, before: Membership) -> None:
         if name not in leading.progress or name not in before.members:
             leading.progress[name] = Progress(core.log.last_index + 1, core.now)
     for name in before.members.keys() - members.keys() - {core.name}:
-        # The removed member is told of it, if it listens, so that it does not go on asking for votes.
+        # Notify the removed member, if it is reachable, so that it stops requesting votes.
         leading.removed_members[name] = before.members[name].incarnation
         leading.progress[name].leave_by = core.now + core.settings.election_timeout[1]
     for name in members:
@@ -500,28 +504,29 @@ def came_into_force(core: State, before: Membership) -> None:
 
 
 def _is_replaced(old: MemberRecord, record: MemberRecord) -> bool:
-    """Does the place belong to another data directory now, though neither record names one? A founder that is leaving
-    is still the same member."""
+    """Return whether the member was replaced, when neither record has an incarnation. An initial member that is being
+    removed is still the same member."""
     return (old.address, old.has_vote) != (record.address, record.has_vote)
 
 
 def note_membership(core: State, index: int, membership: Membership) -> None:
-    """`membership` has committed. If it lacks this member, the member must stop, but only if it belonged to the group
-    before: a new member also reads older memberships, and others may have had its name then (trap 47)."""
+    """Handle a committed membership. If it excludes this member, the member must stop, but only if it belonged to the
+    group before. A new member also reads older memberships, in which its name may have belonged to others (pitfall
+    47)."""
     if _names(membership, core):
         core.removed, core.belonged = "", True
     elif membership.has(core.name, core.incarnation) and (not core.belonged or _names(core.membership, core)):
-        # The group waits for a new data directory of this name. If this one belonged before, it is not that one, unless
-        # a later membership in the log names it.
+        # The group is waiting for a new data directory with this name. A directory that was a member before does not
+        # qualify, unless a later membership in the log lists it.
         core.removed = ""
     elif core.belonged:
         core.removed = (
-            f"the group removed {core.name!r}, or gave its place to another data directory, at {index}; to let it join "
-            "again, give it an empty data directory, and add or replace it"
+            f"the group removed {core.name!r} or replaced it with another data directory at index {index}. To "
+            "rejoin, give it an empty data directory, and add or replace it"
         )
 
 
 def _names(membership: Membership, core: State) -> bool:
-    """Does `membership` name this very data directory?"""
+    """Return whether `membership` lists this member with its own incarnation."""
     record = membership.members.get(core.name)
     return record is not None and record.incarnation == core.incarnation

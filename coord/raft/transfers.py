@@ -1,7 +1,4 @@
-"""What a member is transferring: leadership to another member, a snapshot from others, pieces of a snapshot to others.
-
-What must not live here: the rules for each (`leadership_transfer`, `snapshot_transfer`).
-"""
+"""State of transfers in progress: leadership transfers, snapshots being pulled, and snapshot chunks being served."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ from coord.raft.messages import SnapshotMeta, SnapshotPull
 @dataclass(slots=True, eq=False, repr=False)
 class Transfer:
     target: str
-    #: When the leader gives the transfer up: it takes no entries meanwhile, so this must not last.
+    #: When the leader aborts the transfer. It accepts no entries in the meantime, so the transfer must be short.
     deadline: float
     told: bool = False
 
@@ -23,15 +20,15 @@ class Pull:
     """A snapshot that this member is pulling."""
 
     meta: SnapshotMeta
-    #: Bytes kept so far; the next piece begins here.
+    #: Bytes stored so far, which is also the offset of the next chunk.
     held: int
-    #: When to ask next: for the next piece, or for the same one again, because it did not come.
+    #: When to request the next chunk, or to repeat a request that got no response.
     retry_at: float
-    #: The driver is storing the piece at `held`, or looking up what is held: ask for nothing until that is done.
+    #: Whether the driver is storing a chunk or looking up the stored size. No request is sent until it has finished.
     storing: bool = False
     #: The term of the leader that offered it.
     term: int = 0
-    #: The member asked last, and when; `asked`: it has not answered.
+    #: The member that was last sent a request, when that was, and whether the response is outstanding.
     source: str = ""
     asked_at: float = float("-inf")
     asked: bool = False
@@ -39,15 +36,15 @@ class Pull:
     without: set[str] = field(default_factory=set)
     #: Members whose bytes did not match the offer.
     bad: set[str] = field(default_factory=set)
-    #: The members that gave the bytes held; "" for those that an earlier process left.
+    #: The members that supplied the stored bytes. "" stands for bytes left by an earlier process.
     givers: set[str] = field(default_factory=set)
-    #: An earlier attempt did not match the offer: take all bytes from one member.
+    #: Whether all bytes must come from one member, because an earlier attempt did not match the offer.
     alone: bool = False
 
 
 @dataclass(slots=True, eq=False, repr=False)
 class Handouts:
-    """How many pieces a member has sent in this turn, and the requests that wait for the next."""
+    """The number of chunks sent in this loop iteration, and the requests queued for the next one."""
 
     turn: float = float("-inf")
     pieces: int = 0

@@ -1,1 +1,1 @@
-"""What a member does for its clients."""
+"""The services that a member provides to its clients."""

@@ -1,7 +1,4 @@
-"""One client as its home sees it: its name, its session, and its commands that are still on their way.
-
-What must not live here: anything that acts on a client (`coord.member.clients.service` and the modules it names).
-"""
+"""A member's state for one attached client: its name, its session, and its in-flight commands."""
 
 from __future__ import annotations
 
@@ -18,8 +15,8 @@ from coord.wire.frame import Identity
 class Client:
     """One connection, and the client at its other end.
 
-    Invariant: `in_flight` lists the client's entries that were put in the outbox since the outbox last started over and
-    are not yet seen applied, oldest first. `bytes` is their total size.
+    Invariant: `in_flight` lists the client's entries that were added to the outbox since its last restart and have not
+    been applied yet, oldest first. `bytes` is their total size.
     """
 
     __slots__ = (
@@ -54,42 +51,42 @@ class Client:
         #: The name under which it opens its sessions.
         self.name = sender.name
         self.incarnation = sender.incarnation
-        #: Newest version of the protocol that it speaks.
+        #: The newest protocol version that the client supports.
         self.version = sender.speaks
         #: Its connection's public key, or b"". Kept here because the transport's cache of keys is bounded.
         self.key = b""
-        #: What it may do; None: everything.
+        #: The client's permissions, or None if it is unrestricted.
         self.rights: Rights | None = None
-        #: The process it runs in, if that is on this member's host.
+        #: The client's process, if it runs on this member's machine.
         self.process: Process | None = None
         self.heard_at = now
         #: The group's fingerprint in the Welcome that it was sent.
         self.welcomed_as = 0
         #: 0: no session is attached.
         self.session = 0
-        #: Whether the session was open when this member last looked.
+        #: Whether the session was open at the last check.
         self.seen_open = False
-        #: The Attach that is not answered yet, because this member's state is behind what the client has seen.
+        #: An `Attach` that is still pending, because this member's state is behind what the client has seen.
         self.attach: Attach | None = None
-        #: The log index as of which the client was last told how its lock requests stand.
+        #: The log index of the last lock update sent to the client.
         self.news = 0
-        #: How many entries of each stream were taken.
+        #: The number of entries accepted from each stream.
         self.subscriptions: dict[int, int] = {}
         #: Since when its acknowledgement in `SessionReports.taken` has been waiting.
         self.taken_at = now
         #: (sequence, size)
         self.in_flight: deque[tuple[int, int]] = deque()
         self.bytes = 0
-        #: (sequence, reply), to be sent at the end of this step of the state.
+        #: (sequence, reply) pairs to send once the current entries have been applied.
         self.outcomes: list[tuple[int, replies.Reply]] = []
-        #: Its side call that has no answer yet.
+        #: The client's pending inline call.
         self.side: SideCall | None = None
-        #: The newest revision of the config map that it has repeated in a ping.
+        #: The latest config map revision that the client has echoed in a ping.
         self.pinged_revision = 0
-        #: How many of its questions are not answered.
+        #: The number of the client's pending queries.
         self.queries = 0
         #: Numbers of its watches and observations.
         self.watches: set[int] = set()
-        #: Bytes sent to it for these and not yet acknowledged; and whether there is more to send, but no room for it.
+        #: Unacknowledged bytes sent for these watches, and whether more data is waiting for the window to open.
         self.told_bytes = 0
         self.wants_room = False

@@ -1,7 +1,4 @@
-"""What the parts of the client service may use of the service as a whole.
-
-What must not live here: the data of one client (`coord.member.clients.connections`).
-"""
+"""The interface that the client service's components use to access the service."""
 
 from __future__ import annotations
 
@@ -15,12 +12,12 @@ from coord.wire.client_messages import ClientMessage
 class ClientService(Protocol):
     @property
     def clients(self) -> Mapping[bytes, Client]:
-        """Clients by the route to them."""
+        """The clients, keyed by connection."""
         ...
 
     @property
     def sessions(self) -> Mapping[int, Client]:
-        """Clients by their attached session."""
+        """The clients, keyed by attached session."""
         ...
 
     def readiness(self) -> str:
@@ -30,9 +27,9 @@ class ClientService(Protocol):
     def send(self, client: Client, message: ClientMessage) -> bool: ...
 
     def refuse(self, client: Client, what: str, number: int, reason: str) -> None:
-        """Tell the client that its request `number` had no effect, for want of room or of a permission."""
+        """Notify the client that its request `number` was rejected because of a limit or a missing permission."""
         ...
 
     def forget(self, client: Client) -> None:
-        """Drop a client that is gone, with all that it asked for."""
+        """Remove a disconnected client and all its pending requests."""
         ...

@@ -1,12 +1,11 @@
-"""Ends the sessions of owners whose process is certainly dead, so that nobody waits until their ttl has passed.
+"""Ends the sessions of processes that are known to be dead, so that other clients do not have to wait for the TTL.
 
-The end goes through the log, like every end of a session, and the locks are granted to the next waiters at once: a dead
-process changes nothing any more. What it sent to other systems may still be on its way; fencing tokens are for that.
+Like any other session close, this goes through the log. The locks are granted to the next waiters immediately, because
+a dead process can no longer act. Its requests to other systems may still be in flight, which is what fencing tokens
+protect against.
 
-Members of one host also watch each other. When one dies, the others do for it what its own next process would: they end
-its session, once no program relies on that any more, and look after the processes that were attached to it.
-
-What must not live here: how the system reports a death (`coord.system.processes`).
+Members on the same machine also monitor each other. When one dies, the others do the cleanup that its next process
+would do: they end its session once no program relies on it, and monitor the processes that were attached to it.
 """
 
 from __future__ import annotations
@@ -38,52 +37,52 @@ _log = Log("coord.session")
 
 #: The file in a data directory that lists the processes attached to the member.
 CLIENTS = "clients"
-#: Seconds for which a dead owner's session is looked for and ended: the longest ttl that a session can have.
+#: Seconds for which ending a dead owner's session is retried. This is the maximum session TTL.
 _PATIENCE = 300.0
-#: Heartbeats until the end is proposed again, because a leader that fails may lose a proposal.
+#: Heartbeats until the close is proposed again, because a failing leader may lose a proposal.
 _AGAIN = 4
-#: Seconds after which the other members are told again where this one runs: some may have been started since.
+#: Seconds between announcements of this member's process to the others, some of which may have restarted since.
 _TELL_AGAIN = 5.0
 
 
 class _Neighbour(NamedTuple):
-    """Another member on this host, as it said itself."""
+    """Another member on this machine, as it described itself."""
 
     incarnation: int
     process: Process
     #: Its own session.
     session: int
-    #: Its data directory, which has to be readable here.
+    #: Its data directory, which must be readable by this process.
     directory: str
 
 
 class _Remains(NamedTuple):
-    """What a dead member has left in its data directory."""
+    """The state that a dead member left in its data directory."""
 
-    #: Until then, by `coord.system.clock`, programs may rely on its locks.
+    #: Programs may rely on its locks until this time on `coord.system.clock`.
     promised: float
     #: The processes that were attached to it, by owner.
     attached: Mapping[str, Process]
 
 
 class DeadOwners:
-    """Invariant: for _PATIENCE seconds after a death, the owner's session is ended again and again while this member's
-    copy of the state, which may be behind, still has one."""
+    """Ends the sessions of dead owners. For `_PATIENCE` seconds after a death, the close is retried whenever this
+    member's state, which may lag, still contains a session of that owner."""
 
     def __init__(self, replica: MemberContext, serving: ClientService) -> None:
         self._replica, self._serving = replica, serving
-        #: None until `watch` is called: without it no death is noticed.
+        #: None until `watch` is called. No death is detected before that.
         self._deaths: Deaths | None = None
         self._background: Background | None = None
         self._book = Book(None)
-        #: The member's data directory, and the boot of the system.
+        #: The member's data directory, and the system's boot ID.
         self._directory: str | None = None
         self._boot = ""
-        #: By owner: the processes of clients that have left this member, though their session was open.
+        #: The processes of clients that disconnected while their session was open, by owner.
         self._left: dict[str, Process] = {}
         #: By name.
         self._neighbours: dict[str, _Neighbour] = {}
-        #: What the others are told of this member, but for its session; None: nothing.
+        #: The process details that this member announces to the others, or None if it announces nothing.
         self._place: tuple[int, int, str] | None = None
         self._own_session: Callable[[], int] = int
         self._told, self._tell_at = 0, 0.0
@@ -96,11 +95,11 @@ class DeadOwners:
     def watch(
         self, deaths: Deaths, background: Background, directory: str | None, own_session: Callable[[], int]
     ) -> None:
-        """Begin to notice deaths. Processes that were attached to the previous process of this member may have died
-        since, or with it.
+        """Start detecting process deaths. This includes processes that were attached to this member's previous process,
+        which may have died with it or since.
 
-        directory: the member's own, absolute; None: it has none, so the others are told nothing. own_session: its open
-        session, 0 if there is none."""
+        `directory` is the absolute path of the member's data directory. If it is None, nothing is announced to other
+        members. `own_session` returns the member's open session, or 0 if there is none."""
         self._deaths, self._background, self._own_session = deaths, background, own_session
         self._book = Book(os.path.join(directory, CLIENTS) if directory is not None else None)
         process = this_process()
@@ -116,7 +115,8 @@ class DeadOwners:
     # -- clients
 
     def alive(self, client: Client, message: Alive) -> None:
-        """The client says which process it is. If that runs on this host, watch it; once for each connection."""
+        """Start monitoring the process that the client reports, if it runs on this machine. Runs once per
+        connection."""
         process = Process(message.host, message.pid, message.started)
         if self._deaths is not None and client.process is None and self._deaths.sees(process):
             client.process = process
@@ -126,7 +126,7 @@ class DeadOwners:
             self._deaths.mind(process)
 
     def _end_former_lives(self, process: Process) -> None:
-        """End the sessions that the process had before it called exec, or before its container was started again."""
+        """End the sessions that the process had before it called exec, or before its container was restarted."""
         if self._directory is None or _boot_of(process) != self._boot:
             return
         for owner in self._book.of(process):
@@ -136,14 +136,14 @@ class DeadOwners:
                 self.add(owner)
 
     def forget(self, client: Client) -> None:
-        """The client has left this member. Its process stays watched until its session is over: a process that ends may
-        have said good-bye before it could release what it holds."""
+        """Record that the client has disconnected. Its process is monitored until its session ends, because an exiting
+        process may disconnect before releasing its locks."""
         if client.process is not None:
             self._left[client.name] = client.process
             self._let_go()
 
     def _let_go(self) -> None:
-        """Stop watching the processes whose clients have left and have no session any more."""
+        """Stop monitoring the processes whose clients have disconnected and no longer have a session."""
         for owner, process in list(self._left.items()):
             if not self._replica.machine.session_of(owner):
                 del self._left[owner]
@@ -151,27 +151,27 @@ class DeadOwners:
                 self._let_go_of(process)
 
     def _let_go_of(self, process: Process) -> None:
-        """Stop watching the process if no owner is left there."""
-        assert self._deaths is not None, "nobody is watched"
+        """Stop monitoring the process if it has no remaining owners."""
+        assert self._deaths is not None, "watch() has not been called"
         if not self._book.of(process) and all(process != other.process for other in self._neighbours.values()):
             self._deaths.let_go(process)
 
     # -- members
 
     def _tell(self) -> None:
-        """Tell the other members where this one runs."""
+        """Announce this member's process to the other members."""
         replica, session = self._replica, self._own_session()
         due = replica.now >= self._tell_at or session != self._told
         if self._place is None or not session or not due or not active("member processes", replica.machine.protocol):
             return
         self._told, self._tell_at = session, replica.now + _TELL_AGAIN
         for name, record in replica.core.membership.members.items():
-            # One that nobody has heard from does not know yet which group it belongs to.
+            # A member that has never connected does not know yet which group it belongs to.
             if record.incarnation and name != replica.identity.name:
                 replica.send(name, MemberAlive(0, session, *self._place))
 
     def member_alive(self, sender: Identity, message: MemberAlive) -> None:
-        """Another member says where it runs. If that is this host, watch its process."""
+        """Handle another member's process announcement, and monitor that process if it runs on this machine."""
         host, _, directory = message.place.partition(" ")
         process = Process(host, message.pid, message.started)
         known = self._replica.core.membership.has(sender.name, sender.incarnation)
@@ -185,30 +185,34 @@ class DeadOwners:
         self._deaths.mind(process)
 
     def _succeed(self, name: str, member: _Neighbour) -> None:
-        """Do for a dead member what its own next process would, once it is known what that would find."""
-        assert self._background is not None, "nobody is watched"
-        # Not on the loop's thread: the disk may be what the other died of.
+        """Read a dead member's data directory, then do the cleanup that its next process would do."""
+        assert self._background is not None, "watch() has not been called"
+        # Read on a background thread, because a disk problem may be what killed the other member.
         self._background(lambda: partial(self._take_over, name, member, _remains_of(member)))
 
     def _take_over(self, name: str, member: _Neighbour, remains: _Remains | None) -> None:
-        """remains: None: they cannot be read here."""
-        assert self._deaths is not None, "nobody is watched"
+        """Clean up after a dead member. `remains` is None if its data directory is unreadable by this process."""
+        assert self._deaths is not None, "watch() has not been called"
         if remains is None:
             own = self._replica.identity.name
-            _log.info("%s: member %s seems dead, but its directory is not to be read here: no help for it", own, name)
+            _log.info(
+                "%s: member %s appears dead, but its directory is unreadable here. Its session will expire normally.",
+                own,
+                name,
+            )
             return
         self.add(name, member.session, remains.promised)
         for owner, process in remains.attached.items():
-            # A client's owner is used by one process only; a member's is not.
+            # A client's owner name is unique to one process, but a member's is not.
             if "~" in owner and process.host == member.process.host:
                 self._left[owner] = process
                 self._book.add(owner, process)
                 self._deaths.mind(process)
 
-    # -- the dead
+    # -- dead processes
 
     def bury(self, process: Process) -> None:
-        """The process is certainly dead: end its sessions, and forget its clients."""
+        """End the sessions of a process that is known to be dead, and remove its clients."""
         for owner in self._book.of(process):
             self._book.remove(owner)
             self._left.pop(owner, None)
@@ -223,14 +227,14 @@ class DeadOwners:
                 self._succeed(name, member)
 
     def add(self, owner: str, session: int = 0, not_before: float = 0.0) -> None:
-        """`owner` is dead: end its session. If other processes may use the name, too, say which session."""
+        """End the session of the dead `owner`. Pass `session` if other processes may use the same owner name."""
         now = self._replica.now
         self._owners.setdefault((owner, session), [now + _PATIENCE, max(now, not_before)])
         self.look()
 
     def look(self) -> None:
-        """Propose the ends that are due, and tell the others where this member runs. Called once a heartbeat, and after
-        each death."""
+        """Propose the session closes that are due, and announce this member's process. Called once per heartbeat and
+        after each death."""
         replica = self._replica
         now = replica.now
         if self._left:
@@ -242,8 +246,8 @@ class DeadOwners:
             session = replica.machine.session_of(owner)
             if session and only in (0, session) and now >= times[1]:
                 times[1] = now + _AGAIN * replica.options.heartbeat
-                _log.info("%s: the process of %s is dead: its session is ended", replica.identity.name, owner)
-                # A sequence above all that the owner can have used.
+                _log.info("%s: the process of %s is dead. Ending its session.", replica.identity.name, owner)
+                # Use a sequence number higher than any that the owner can have used.
                 most = commands.SIGNED_MAX
                 replica.outbox.add(encode_entry(commands.close_session(session, most, most - 1)))
             elif now >= times[0]:
@@ -255,7 +259,7 @@ def _boot_of(process: Process | None) -> str:
 
 
 def _remains_of(member: _Neighbour) -> _Remains | None:
-    """None if they cannot be read here. Blocks on the disk."""
+    """Return the state that a dead member left on disk, or None if it is unreadable. Blocks on disk I/O."""
     directory = member.directory
     if not belongs_to(directory, member.incarnation) or not promised_leases.can_tell(directory):
         return None

@@ -1,8 +1,6 @@
-"""Answers clients' questions from the home's own copy of the state, once that is as new as the question asks for.
+"""Answers clients' queries from the member's local state, once that state is as recent as the query requires.
 
-Linearizable questions share the member's one question to the leader with the reads of its own callers. What must not
-live here: who may ask and how much (`coord.member.clients.service`), sending changes as they happen
-(`coord.member.clients.subscriptions`).
+Linearizable queries share one read request to the leader with the reads of the member's own callers.
 """
 
 from __future__ import annotations
@@ -53,9 +51,10 @@ from coord.wire.client_messages import (
 if TYPE_CHECKING:
     from coord.member.clients.connections import Client
 
-#: Bytes that a row takes in a message beside its key and value; a generous estimate.
+#: A generous estimate of a row's size in a message, excluding its key and value.
 ROW_BYTES = 64
-#: The share of its time after which a call on a register is given up, so that its client still hears "no effect".
+#: A register call is abandoned after this fraction of its timeout, so that its client still learns that it had no
+#: effect.
 _IN_TIME = 0.8
 #: Queries that read the copy, and wait while the member is loading its first data.
 _READS = frozenset(("revision", "get", "count", "range", "lock", "locks", "leader", "hold", "pins"))
@@ -65,11 +64,11 @@ Reply = tuple[str, Any]
 
 
 class _Malformed(Exception):
-    """The arguments do not fit the question."""
+    """The arguments are invalid for the query."""
 
 
 class _Pending:
-    """One question that is not answered yet."""
+    """A query that has not been answered yet."""
 
     __slots__ = ("ask", "client", "deadline", "over", "read", "waits")
 
@@ -80,12 +79,12 @@ class _Pending:
         self.over = False
         #: The linearizable read that it waits for, if any.
         self.read: Read | None = None
-        #: Checks on the transfer or change that it began: returns the reply, or None while that is under way.
+        #: Polls the transfer or membership change that the query started. Returns the reply, or None while in progress.
         self.waits: Callable[[], Reply | None] | None = None
 
 
 class Asked(Reported, Protocol):
-    """A member that can be asked, and told to change the group."""
+    """The member interface needed to answer queries and to change the group."""
 
     @property
     def membership_requests(self) -> MembershipRequests: ...
@@ -98,11 +97,11 @@ class Asked(Reported, Protocol):
 
     @property
     def leader_tasks(self) -> LeaderTasks | None:
-        """What a leader does; None: this member does not lead."""
+        """The leader's tasks, or None if this member is not the leader."""
         ...
 
     def peers(self) -> dict[str, str]:
-        """The other members' names, and the addresses at which this one reaches them."""
+        """Return the names and addresses of the other members."""
         ...
 
     def transfer(self, to: str | None) -> str: ...
@@ -111,16 +110,17 @@ class Asked(Reported, Protocol):
 
 
 class QueryService:
-    """All clients' questions at one member.
+    """The queries of all clients of one member.
 
-    Invariant: `_pending` has each unanswered question, by client and number; `client.queries` counts a client's own.
+    Invariant: `_pending` contains each unanswered query by client and number, and `client.queries` counts them per
+    client.
     """
 
     def __init__(self, replica: Asked, serving: ClientService) -> None:
         self._replica = replica
         self._serving = serving
         self._pending: dict[tuple[bytes, int], _Pending] = {}
-        #: (log index that must be applied, ticket to order equal indexes, question); a heap.
+        #: A heap of (log index that must be applied, tie-breaker, query).
         self._waiting: list[tuple[int, int, _Pending]] = []
         #: Reads that wait while the member is loading its first data.
         self._held: dict[_Pending, None] = {}
@@ -131,10 +131,10 @@ class QueryService:
         return len(self._pending)
 
     def ask(self, client: Client, message: Ask) -> None:
-        """Answer the question now, or as soon as that is possible."""
+        """Answer the query now, or as soon as possible."""
         place = (client.route, message.number)
         if place in self._pending:
-            return  # it was asked again, and will be answered once
+            return  # a duplicate of a pending query, which is answered only once
         replica = self._replica
         if message.number > PINGS:
             client.pinged_revision = max(client.pinged_revision, message.min_index)
@@ -155,7 +155,8 @@ class QueryService:
             self._wait(pending)
 
     def _confirmed(self, pending: _Pending, error: CoordError | None) -> None:
-        """This member's copy is as new as the group's was when the question came; or, with `error`, it has stopped."""
+        """Continue a linearizable query once the local state is confirmed. `error` is set if this member has
+        stopped."""
         pending.read = None
         if error is None and not pending.over:
             self._wait(pending)
@@ -167,7 +168,7 @@ class QueryService:
             heapq.heappush(self._waiting, (pending.ask.min_index, next(self._tickets), pending))
 
     def applied(self) -> None:
-        """The state has advanced: answer the questions that waited for this log index."""
+        """Answer the queries that were waiting for the newly applied log index."""
         index = self._replica.machine.applied_index
         while self._waiting and self._waiting[0][0] <= index:
             pending = heapq.heappop(self._waiting)[2]
@@ -185,7 +186,7 @@ class QueryService:
         return bool(self._pending)
 
     def housekeep(self) -> None:
-        """Once a heartbeat."""
+        """Poll the pending queries and time out the overdue ones. Called once per heartbeat."""
         now = self._replica.now
         self._release()
         for pending in list(self._pending.values()):
@@ -199,7 +200,7 @@ class QueryService:
             heapq.heapify(self._waiting)
 
     def forget(self, client: Client) -> None:
-        """The client is gone: drop its questions."""
+        """Drop the queries of a disconnected client."""
         for place, pending in list(self._pending.items()):
             if pending.client is client:
                 self._end(place, pending)
@@ -223,7 +224,7 @@ class QueryService:
                 raise _Malformed
             found = answer(self, pending, *ask.arguments)
         except _Malformed:
-            self._answer(pending, REFUSED, f"not the arguments of the question {ask.question!r}")
+            self._answer(pending, REFUSED, f"invalid arguments for the query {ask.question!r}")
             return
         if found is not None:
             self._answer(pending, *found)
@@ -248,7 +249,7 @@ class QueryService:
     # The config map.
 
     def age(self) -> int:
-        """Of this member's copy, as clients are told it; nanoseconds."""
+        """Return the staleness of this member's state as reported to clients, in nanoseconds."""
         age = self._replica.status.age(self._replica.now)
         return min(int(age * NANOSECONDS), (1 << 62)) if age != float("inf") else 1 << 62
 
@@ -315,7 +316,7 @@ class QueryService:
         return OK, queries.unfinished_transactions(self._replica, _text(after))
 
     def _decided(self, pending: _Pending, id: object) -> Reply | None:
-        """Answer when this transaction is no intent any more."""
+        """Answer once this transaction has been decided."""
         if queries.is_decided(self._replica, _id(id)):
             return OK, None
         pending.waits = lambda: None
@@ -389,7 +390,7 @@ class QueryService:
         return None
 
     def _change(self, pending: _Pending, kind: object, name: object, address: object, flags: object) -> Reply | None:
-        """Pass the change on to the leader, and answer when the log shows what became of it."""
+        """Forward the membership change to the leader, and answer once the log shows its outcome."""
         given = _number(flags)
         if kind not in CHANGES or given & ~(LEARNER | FORCE):
             return UNSUPPORTED, None
@@ -430,7 +431,7 @@ _ANSWERS: dict[str, Callable[..., Reply | None]] = {
     "transfer": QueryService._transfer,
     "change": QueryService._change,
 }
-#: How many arguments each question has.
+#: The number of arguments of each query.
 _ARGUMENTS = {name: answer.__code__.co_argcount - 2 for name, answer in _ANSWERS.items()}
 
 
@@ -485,21 +486,21 @@ def _member_row(member: queries.MemberRow) -> tuple[Any, ...]:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Keys as they were.
+# Keys at earlier revisions.
 
 
 def key_row(key: str, row: Row) -> KeyRow:
-    """What a message says of a key."""
+    """Return a key's row in the format used in messages."""
     return key, *row[:6]
 
 
 def page(
     replica: MemberContext, prefix: str, after: str, revision: int, *, values: bool
 ) -> tuple[list[KeyRow], int] | None:
-    """The keys with `prefix` above `after`, in order, as they were at `revision`, as many as fit in a message; and how
-    many are left. None: the history no longer reaches back to `revision`.
+    """Return one message's worth of the keys with `prefix` after `after`, in order and as of `revision`, and the number
+    of keys remaining. Return None if the history no longer includes `revision`.
 
-    Later changes are undone by means of the history, so a home keeps nothing between two pages.
+    Later changes are undone using the history, so the member keeps no state between pages.
     """
     store = replica.machine.store
     before: dict[str, Row | None] = {}
@@ -510,7 +511,7 @@ def page(
         for key, row, _ in writes:
             if key.startswith(prefix) and key > after:
                 before.setdefault(key, row)
-    # Enough for a page, even if all those that changed were not there at `revision`.
+    # Fetch enough for a page even if none of the changed keys existed at `revision`.
     names, more = store.after(after, prefix, ROWS_MAX + len(before) + 1)
     gone = [key for key in before if store.row(key) is None]
     if gone:
@@ -531,6 +532,6 @@ def page(
 
 
 def _writes_since(replica: MemberContext, revision: int) -> list[Write] | None:
-    """The writes above `revision`, oldest first; None if the history has forgotten some of them."""
+    """Return the writes after `revision`, oldest first, or None if the history no longer has all of them."""
     found = replica.machine.history.since(revision)
     return None if found is None else [write for _, writes in found for write in writes]

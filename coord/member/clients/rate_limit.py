@@ -1,10 +1,8 @@
-"""The rate limit for clients: which of their frames a member reads, and when. It is applied before a frame is decoded.
+"""Rate limiting for client frames. It is applied before a frame is decoded.
 
-Each connection has a token bucket. Frames that arrive while it is empty wait for tokens: a client that waits for its
-answers is slowed down and loses nothing, however busy it is. One that does not wait fills its queue, and frames beyond
-the bounds are dropped unread. So the others wait a moment at most, whatever one client sends.
-
-What must not live here: what a frame says, and which client sent it (`coord.member.clients.service`).
+Each connection has a token bucket, and frames that arrive while it is empty are queued. A client that waits for its
+responses is slowed down but loses nothing, however busy it is. A client that does not wait fills its queue, and further
+frames are dropped unread. One client therefore cannot delay the others for more than a moment.
 """
 
 from __future__ import annotations
@@ -12,13 +10,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 
-#: Frames read from one connection each second, more than a busy process sends; and at once after a pause.
+#: Sustained frames per second for one connection (more than a busy process sends), and the burst size.
 FRAMES_PER_SECOND, FRAMES_AT_ONCE = 8000, 500
 #: A frame costs one token, and one more for each FRAME_BYTES; a damaged or forged one costs BAD_FRAME more.
 FRAME_BYTES, BAD_FRAME = 4096, 64
-#: Frames that may wait on one connection, more than a client may have on its way; and bytes on all connections.
+#: Maximum queued frames per connection (more than a client may have in flight), and queued bytes over all connections.
 WAITING_MAX, WAITING_BYTES_MAX = 4096, 16 << 20
-#: Seconds between two looks at the waiting frames.
+#: Seconds between checks of the queued frames.
 PAUSE = 0.002
 
 
@@ -34,7 +32,8 @@ class Allowance:
         self.waiting: deque[bytes] = deque()
 
     def take(self, now: float, tokens: int) -> bool:
-        """False: the bucket is empty. Any rest pays for any frame, and the bucket then owes the difference."""
+        """Take tokens, or return False if the bucket is empty. Any positive balance admits a frame and may go
+        negative."""
         self._left = min(FRAMES_AT_ONCE, self._left + (now - self._at) * FRAMES_PER_SECOND)
         self._at = now
         if self._left <= 0.0:
@@ -43,12 +42,12 @@ class Allowance:
         return True
 
     def is_new(self, now: float) -> bool:
-        """Whether the bucket is full and no frame waits, so that a new one would be the same."""
+        """Return whether the bucket is full and no frame is queued, which makes it equivalent to a new bucket."""
         return not self.waiting and self._left + (now - self._at) * FRAMES_PER_SECOND >= FRAMES_AT_ONCE
 
 
 class Admission:
-    """The rate limits of all connections to one member, also of clients it does not know."""
+    """The rate limits of all connections to one member, including those of unknown clients."""
 
     def __init__(self) -> None:
         self._allowances: dict[bytes, Allowance] = {}
@@ -58,7 +57,7 @@ class Admission:
         self._due = float("inf")
 
     def admit(self, now: float, route: bytes, frame: bytes) -> bool | None:
-        """Whether to read the frame now. False: it waits, and `ready` returns it later; None: it is dropped."""
+        """Return True to read the frame now, False if it was queued for `ready`, or None if it was dropped."""
         allowance = self._allowances.get(route)
         if allowance is None:
             allowance = self._allowances[route] = Allowance(now)
@@ -74,15 +73,15 @@ class Admission:
         return False
 
     def was_bad(self, now: float, route: bytes) -> None:
-        """A frame that was admitted has turned out to be damaged or forged: charge its connection for that."""
+        """Charge a connection for an admitted frame that turned out to be corrupt or forged."""
         self._allowances.setdefault(route, Allowance(now)).take(now, BAD_FRAME)
 
     def due(self) -> float:
-        """When `ready` has something to do."""
+        """Return when `ready` next has work to do."""
         return self._due
 
     def ready(self, now: float) -> Iterator[tuple[bytes, bytes]]:
-        """The waiting frames that may be read now, as (connection, frame)."""
+        """Yield the queued frames that may be read now, as (connection, frame)."""
         if now < self._due:
             return
         for route, allowance in list(self._waiting.items()):
@@ -96,5 +95,5 @@ class Admission:
         self._due = now + PAUSE if self._waiting else float("inf")
 
     def housekeep(self, now: float) -> None:
-        """Forget the allowances that are as good as new."""
+        """Discard the buckets that are full and have no queued frames."""
         self._allowances = {route: one for route, one in self._allowances.items() if not one.is_new(now)}

@@ -1,5 +1,4 @@
-"""Clients' calls on registers. A client counts as a caller of its home, which remembers the outcomes of the last
-writes."""
+"""Runs clients' register calls as if they were the member's own, and caches the outcomes of recent writes."""
 
 from __future__ import annotations
 
@@ -21,7 +20,7 @@ Tell = Callable[[Answered], None]
 
 
 def is_allowed(call: Call) -> bool:
-    if call.kind == LIST:  # whose number would raise the floor
+    if call.kind == LIST:  # a nonzero number would raise the floor
         fits = call.number == 0 and len(call.value) <= KEY_BYTES_MAX
     else:
         value = expiring.value_of(call.value) if call.kind == SET_EXPIRING else call.value
@@ -43,7 +42,7 @@ def readable_by(version: int, tell: Tell) -> Tell:
 
 class RegisterCalls:
     def __init__(self) -> None:
-        #: The answer to a write, or whom to tell it.
+        #: The result of each write, or its callback while it is pending.
         self._writes: dict[Ticket, Answered | Tell] = {}
 
     def add(self, registers: Registers, ticket: Ticket, call: Call) -> None:

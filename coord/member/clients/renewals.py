@@ -1,10 +1,8 @@
-"""Carries the renewals of clients' sessions from their home to the leader, and its answers back.
+"""Forwards clients' session renewals to the leader, and the leader's responses back to the clients.
 
-Only the leader acknowledges a renewal. A single one goes to it at once. Those that arrive within a heartbeat after that
-go together, so that any number of clients costs the leader a few messages and rounds each second. A lease counts from
-when the client sent its renewal, so the wait never makes it too long.
-
-What must not live here: when the leader may acknowledge one (`coord.member.leader_tasks`).
+Only the leader acknowledges a renewal. An isolated renewal is forwarded immediately. Those that arrive within the next
+heartbeat are batched, so any number of clients costs the leader only a few messages and rounds per second. A lease is
+measured from when the client sent its renewal, so the delay never extends it.
 """
 
 from __future__ import annotations
@@ -22,9 +20,9 @@ from coord.wire.version import active
 
 class Renewals:
     def __init__(self, replica: Asked, serving: ClientService, age: Callable[[], int]) -> None:
-        """age: returns that of this member's copy, nanoseconds."""
+        """`age` returns the staleness of this member's state in nanoseconds."""
         self._replica, self._serving, self._age = replica, serving, age
-        #: By session: the number of its newest renewal, for the leader. None is sent before `_due`.
+        #: The number of each session's latest renewal that has yet to be forwarded. Nothing is sent before `_due`.
         self.waiting: dict[int, int] = {}
         self._due = 0.0
 
@@ -32,7 +30,7 @@ class Renewals:
         self.waiting[message.session] = message.number
 
     def flush(self) -> None:
-        """Send those that wait to the leader, if it is time. Called while there is one."""
+        """Send the queued renewals to the leader if they are due. Call this only while there is a leader."""
         replica, core = self._replica, self._replica.core
         if not self.waiting or replica.now < self._due:
             return
@@ -56,7 +54,8 @@ class Renewals:
         self._tell(message.time, message.renewals)
 
     def _acknowledge(self, home: str | None, numbers: dict[int, int], alive: dict[int, bool]) -> None:
-        """Leader: answer the renewals that the member `home` passed on; None: those of its own clients."""
+        """Acknowledge the renewals forwarded by the member `home`, or those of this leader's own clients if it is
+        None."""
         core = self._replica.core
         rows = [(session, numbers[session], lives) for session, lives in alive.items()]
         if home is None:

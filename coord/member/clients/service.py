@@ -1,15 +1,14 @@
-"""What a member does for its attached clients: it takes their commands, answers their questions, and sends them news.
+"""Serves a member's attached clients: accepts their commands, answers their queries, and sends them updates.
 
-A client's *home* is to it what a leader is to its followers. It takes commands in order, and passes them on in order
-through the member's own outbox. Linearizable questions share the member's one question to the leader.
+A member treats its clients much as a leader treats its followers. It accepts commands in order and forwards them in
+order through its own outbox. Linearizable queries share the member's read request to the leader.
 
-A home keeps nothing for long, and nothing that anybody but the client needs, so any other member can replace it. What
-it has not answered is lost without harm. What it keeps for each client is bounded: commands on their way by number and
-bytes, questions by number, watches by number and by bytes not yet acknowledged. It refuses more than that, and says so.
+The member keeps only short-lived state that no other party needs, so a client can switch to any other member, and
+unanswered requests can safely be lost. The state for each client is bounded: in-flight commands by count and bytes,
+queries by count, and watches by count and unacknowledged bytes. Requests beyond these limits are rejected explicitly.
 
-All of it runs on the loop's thread, without a clock or a socket: `Replica.now` tells the time, `reply` sends.
-What must not live here: answers to questions (`queries`), what watches are told (`subscriptions`), the way of a
-session's renewal (`renewals`), replies and lock updates (`session_reports`).
+All of this runs on the event loop thread and uses no clock or socket directly. The time comes from `Replica.now`, and
+frames are sent through `reply`.
 """
 
 from __future__ import annotations
@@ -76,17 +75,17 @@ from coord.wire.version import features
 
 _log = Log("coord.net")
 
-#: Streams of commands remembered for each client, as a leader does for each member.
+#: Command streams tracked for each client, as a leader does for each member.
 _STREAMS_KEPT = 4
-#: How many unknown senders are told in one heartbeat to say Hello.
+#: Maximum number of unknown senders that are asked to send a `Hello` per heartbeat.
 _STRANGERS_TOLD = 256
-#: Bytes of a Hello at most: a client with a longer one is refused.
+#: Maximum size of a `Hello` in bytes. A client that sends a larger one is rejected.
 _HELLO_BYTES_MAX = 1024
-#: The shortest and longest time to live of a session a client may open, nanoseconds: as `Options.session_ttl`.
+#: The minimum and maximum TTL of a client's session in nanoseconds, matching the range of `Options.session_ttl`.
 _TTL_RANGE = (NANOSECONDS // 10, 300 * NANOSECONDS)
 
-#: What is counted as refused or dropped: the reasons of Busy; frames dropped unread because there were too many;
-#: clients forgotten because they were silent; replies that the transport did not take.
+#: The load-shedding counters: the reasons in `Busy`, frames dropped by the rate limit, clients removed for being
+#: silent, and replies that the transport did not accept.
 SHED = (*REASONS, "flood", "silent", "unsent")
 
 
@@ -97,12 +96,14 @@ class Service:
         self._replica = replica
         self._options: Options = replica.options
         self._group_hash = group_hash(group)
-        #: Sends a frame back over the connection it names. Set by the code that drives the replica.
+        #: Sends a frame back over the given connection. Set by the replica's driver.
         self.reply: Callable[[bytes, bytes], bool] = _nobody
-        #: Set likewise: the public key of a connection that has just sent a frame; a client's rights by key and name.
+        #: Also set by the driver: look up the public key of a connection that has just sent a frame, and a client's
+        #: permissions by key and name.
         self.key_of: Callable[[bytes], bytes | None] = lambda route: b""
         self.rights_of: Callable[[bytes, str], Rights | None] = lambda key, name: None
-        #: Set likewise: the answer to Hello while this member takes no clients; and why it is not ready, or "".
+        #: Also set by the driver: the response to `Hello` while this member accepts no clients, and why it is not
+        #: ready.
         self.declined: Callable[[], Declined | None] = lambda: None
         self.readiness: Callable[[], str] = str
         self.clients: dict[bytes, Client] = {}
@@ -116,9 +117,9 @@ class Service:
         self.renewals: Renewals = Renewals(replica, self, self.queries.age)
         self.reports: SessionReports = SessionReports(replica, self)
         self.dead_owners: DeadOwners = DeadOwners(replica, self)
-        #: Bytes of all clients' entries in the outbox or on their way from there.
+        #: Total bytes of all clients' entries that are in the outbox or in flight.
         self._bytes = 0
-        #: The leader, the term and the log index of the membership, as clients were last told.
+        #: The leader, term and membership index that were last sent to clients.
         self._told: tuple[str, int, int] = ("", 0, 0)
         self._strangers = 0
         self._admission = Admission()
@@ -127,17 +128,17 @@ class Service:
         self._full_logged = False
 
     def is_busy(self) -> bool:
-        """Whether something waits for `housekeep`, or for a later `Renewals.flush`."""
+        """Return whether any work is waiting for `housekeep` or for a later `Renewals.flush`."""
         if not self.clients:
             return bool(len(self.dead_owners))
         waiting = self.renewals.waiting or self.queries.is_busy() or self.subscriptions.is_busy()
         return bool(waiting or len(self.dead_owners) or self.reports.taken) or self._told != self._news()
 
     # ----------------------------------------------------------------------------------------------------------------
-    # What arrives.
+    # Incoming frames.
 
     def receive(self, route: bytes, frame: bytes) -> bool:
-        """Take a frame if it is one between clients and their homes. False: it is one between members."""
+        """Handle a client frame. Return False if the frame is a message between members instead."""
         if not is_client_kind(kind_number(frame)):
             return False
         self._replica.counters.frames_received += 1
@@ -149,12 +150,12 @@ class Service:
         return True
 
     def catch_up(self) -> None:
-        """Read the frames that had to wait for the rate limit and need not wait any more."""
+        """Read the frames that were queued by the rate limit and may now be processed."""
         for route, frame in self._admission.ready(self._replica.now):
             self._read(route, frame)
 
     def due(self) -> float:
-        """When `catch_up` has something to do."""
+        """Return when `catch_up` next has work to do."""
         return self._admission.due()
 
     def _read(self, route: bytes, frame: bytes) -> None:
@@ -162,12 +163,12 @@ class Service:
         try:
             sender, message = decode_from_client(frame, replica.identity)
         except BadFrame as error:
-            # No fault of a client that was welcomed before this member was taken into a group: it says Hello again.
+            # This is expected from a client that connected before this member joined a group. It will resend `Hello`.
             is_early = client is not None and client.welcomed_as != replica.identity.fingerprint
-            # A client also says Bye to the hosts that it was dialling, which may be in no group.
+            # A client also sends `Bye` to the other addresses that it was dialing, which may be in no group.
             is_early = is_early or self.declined() is not None
             if not (is_early and error.reason == "cluster") and replica.counters.dropped(error.reason):
-                _log.warning("%s: dropped a client's frame: %s (first of its kind)", replica.identity.name, error)
+                _log.warning("%s: dropped a client's frame: %s (logged only once)", replica.identity.name, error)
             self._admission.was_bad(replica.now, route)
             return
         if type(message) is Hello:
@@ -181,7 +182,7 @@ class Service:
             _HANDLERS[type(message)](self, client, message)
 
     def step(self, sender: Identity, message: AnyMessage) -> bool:
-        """Take a message between members, if it is about clients; False: it is about something else."""
+        """Handle a message from another member if it concerns clients. Return whether it was handled."""
         if type(message) is Keepalives:
             self.renewals.on_keepalives(sender.name, message)
         elif type(message) is KeepaliveResponses:
@@ -195,7 +196,7 @@ class Service:
     def _hello(self, route: bytes, sender: Identity, message: Hello, size: int) -> None:
         key, known = self.key_of(route), self.clients.get(route)
         if key is None:
-            return  # Its rights are unknown. The client repeats the Hello, and that frame identifies it again.
+            return  # Its permissions are unknown. The client resends `Hello`, and that frame identifies it again.
         if known is not None and (known.name, known.incarnation) != (sender.name, sender.incarnation):
             self.forget(known)  # another client has this connection now
             known = None
@@ -215,7 +216,9 @@ class Service:
                 self.shed[CLIENTS] += 1
                 if not self._full_logged:
                     self._full_logged = True
-                    _log.warning("%s: no room for client %s: max_clients", self._replica.identity.name, sender.name)
+                    _log.warning(
+                        "%s: no room for client %s (max_clients reached)", self._replica.identity.name, sender.name
+                    )
         client = known or Client(route, sender, self._replica.now)
         client.heard_at, client.welcomed_as = self._replica.now, self._replica.identity.fingerprint
         client.key = key
@@ -233,7 +236,7 @@ class Service:
             self.reply(client.route, frame)
 
     def _stranger(self, route: bytes, sender: Identity) -> None:
-        """The sender said no Hello on this connection, or was forgotten: ask it for one."""
+        """Request a `Hello` from a sender that has not sent one on this connection, or that has been removed."""
         self._strangers += 1
         if self._strangers <= _STRANGERS_TOLD:
             self.shed[HELLO] += 1
@@ -242,7 +245,7 @@ class Service:
     def _side_call(self, route: bytes, sender: Identity, message: SideSubmit | SideAsk) -> None:
         client = self.sessions.get(message.session)
         is_known = client is not None and (client.name, client.incarnation) == (sender.name, sender.incarnation)
-        # The client's own rights count below, so a connection that may do less must not speak for it.
+        # The client's own permissions apply below, so a more restricted connection must not act on its behalf.
         key = self.key_of(route)
         if client is None or not is_known or key is None or self.rights_of(key, client.name) is not None:
             self._stranger(route, sender)
@@ -258,7 +261,7 @@ class Service:
             self._send_back(client)
 
     def _send_back(self, client: Client) -> None:
-        """The client's side call gets no answer, so have it go the general way at once."""
+        """Reject the client's pending inline call, so that the client retries on the general path immediately."""
         side, client.side = client.side, None
         if side is not None:
             self._send(side.route, client, Busy(FRAME, 0, HELLO))
@@ -270,7 +273,7 @@ class Service:
     # Commands.
 
     def _submit(self, client: Client, message: Submit) -> None:
-        """Take the client's entries in order and without a gap, as a leader takes those of a member."""
+        """Accept the client's entries in order and without gaps, as a leader does for a member."""
         if not client.session:
             self.send(client, Busy(FRAME, 0, HELLO))  # its Attach was lost
             return
@@ -296,11 +299,11 @@ class Service:
             self.reports.flush_taken(client)
 
     def _take(self, client: Client, entry: bytes, session: int, sequence: int) -> str:
-        """Put one entry in the outbox, or return the reason why not. `session` and `sequence` are from `_sender`."""
+        """Add one entry to the outbox, or return why it was rejected. `session` and `sequence` come from `_sender`."""
         if not session:
             return FORBIDDEN
         if session != client.session:
-            return ""  # of an earlier session, which has ended: the command would have no effect anyway
+            return ""  # the command is from a session that has ended, so it would have no effect anyway
         if client.rights is not None and (denied := client.rights.denies(entry[ENTRY_OVERHEAD_BYTES:])):
             answer = (sequence, (replies.NOT_ALLOWED, denied))
             self.send(client, Replies(session, self._replica.machine.applied_index, [answer]))
@@ -321,8 +324,8 @@ class Service:
         return ""
 
     def _sender(self, client: Client, entry: bytes) -> tuple[int, int]:
-        """Session and sequence of a command that a client may send; (0, 0) for any other command. Other mistakes in it
-        are found, and answered, when it is applied."""
+        """Return the session and sequence of a command that a client may send, or (0, 0) for any other command. Other
+        errors in the command are detected and reported when it is applied."""
         payload = entry[ENTRY_OVERHEAD_BYTES:]
         if len(entry) > self._options.max_batch_bytes or encode_entry(payload) != entry:
             return 0, 0
@@ -330,7 +333,7 @@ class Service:
         if found is None:
             return 0, 0
         if found[1] == 0:
-            # An open may end an older session of the owner it names, so a client may name only itself.
+            # Opening a session may end an older session of the same owner, so a client may name only itself.
             try:
                 _, _, owner, _, ttl, _, _ = command_checks.decode(payload)
             except BadCommand:
@@ -340,8 +343,8 @@ class Service:
         return found
 
     def outbox_restarted(self) -> None:
-        """The outbox began anew, for another leader or for another session of this member. The clients' entries in it
-        are gone, so tell clients to send them again."""
+        """Ask the clients to resend their entries, which were dropped when the outbox restarted for a new leader or a
+        new session of this member."""
         for client in self.clients.values():
             self.reports.flush_taken(client)
             self._send_back(client)
@@ -353,7 +356,7 @@ class Service:
         self._bytes = 0
 
     def _settle(self, client: Client) -> None:
-        """The client's commands that now have an outcome are no longer on their way."""
+        """Remove the client's commands that now have an outcome from its in-flight list."""
         in_flight = client.in_flight
         for sequence, _ in client.outcomes:
             while in_flight and in_flight[0][0] < sequence:
@@ -372,7 +375,7 @@ class Service:
     def _attach(self, client: Client, message: Attach) -> None:
         live = self._replica.machine.sessions.get(message.session)
         if live is not None and live.owner != client.name:
-            # The session is another client's: for this client it does not exist.
+            # The session belongs to another client, so report it to this client as ended.
             self.send(client, Attached(message.session, self._replica.machine.applied_index, OVER, [], []))
             return
         if client.session != message.session:
@@ -402,15 +405,15 @@ class Service:
             return
         self.renewals.add(message)
         if message.session not in self._replica.machine.sessions and client.attach is None:
-            # The leader may not answer for a session that it ended. It is still asked: this member may be behind.
+            # The leader may not respond for a session that it ended. Ask it anyway, because this member may lag.
             index = self._replica.machine.applied_index
             self.send(client, Attached(client.session, index, OVER, [], []))
 
     # ----------------------------------------------------------------------------------------------------------------
-    # What the replica calls.
+    # Methods that the replica calls.
 
     def publish(self, changed: bool, events: Sequence[LockEvent]) -> None:
-        """After each step of the replicated state: tell the clients that it concerns."""
+        """Notify the affected clients after the replicated state has changed."""
         counters = self._replica.counters
         if counters.snapshots_installed != self._installed:
             self._installed = counters.snapshots_installed
@@ -429,13 +432,14 @@ class Service:
         self.subscriptions.publish(changed, events)
 
     def _jumped(self) -> None:
-        """A snapshot skipped entries: tell clients how their sessions stand. They ask for lost replies themselves."""
+        """Resend each client's session state after a snapshot skipped entries. Clients request lost replies
+        themselves."""
         for client in list(self.sessions.values()):
             if client.attach is None:
                 client.attach = Attach(client.session, 0)
 
     def housekeep(self) -> None:
-        """Once a heartbeat."""
+        """Run the periodic work. Called once per heartbeat."""
         self._strangers = 0
         self._admission.housekeep(self._replica.now)
         self.dead_owners.look()
@@ -454,11 +458,11 @@ class Service:
         self.subscriptions.housekeep()
 
     def _look_after_sessions(self) -> None:
-        """Forget silent clients, and tell clients whose session has ended."""
+        """Remove silent clients, and notify clients whose session has ended."""
         replica = self._replica
         machine = replica.machine
         for client in list(self.clients.values()):
-            client.rights = self.rights_of(client.key, client.name)  # they may have been changed
+            client.rights = self.rights_of(client.key, client.name)  # permissions may have changed
             session = machine.sessions.get(client.session)
             patience = self._options.session_ttl if session is None else session.ttl / NANOSECONDS
             if replica.now - client.heard_at > max(patience, self._options.session_ttl):
@@ -486,7 +490,7 @@ class Service:
     # ----------------------------------------------------------------------------------------------------------------
 
     def forget(self, client: Client) -> None:
-        """Drop the client, with all that it asked for."""
+        """Remove the client and all its pending requests."""
         self._detach(client)
         self.queries.forget(client)
         self.subscriptions.forget(client)
@@ -495,7 +499,7 @@ class Service:
         self.dead_owners.forget(client)
 
     def send(self, client: Client, message: ClientMessage) -> bool:
-        """False: the message is lost. The client will ask for it again."""
+        """Send a message to the client. Return False if it was dropped, in which case the client will retry."""
         side = client.side
         if side is not None and side.is_answered_by(message):
             client.side = None
@@ -519,13 +523,13 @@ class Service:
         return sent
 
     def refuse(self, client: Client, what: str, number: int, reason: str) -> None:
-        """Tell the client that its request `number` had no effect, and why."""
+        """Notify the client that its request `number` was rejected, and why."""
         self.shed[reason] += 1
         self.send(client, Busy(what, number, reason))
 
 
 def _nobody(route: bytes, frame: bytes) -> bool:
-    """Stands in for `Service.reply` until that is set."""
+    """Drop the frame. This is the default for `Service.reply` until the driver sets it."""
     return False
 
 

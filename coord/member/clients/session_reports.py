@@ -1,7 +1,4 @@
-"""Reports to each client the state of its session: replies to commands, changes of lock requests, and acknowledgements.
-
-What must not live here: accepting commands, and the limits on them (`coord.member.clients.service`).
-"""
+"""Reports the state of its session to each client: command replies, lock updates and acknowledgements."""
 
 from __future__ import annotations
 
@@ -36,7 +33,7 @@ class SessionReports:
 
     def __init__(self, replica: Asked, service: ClientService) -> None:
         self._replica, self._service = replica, service
-        #: Acknowledgements that wait for the client's next reply, which saves a frame and a wake-up.
+        #: Acknowledgements held back for the client's next reply, which saves a frame and a wake-up.
         self.taken: dict[Client, Taken] = {}
 
     def defer_taken(self, client: Client, taken: Taken) -> None:
@@ -60,7 +57,7 @@ class SessionReports:
             self._service.send(client, taken)
 
     def lock_changes(self, events: Sequence[LockEvent]) -> dict[Client, list[LockRow]]:
-        """Return the present state of the requests that `events` changed, for each client that has any."""
+        """Return the current state of the lock requests that `events` changed, grouped by client."""
         clients, sessions = self._service.sessions, self._replica.machine.sessions
         changed: dict[Client, set[int]] = {}
         # Newest first: a grant follows the release that caused it, and the lock is idle until the new holder knows.

@@ -1,7 +1,6 @@
-"""A home's part of side calls: the answer to one goes back over the connection that it came by.
+"""The member's side of inline calls, whose responses are sent over the connection that the request arrived on.
 
-What must not live here: taking commands and answering questions, which is the same as for any other
-(`coord.member.clients.service`); the client's part (`coord.remote.side_calls`).
+Otherwise they are handled like any other command or query. The client's side is in `coord.remote.side_calls`.
 """
 
 from __future__ import annotations
@@ -12,12 +11,12 @@ from coord.wire.client_messages import ASK, Answer, Busy, ClientMessage, Replies
 
 
 class SideCall(NamedTuple):
-    """One that has no answer yet: a command, or a question."""
+    """A pending inline call, which is either a command or a query."""
 
     route: bytes
-    #: Of the command; None for a question.
+    #: The command's sequence number, or None for a query.
     sequence: int | None = None
-    #: Of the question; None for a command.
+    #: The query's number, or None for a command.
     number: int | None = None
 
     def is_answered_by(self, message: ClientMessage) -> bool:

@@ -1,17 +1,16 @@
 """Sends clients the changes of the keys they watch, and the leaders of the elections they observe.
 
-A home keeps only how far each watch has come. It reads the next changes from the state and its history when the client
-has room for them, so a slow client costs nothing: it falls behind, and when the history no longer reaches back to its
-place, it gets all present keys instead. A client acknowledges how far it has seen; what it does not acknowledge within
-a while is sent again from there.
+A member stores only the position of each watch. It reads the next changes from the state and its history when the
+client has room for them, so a slow client costs nothing. Such a client falls behind, and once its position has left the
+history, it receives all current keys instead. Clients acknowledge their position, and unacknowledged changes are resent
+after a timeout.
 
-A write costs nothing for watches of other keys. But a client's next home can continue a watch only from a place that is
-still in its history. So now and then a home *advances* all watches: it tells each client the present revision. It does
-that when it takes a snapshot, because the history of a restarted member starts there, and before the history forgets
-the last advance.
+A write costs nothing for watches of other keys. However, a client that switches members can resume a watch only from a
+position that is still in the new member's history. So a member periodically *advances* all watches by sending each
+client the current revision. It does this when it takes a snapshot, because a restarted member's history starts there,
+and before the previous advance leaves the history.
 
-What must not live here: how places are compared (`coord.wire.client_messages` says), the client's part
-(`coord.remote.subscriptions`).
+Positions (`Place`) are defined in `coord.wire.client_messages`. The client's side is in `coord.remote.subscriptions`.
 """
 
 from __future__ import annotations
@@ -47,15 +46,15 @@ from coord.wire.client_messages import (
 if TYPE_CHECKING:
     from coord.member.clients.connections import Client
 
-#: Messages of one watch, and their bytes, that may be on their way without an acknowledgement.
+#: Maximum unacknowledged messages and bytes in flight for one watch.
 _MESSAGES_MAX = 8
 _BYTES_MAX = 4 * PAGE_BYTES
-#: Heartbeats until unacknowledged messages are sent again: at first, and at most. It doubles each time.
+#: Initial and maximum number of heartbeats before unacknowledged messages are resent. The delay doubles each time.
 _PATIENCE, _PATIENCE_MAX = 4, 64
 
-#: Messages that are kept for other watches of the same prefix while nothing changes.
+#: Maximum number of messages cached for other watches of the same prefix while the state is unchanged.
 _FOUND_MAX = 256
-#: Watches are advanced when this share of the history was replaced.
+#: Watches are advanced once this fraction of the history has been replaced.
 _TURNOVER = 0.5
 
 
@@ -63,11 +62,11 @@ class _Told(NamedTuple):
     """The contents of one message."""
 
     rows: list[KeyRow]
-    #: The place that a watch has reached with it.
+    #: The position of a watch after this message.
     upto: Place
     #: Bytes of the rows.
     size: int
-    #: The rows are the first of all present keys, so the client begins anew.
+    #: Whether the rows are the first page of all current keys, in which case the client starts from scratch.
     anew: bool = False
 
 
@@ -79,9 +78,9 @@ class _Watching:
     def __init__(self, client: Client, number: int, now: float) -> None:
         self.client = client
         self.number = number
-        #: The last place that the client has acknowledged.
+        #: The last position that the client has acknowledged.
         self.seen: Place = (0, "", False)
-        #: (place, bytes) of each message sent and not yet acknowledged, oldest first.
+        #: (position, bytes) of each unacknowledged message, oldest first.
         self.on_the_way: deque[tuple[Place, int]] = deque()
         self.patience = _PATIENCE
         self.retry_at = float("inf")
@@ -91,8 +90,8 @@ class _Watching:
 class _Keys(_Watching):
     """A watch of the keys with a prefix.
 
-    Invariant: `told` is the last place in `on_the_way`, or `seen` if there is none; from there up to `scanned` nothing
-    has changed under the prefix. If it `is_current`, nothing has up to the last revision that was published either.
+    Invariant: `told` is the last position in `on_the_way`, or `seen` if that is empty. No key with the prefix changed
+    between `told` and `scanned`. If `is_current` is set, none changed up to the last published revision either.
     """
 
     __slots__ = ("is_current", "prefix", "scanned", "told")
@@ -105,14 +104,14 @@ class _Keys(_Watching):
 
 
 class _Lock(_Watching):
-    """An observation of who holds a lock."""
+    """A client's observation of a lock's holder."""
 
     __slots__ = ("holder", "name")
 
     def __init__(self, client: Client, message: Observe, now: float) -> None:
         super().__init__(client, message.number, now)
         self.name = message.name
-        #: The holder as last sent; "" before that.
+        #: The holder that was last sent, or "" before the first message.
         self.holder: tuple[str, int, bytes] | str | None = ""
 
 
@@ -133,7 +132,7 @@ class SubscriptionService:
         self._held: dict[tuple[bytes, int], Callable[[], None]] = {}
         #: Observations by the lock's name.
         self._by_name: dict[str, dict[_Lock, None]] = {}
-        #: The next message by prefix and place, as long as nothing changes: watches of one prefix share it.
+        #: The next message by prefix and position. Watches of the same prefix share it until the state changes.
         self._found: dict[tuple[str, Place], _Told | None] = {}
         #: The log index as of which `_found` is valid.
         self._found_at = -1
@@ -142,10 +141,10 @@ class SubscriptionService:
         return len(self._watches) + len(self._locks)
 
     # ----------------------------------------------------------------------------------------------------------------
-    # What clients say.
+    # Messages from clients.
 
     def watch(self, client: Client, message: Watch) -> None:
-        """Begin, or begin anew."""
+        """Start or restart a watch."""
         self._end(client, message.number)
         if client.rights is not None and client.rights.denies_watch(message.prefix):
             self._serving.refuse(client, WATCH, message.number, FORBIDDEN)
@@ -159,7 +158,7 @@ class SubscriptionService:
                 self._tell(watch, _Told([], watch.scanned, 0))
 
     def observe(self, client: Client, message: Observe) -> None:
-        """Begin, or begin anew."""
+        """Start or restart an observation."""
         self._end(client, message.number)
         if client.rights is not None and client.rights.denies_observing(message.name):
             self._serving.refuse(client, WATCH, message.number, FORBIDDEN)
@@ -170,7 +169,8 @@ class SubscriptionService:
             self._sight(lock)
 
     def seen(self, client: Client, message: Seen) -> None:
-        """The client acknowledges a place and has room for more, or says from which place on it missed messages."""
+        """Handle a client's acknowledgement of a position, or its report that it missed the messages after a
+        position."""
         place = (client.route, message.number)
         watch: _Watching | None = self._watches.get(place) or self._locks.get(place)
         if watch is None:
@@ -236,10 +236,10 @@ class SubscriptionService:
                 del self._by_name[lock.name]
 
     # ----------------------------------------------------------------------------------------------------------------
-    # What the replica says.
+    # Methods that the replica calls.
 
     def publish(self, changed: bool, events: Iterable[LockEvent]) -> None:
-        """The state has advanced: tell clients what is new."""
+        """Send updates to clients after the state has advanced."""
         if self._watches:
             if changed or self._replica.machine.store.revision != self._published:
                 self._publish_keys()
@@ -294,7 +294,7 @@ class SubscriptionService:
         return bool(self._watches or self._locks or self._held)
 
     def housekeep(self) -> None:
-        """Once a heartbeat."""
+        """Resend unacknowledged messages and advance the watches. Called once per heartbeat."""
         now = self._replica.now
         self._release()
         for watch in self._watches.values():
@@ -352,7 +352,7 @@ class SubscriptionService:
         return fed
 
     def _resume(self, watch: _Keys) -> None:
-        """Move `scanned` past the changes of other keys, which were published without a look at this watch."""
+        """Move `scanned` past the changes to other keys, which were published without checking this watch."""
         if watch.is_current:
             watch.is_current = False
             watch.scanned = (max(watch.scanned[0], self._published), "", False)
@@ -381,7 +381,7 @@ class SubscriptionService:
         watch.retry_at = float("inf")
 
     def _go_back(self, watch: _Keys, place: Place) -> None:
-        """Send again what follows `place`, but only once when the client reports the same loss several times."""
+        """Resend the changes after `place`, but only once if the client reports the same loss repeatedly."""
         now = self._replica.now
         if place == watch.seen and now < watch.went_back_at + _PATIENCE * self._replica.options.heartbeat:
             return
@@ -391,7 +391,7 @@ class SubscriptionService:
         watch.is_current = False
 
     def _next(self, watch: _Keys) -> _Told | None:
-        """The next message. None: nothing has changed under the prefix, and `scanned` advances."""
+        """Return the next message. If no key with the prefix has changed, advance `scanned` and return None."""
         machine = self._replica.machine
         if self._found_at != machine.applied_index or len(self._found) > _FOUND_MAX:
             self._found_at = machine.applied_index
@@ -422,20 +422,21 @@ class SubscriptionService:
         return _cut(wanted, max(revision, machine.store.revision))
 
     def _present(self, prefix: str, revision: int, after: str) -> _Told:
-        """The next page of all keys at `revision`; if that is forgotten or `after` is "", the first page at present."""
+        """Return the next page of all keys at `revision`. If that revision has left the history or `after` is "",
+        return the first page at the current revision."""
         found = page(self._replica, prefix, after, revision, values=True) if after else None
         anew = found is None
         if found is None:
             revision = self._replica.machine.store.revision
             found = page(self._replica, prefix, "", revision, values=True)
-            assert found is not None, "the present is always known"
+            assert found is not None, "the current revision is always available"
         rows, left = found
         upto = (revision, rows[-1][0], True) if left and rows else (revision, "", False)
         return _Told(rows, upto, sum([_size(row) for row in rows]), anew)
 
 
 def _cut(changes: list[Change], newest: int) -> _Told:
-    """As many changes as fit in a message, ordered by revision, then by key."""
+    """Return a message with as many changes as fit, ordered by revision and then by key."""
     rows: list[KeyRow] = []
     total = 0
     for change in sorted(changes, key=lambda change: (change.revision, change.key)):

@@ -1,4 +1,4 @@
-"""What a member tells its clients of the group and of its own settings."""
+"""Builds the description of the group and of the member's settings that a member sends to its clients."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from coord.wire.client_messages import OTHER_GROUP, ROWS_MAX, Welcome
 
 
 def welcome(replica: Asked, group_hash: int, state: str) -> Welcome:
-    """The answer to a Hello."""
+    """Return the response to a `Hello`."""
     core, options = replica.core, replica.options
     settings = {
         "heartbeat": int(options.heartbeat * NANOSECONDS),
@@ -34,7 +34,8 @@ def welcome(replica: Asked, group_hash: int, state: str) -> Welcome:
 
 
 def members_of(replica: Asked) -> list[tuple[str, str, bool]]:
-    """(name, address, voter) of each member, without addresses so long that clients would drop the message."""
+    """Return (name, address, voter) for each member. Addresses that are too long for clients to accept are left
+    empty."""
     found, members = replica.peers(), replica.core.membership.members
     addresses = {name: found.get(name, record.address) for name, record in members.items()}
     fitting = {name for name, address in addresses.items() if len(address.encode()) <= ADDRESS_BYTES_MAX}

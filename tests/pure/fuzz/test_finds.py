@@ -79,7 +79,7 @@ def test_a_log_whose_entries_are_newer_than_its_term_is_refused() -> None:
     put(storage, appended(1, 1, 5))
     storage.close()
     again = open_storage(disk)
-    with pytest.raises(StorageError, match=r"entries of term 5, .* is 0: what it promised since is lost"):
+    with pytest.raises(StorageError, match=r"entries of term 5, .* is 0, so its later votes are lost"):
         start_of(again.recover(), _MEMBER, {}, 0, False)
     put(again, Persist(1, HardState(5)))
     again.close()

@@ -348,11 +348,11 @@ def test_one_change_at_a_time() -> None:
 @pytest.mark.parametrize(
     ("kind", "name", "problem"),
     [
-        (ADD, "b", "'b' is a member already"),
-        (REMOVE, "d", "'d' is no member; members are a, b, c"),
-        (PROMOTE, "d", "'d' is no member"),
-        (REPLACE, "d", "'d' is no member"),
-        (PROMOTE, "b", "'b' is a voter already"),
+        (ADD, "b", "'b' is already a member"),
+        (REMOVE, "d", "'d' is not a member. The members are a, b, c"),
+        (PROMOTE, "d", "'d' is not a member"),
+        (REPLACE, "d", "'d' is not a member"),
+        (PROMOTE, "b", "'b' is already a voter"),
     ],
 )
 def test_what_makes_no_sense_is_refused_for_good(kind: str, name: str, problem: str) -> None:
@@ -369,7 +369,7 @@ def test_removing_one_too_many_is_refused_unless_forced() -> None:
     cluster.run(5.0)
     verdict = ask(leader, REMOVE, "b", cluster=cluster)
     assert (verdict.index, verdict.again) == (0, False)
-    assert "too few voters that answer: no answer from c" in verdict.reason
+    assert "too few responsive voters would remain: no answer from c" in verdict.reason
     assert voters(leader) == ("a", "b", "c")
     assert ask(leader, REMOVE, "b", force=True).index
 
@@ -407,12 +407,12 @@ def test_the_last_voter_stays() -> None:
     member.wait(0.1)
     assert "the last voter" in ask(member, REMOVE, "a").reason
     two = Membership({"a": MemberRecord("x", 1), "b": MemberRecord("y", 2)}, 7)
-    assert "could decide nothing" in objection(two, Change(REPLACE, "b", 0, "y"))
+    assert "which is not a majority" in objection(two, Change(REPLACE, "b", 0, "y"))
 
 
 def test_who_listens_nowhere_cannot_be_joined() -> None:
     alone = Membership({"a": MemberRecord("", 1)}, 7)
-    assert "listens nowhere" in objection(alone, Change(ADD, "b", 0, "y"))
+    assert "has no listen address" in objection(alone, Change(ADD, "b", 0, "y"))
 
 
 # ---------------------------------------------------------------------------------------------------------------------

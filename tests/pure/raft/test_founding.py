@@ -66,7 +66,7 @@ def test_the_longest_names_and_addresses_fit_in_messages(message):
 def test_the_largest_group_of_long_names_can_still_change(address, most):
     assert not objection(longest(most - 1, address), Change(ADD, "n" * 253, 0, address))
     membership = longest(most, address)
-    assert "do not fit" in objection(membership, Change(ADD, "n" * 253, 0, address))
+    assert "would not fit" in objection(membership, Change(ADD, "n" * 253, 0, address))
     names = list(membership.members)
     for name in names[: most // 2]:
         membership = changed_by(membership, Change(REPLACE, name, 0))

@@ -109,11 +109,11 @@ def names_that_make_no_sense(misuse: Misuse) -> None:
     for asked, who in ((leader, "the leader"), (follower, "a follower")):
         of = f", of {who}"
         tries: list[tuple[str, str, str, str, dict[str, Any]]] = [
-            (f"add a member twice{of}", r"MembershipError: .*is a member already", "add", "b", {"address": free}),
-            (f"remove an unknown one{of}", r"MembershipError: .*is no member; members", "remove", "x", {}),
-            (f"promote an unknown one{of}", r"MembershipError: .*is no member; members", "promote", "x", {}),
-            (f"promote a voter{of}", r"MembershipError: .*is a voter already", "promote", "b", {}),
-            (f"replace an unknown one{of}", r"MembershipError: .*is no member", "replace", "x", {"address": free}),
+            (f"add a member twice{of}", r"MembershipError: .*is already a member", "add", "b", {"address": free}),
+            (f"remove an unknown one{of}", r"MembershipError: .*is not a member\. The members", "remove", "x", {}),
+            (f"promote an unknown one{of}", r"MembershipError: .*is not a member\. The members", "promote", "x", {}),
+            (f"promote a voter{of}", r"MembershipError: .*is already a voter", "promote", "b", {}),
+            (f"replace an unknown one{of}", r"MembershipError: .*is not a member", "replace", "x", {"address": free}),
             (f"add at no address{of}", r"ConfigurationError: .*address", "add", "x", {"address": "nonsense"}),
         ]
         for done, expected, kind, name, more in tries if misuse.full or asked == leader else tries[:1]:
@@ -169,7 +169,7 @@ def _change_behind_another(misuse: Misuse) -> None:
         return f"{said}; pending: {', '.join(pending)}"
 
     answers = (
-        "MembershipError: .*another change is under way.*; pending: x$",
+        "MembershipError: .*another change is in progress.*; pending: x$",
         # On a busy machine, the first change may not have started. Then the second one is pending instead.
         "OutcomeUnknown: .*; pending: y$",
         # Or the leader, without answers from its followers, has stepped down, or its thread did not run in time.

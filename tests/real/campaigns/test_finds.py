@@ -49,9 +49,9 @@ def test_who_asks_the_leader_itself_hears_what_stood_in_the_way() -> None:
     """It was told that no leader could be asked."""
     wish = Wish("add", "d", "ipc://d", False, False, print)
     assert isinstance(_unanswered(wish, None), coord.Unavailable)
-    wish.reason = "another change is under way: b leaves"
+    wish.reason = "another change is in progress: b leaves"
     said = _unanswered(wish, "a")
-    assert isinstance(said, coord.MembershipError) and "another change is under way" in str(said), repr(said)
+    assert isinstance(said, coord.MembershipError) and "another change is in progress" in str(said), repr(said)
 
 
 def test_a_lost_probe_is_still_sent_again() -> None:

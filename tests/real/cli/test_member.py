@@ -49,8 +49,8 @@ def test_a_group_grows_loses_a_disk_and_shrinks(folder: Path, start_node: StartN
     assert output("get", "k", "--linearizable", *hosts.at("c")) == "v\n"
 
     said = complaint(1, "member", "add", "b", hosts.address("b"), *hosts.at("c"))
-    assert "'b' is a member already" in said
-    assert "'x' is no member" in complaint(1, "member", "remove", "x", *hosts.at("a"))
+    assert "'b' is already a member" in said
+    assert "'x' is not a member" in complaint(1, "member", "remove", "x", *hosts.at("a"))
 
     hosts.nodes["c"].end()
     assert "no answer from c" in complaint(1, "member", "remove", "b", "--timeout", "30", *hosts.at("a"))

@@ -94,7 +94,7 @@ def test_a_disk_that_fails_ends_it_with_the_reason(folder: Path, start_node: Sta
     done = run("put", "k", "v", *at)
     assert done.returncode in (1, 5)
     assert node.wait() == 1
-    assert "coord: the disk failed, and this member has stopped itself" in node.errors
+    assert "coord: this member stopped because the disk failed" in node.errors
     assert "Traceback" not in node.errors
     assert not (folder / "data" / "control.sock").exists()
 

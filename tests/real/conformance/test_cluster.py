@@ -40,8 +40,8 @@ def test_members_and_leader(deployment, here):
 def test_changes_that_make_no_sense_are_refused(here):
     cluster = here.cluster
     for change, message in (
-        (lambda: cluster.add("c", "tcp://127.0.0.1:1"), "a member already"),
-        (lambda: cluster.promote("c"), "a voter already"),
+        (lambda: cluster.add("c", "tcp://127.0.0.1:1"), "already a member"),
+        (lambda: cluster.promote("c"), "already a voter"),
         (lambda: cluster.demote("c"), "fewer than 3 voters"),
         (lambda: cluster.remove("nobody"), "nobody"),
         (lambda: cluster.replace("nobody", "tcp://127.0.0.1:1"), "nobody"),

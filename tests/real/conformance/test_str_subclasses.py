@@ -189,7 +189,7 @@ def test_members(create, tmp_path):
     cluster, name = here.cluster, Odd("new")
     cluster.add(name, Odd(f"ipc://{tmp_path}/1"), learner=True, timeout=PATIENCE)
     cluster.replace(name, f"ipc://{tmp_path}/2", timeout=PATIENCE)
-    with pytest.raises(coord.MembershipError, match="'new' is a learner already"):
+    with pytest.raises(coord.MembershipError, match="'new' is already a learner"):
         cluster.demote(name, timeout=PATIENCE)
     assert [each.name for each in cluster.members()] == ["c", "new"]
     with pytest.raises(coord.Unavailable, match="already the leader"):

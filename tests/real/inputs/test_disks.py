@@ -65,7 +65,7 @@ def test_a_disk_that_fills_up(tmp_path: Path, which: str) -> None:
         full.call("fill_disk")
         # Whoever leads, it must write this, and finds that it cannot.
         revision = other.call("put", key="meanwhile", value=2, timeout=PATIENCE)
-        with pytest.raises(coord.StorageError, match="the disk failed, and this member has stopped itself"):
+        with pytest.raises(coord.StorageError, match="this member stopped because the disk failed"):
             until(lambda: full.call("status") is None, "the member has stopped")
         with pytest.raises(coord.StorageError, match="File too large"):
             full.call("put", key="k", value=3)

@@ -52,7 +52,7 @@ def test_trap_52_the_odd_one_stops_itself(make_group: Callable[..., Group], astr
 
     until(stopped, "the odd one to notice at the next index where all compare")
     assert all(node.config.get("key", linearizable=True) == "right" for node in others)
-    with pytest.raises(coord.StorageError, match="astray"):
+    with pytest.raises(coord.StorageError, match="diverged from the majority"):
         astray.config.put("key", "worse")
     del group.nodes[astray.name]
     astray.stop()

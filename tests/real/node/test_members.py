@@ -235,7 +235,7 @@ def test_a_group_of_one_grows(directory: str) -> None:
 
 def test_a_group_of_one_without_a_port_cannot_grow() -> None:
     with coord.Node(options=QUICK, registry=None) as alone:
-        with pytest.raises(coord.MembershipError, match="listens nowhere"):
+        with pytest.raises(coord.MembershipError, match="has no listen address"):
             alone.cluster.add("b", "tcp://127.0.0.1:1")
         alone.config["k"] = 1
 
@@ -244,15 +244,15 @@ def test_misuse_gets_its_name_and_the_group_goes_on(durable: Group, directory: s
     leader, follower = durable.leader(), durable.followers()[0]
     for node in (leader, follower):
         cluster = node.cluster
-        with pytest.raises(coord.MembershipError, match="is a member already"):
+        with pytest.raises(coord.MembershipError, match="is already a member"):
             cluster.add("b", address(directory, "b"))
-        with pytest.raises(coord.MembershipError, match="is no member; members are a, b, c"):
+        with pytest.raises(coord.MembershipError, match=r"is not a member\. The members are a, b, c"):
             cluster.remove("x")
-        with pytest.raises(coord.MembershipError, match="is no member"):
+        with pytest.raises(coord.MembershipError, match="is not a member"):
             cluster.promote("x")
-        with pytest.raises(coord.MembershipError, match="is a voter already"):
+        with pytest.raises(coord.MembershipError, match="is already a voter"):
             cluster.promote("b")
-        with pytest.raises(coord.MembershipError, match="is no member"):
+        with pytest.raises(coord.MembershipError, match="is not a member"):
             cluster.replace("x", address(directory, "x"))
         with pytest.raises(coord.ConfigurationError, match="name='d e'"):
             cluster.add("d e", address(directory, "d"))

@@ -205,4 +205,4 @@ def test_a_clock_without_a_battery(monkeypatch: pytest.MonkeyPatch, caplog: pyte
         monkeypatch.setattr(time, "time", lambda since=since: real() - since + 30)
         with coord.Node(registry=None) as node, node.lock("valve") as hold:
             guard.check("valve", hold.token)
-    assert "the clock says 1970-01-01" in caplog.text
+    assert "The system date is 1970-01-01" in caplog.text

@@ -122,7 +122,7 @@ def test_an_unlisted_process_does_not_bootstrap():
 def test_a_listed_process_that_only_joins_prevents_the_bootstrap():
     world = World(1)
     pods, joiner = world.deploy(3), world.add_pod(expect=0)
-    assert_waits(world, pods[0], f"{joiner.address}: waits for a group")
+    assert_waits(world, pods[0], f"{joiner.address}: is waiting for a group")
     assert "join=True" in why(joiner)
 
 

@@ -122,7 +122,7 @@ MUTANTS = [
             (
                 election,
                 "_may_vote_for",
-                "# The same candidate asking again is granted again (trap 11).\n"
+                "# A repeated request from the same candidate is granted again (pitfall 11).\n"
                 '        free = core.vote in ("", candidate(core, sender))',
                 "free = True",
             ),

@@ -147,7 +147,7 @@ TERMS_AND_VOTES = [
         (
             election,
             "_may_vote_for",
-            "# The same candidate asking again is granted again (trap 11).\n        free = ",
+            "# A repeated request from the same candidate is granted again (pitfall 11).\n        free = ",
             "free = True or ",
         ),
         (Core, "set_vote", _ONE_VOTE, "pass"),

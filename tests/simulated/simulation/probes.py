@@ -192,7 +192,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("who is to go may still be needed", election, "_is_voter", "memberships.append("),
     ("a change is made though its answer was lost", MembershipRequests, "_is_in_log", "return True"),
     ("a change may have been made and undone", MembershipRequests, "_take", "self._finish(wish, OutcomeUnknown("),
-    ("a change only has to commit", MembershipRequests, "_take", "return  # it only"),
+    ("a change only has to commit", MembershipRequests, "_take", "return  # the change is already"),
     (
         "a snapshot has skipped what became of a change",
         MembershipRequests,
@@ -200,7 +200,12 @@ _PLACES: list[tuple[str, Any, str, str]] = [
         "self._finish(wish, OutcomeUnknown(",
     ),
     ("a removed member's own change is done", MembershipRequests, "end", "own ="),
-    ("another leader than that which was asked", MembershipRequests, "answer", 'verdict = Verdict(0, "another leader'),
+    (
+        "another leader than that which was asked",
+        MembershipRequests,
+        "answer",
+        'verdict = Verdict(0, "the request was sent',
+    ),
     ("a member that hears no leader introduces itself", Joining, "when_due", "self._introduce_at ="),
     ("a member is found elsewhere than before", Joining, "address_of", "return record.address"),
     ("somebody new speaks up for a name that another has", Joining, "introduced", "self._succeed("),

@@ -124,12 +124,12 @@ def why_not(core: State, sender: str, incarnation: int) -> str:
     expected = record.incarnation or core.seen.get(sender, ANY)
     if not expected:
         return (
-            f"{core.name} waits for {sender!r} with an empty data directory; incarnation {incarnation:016x} was that "
-            "member before, and lost its place"
+            f"{core.name} waits for {sender!r} with an empty data directory. Incarnation {incarnation:016x} was that "
+            "member before it was removed or replaced"
         )
     return (
-        f"{core.name} knows {sender!r} as incarnation {expected:016x}, not {incarnation:016x}: another data directory, "
-        "with other votes and entries; stop this one if both are there, or if the other is lost, replace the member"
+        f"{core.name} knows {sender!r} as incarnation {expected:016x}, not {incarnation:016x}. This is a different "
+        "data directory. If the original still exists, stop this process. If it is lost, replace the member"
     )
 
 

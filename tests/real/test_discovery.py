@@ -53,29 +53,29 @@ def test_lists_and_patterns(text: str, expected: dict[str, str]) -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("", "peers names no member; write a=tcp://"),
-        (" , ", "peers names no member"),
+        ("", "peers lists no members; use a=tcp://"),
+        (" , ", "peers lists no members"),
         ("tcp://10.0.0.1:7400", "'tcp://10.0.0.1:7400' is not NAME=ADDRESS, nor a pattern"),
         ("a=", "'a=' is not NAME=ADDRESS"),
         ("=tcp://10.0.0.1:7400", "is not NAME=ADDRESS"),
         ("a=tcp://10.0.0.1:1,a=tcp://10.0.0.2:1", "'a' is named twice"),
         ("app-{0..2}.x:1,app-{2..3}.x:1", "'app-2' is named twice"),
         ("app-{2..0}.app:7400", "{2..0} in 'app-{2..0}.app:7400' counts down"),
-        ("app-{0..99}.app:7400", "stands for more than 99 members"),
-        ("app-{0..9}-{0..9}.app:7400", "stands for more than 99 members"),
-        ("app-{0..999999}.app:7400", "stands for more than 99 members"),
-        ("app-{0..2}-{a,b}.app:7400", "has braces that are no range of numbers"),
-        ("app-{0..2}-{x}.app:7400", "has braces that are no range of numbers"),
+        ("app-{0..99}.app:7400", "expands to more than 99 members"),
+        ("app-{0..9}-{0..9}.app:7400", "expands to more than 99 members"),
+        ("app-{0..999999}.app:7400", "expands to more than 99 members"),
+        ("app-{0..2}-{a,b}.app:7400", "has braces that are not a numeric range"),
+        ("app-{0..2}-{x}.app:7400", "has braces that are not a numeric range"),
         ("app-{0..2}.app", "'tcp://app-0.app' has no port"),
         ("n{0..2}=tcp://10.0.0.{4..5}:7400", "gives 3 names and 2 addresses"),
         ("n=tcp://10.0.0.{4..5}:7400", "gives 1 names and 2 addresses"),
-        (f"{'x' * 254}-{{0..1}}:1", "cannot be a member's name"),
-        ("dns+tcp://app.internal:7400", "does not say how many members there are, 1 to 99"),
-        ("dns+tcp://app.internal:7400?members=0", "does not say how many members there are"),
+        (f"{'x' * 254}-{{0..1}}:1", "is not a valid member name"),
+        ("dns+tcp://app.internal:7400", "does not specify how many members there are (1 to 99)"),
+        ("dns+tcp://app.internal:7400?members=0", "does not specify how many members there are"),
         ("dns+tcp://app.internal:0?members=3", "port 0"),
         ("dns+tcp://app.internal?members=3", "is not dns+tcp://HOST:PORT?members=N"),
         ("dns+udp://app.internal:1?members=3", "is not dns+tcp://HOST:PORT?members=N"),
-        ("dns+srv://_coord._tcp.example", "asks for SRV records, which Python cannot ask for by itself; give"),
+        ("dns+srv://_coord._tcp.example", "requires SRV records, which Python's standard library cannot query. Use"),
     ],
 )
 def test_what_is_refused_says_why(text: str, words: str) -> None:
@@ -90,11 +90,11 @@ def test_from_the_environment() -> None:
     found = read("env:", environment=environment)
     assert isinstance(found, Peers)
     assert found == PODS
-    assert found.source == "peers, by the environment variable COORD_PEERS"
-    for text, words in (("env:OTHER", "OTHER is not set"), ("env:EMPTY", "not set"), ("env:LOOP", "names another one")):
+    assert found.source == "peers, from the environment variable COORD_PEERS"
+    for text, words in (("env:OTHER", "OTHER is not set"), ("env:EMPTY", "not set"), ("env:LOOP", "refers to another")):
         with pytest.raises(ConfigurationError, match=words):
             read(text, environment=environment)
-    with pytest.raises(ConfigurationError, match=r"^peers, by the environment variable BAD: 'x' is not NAME=ADDRESS"):
+    with pytest.raises(ConfigurationError, match=r"^peers, from the environment variable BAD: 'x' is not NAME=ADDRESS"):
         read("env:BAD", environment={"BAD": "x"})
 
 
@@ -146,7 +146,7 @@ def test_it_waits_until_all_are_known() -> None:
 @pytest.mark.parametrize(
     ("hosts", "words"),
     [
-        ([*HOSTS, "app-3.app.internal"], "has 4 members, .* and not 3"),
+        ([*HOSTS, "app-3.app.internal"], "has 4 members .* instead of 3"),
         (["app.one", "app.two", "app.three"], "app.two and tcp://app.one:7400, would both be called 'app'"),
     ],
 )
@@ -156,10 +156,10 @@ def test_names_that_cannot_be_members(hosts: list[str], words: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("hosts", "words"), [(HOSTS[:2], "it knows app-0.app.internal, app-1.app.internal"), ([], "it knows none")]
+    ("hosts", "words"), [(HOSTS[:2], "it lists app-0.app.internal, app-1.app.internal"), ([], "it lists none")]
 )
 def test_too_few_in_time(hosts: list[str], words: str) -> None:
-    with pytest.raises(Unavailable, match=f"does not have 3 members within 1 s: {words}; have it list all"):
+    with pytest.raises(Unavailable, match=f"did not list 3 members within 1 s: {words}. Configure DNS"):
         resolve(WANTED, 1.0, lambda host: hosts)
 
 

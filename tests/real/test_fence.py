@@ -231,7 +231,7 @@ def test_a_stale_token_is_told_what_happened(guard: FenceGuard) -> None:
         guard.check("reports", 7)
     assert (caught.value.resource, caught.value.token, caught.value.newest) == ("reports", 7, 9)
     text = str(caught.value)
-    assert all(part in text for part in ("'reports'", "7", "9", "Somebody else holds the lock now")), text
+    assert all(part in text for part in ("'reports'", "7", "9", "Another holder has the lock now")), text
     assert isinstance(caught.value, coord.CoordError)
     guard.check("reports", 9)
 
@@ -254,7 +254,7 @@ def test_every_form_decides_as_a_dictionary_does(guard: FenceGuard) -> None:
 @pytest.mark.parametrize("token", [True, 7.0, "7", None, b"7"], ids=repr)
 def test_a_token_of_another_kind_is_a_type_error(guard: FenceGuard, token: Any) -> None:
     for act in (guard.accept, guard.check):
-        with pytest.raises(TypeError, match="a token is an int"):
+        with pytest.raises(TypeError, match="token must be an int"):
             act("reports", token)
     assert guard.newest("reports") == 0
 
@@ -277,7 +277,7 @@ def test_the_greatest_token_is_accepted_and_ends_it(guard: FenceGuard) -> None:
 @pytest.mark.parametrize("resource", [b"reports", None, 7], ids=repr)
 def test_a_resource_of_another_kind_is_a_type_error(guard: FenceGuard, resource: Any) -> None:
     for act in (lambda: guard.accept(resource, 1), lambda: guard.check(resource, 1), lambda: guard.newest(resource)):
-        with pytest.raises(TypeError, match="a resource is a str"):
+        with pytest.raises(TypeError, match="resource must be a str"):
             act()
 
 
@@ -355,11 +355,11 @@ def test_a_timeout_that_is_none_is_refused(tmp_path: Path, timeout: float) -> No
 
 def test_misuse_of_the_sqlite_form_is_refused_when_it_is_made(tmp_path: Path) -> None:
     for path in ("", ":memory:"):
-        with pytest.raises(coord.ConfigurationError, match="another database for each connection"):
+        with pytest.raises(coord.ConfigurationError, match="a separate database for each connection"):
             FenceGuard.sqlite(path)
     with (
         closing(sqlite3.connect(":memory:")) as connection,
-        pytest.raises(coord.ConfigurationError, match="has its own"),
+        pytest.raises(coord.ConfigurationError, match="cannot be used with a connection"),
     ):
         FenceGuard.sqlite(connection, timeout=1.0)
     for other in (7, b"f.db", object()):
@@ -441,7 +441,7 @@ def test_a_guard_neither_commits_nor_rolls_back(tmp_path: Path) -> None:
 def test_a_connection_that_commits_by_itself_is_refused(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "f.db", isolation_level=None)) as connection:
         guard = FenceGuard.sqlite(connection)
-        with pytest.raises(coord.ConfigurationError, match="commits each statement by itself"):
+        with pytest.raises(coord.ConfigurationError, match="is in autocommit mode"):
             guard.check("r", 7)
         assert guard.newest("r") == 0
         connection.execute("BEGIN")
@@ -456,7 +456,7 @@ def test_the_newer_way_to_say_autocommit_is_understood(tmp_path: Path, autocommi
     with closing(sqlite3.connect(tmp_path / "f.db", autocommit=autocommit)) as connection:
         guard = FenceGuard.sqlite(connection)
         if autocommit:
-            with pytest.raises(coord.ConfigurationError, match="commits each statement by itself"):
+            with pytest.raises(coord.ConfigurationError, match="is in autocommit mode"):
                 guard.check("r", 7)
         else:
             guard.check("r", 7)
@@ -609,7 +609,7 @@ def test_writing_is_check_and_write_in_one(tmp_path: Path) -> None:
     assert guard.newest("r") == 7, "what failed was never there"
     with pytest.raises(StaleToken), guard.writing("r", 5):
         pytest.fail("entered with a stale token")
-    with pytest.raises(ValueError, match="a token is"), guard.writing("r", 0):
+    with pytest.raises(ValueError, match="token must be between"), guard.writing("r", 0):
         pytest.fail("entered without a token")
     with closing(sqlite3.connect(tmp_path / "f.db")) as connection:
         assert connection.execute("SELECT text FROM lines").fetchall() == [("seven",)]
@@ -644,7 +644,7 @@ def test_an_error_of_the_body_is_not_taken_for_a_lock(tmp_path: Path) -> None:
 def test_writing_belongs_to_whoever_owns_the_transaction(make_driver: Callable[..., Driver]) -> None:
     with closing(sqlite3.connect(":memory:")) as connection:
         for guard in (FenceGuard.sqlite(connection), FenceGuard.sql(make_driver(), paramstyle="qmark")):
-            with pytest.raises(TypeError, match="whose transactions are yours"):
+            with pytest.raises(TypeError, match="not available for a guard with a connection"):
                 guard.writing("r", 7)
 
 
@@ -745,7 +745,7 @@ def test_a_transaction_that_has_read_is_told_to_begin_again(tmp_path: Path) -> N
         assert guard.newest("r") == 0
         connection.execute("SELECT count(*) FROM sqlite_master").fetchall()
         assert FenceGuard.sqlite(path).accept("r", 9)
-        with pytest.raises(coord.Unavailable, match="check before reading"):
+        with pytest.raises(coord.Unavailable, match="the check before any read"):
             guard.check("r", 7)
         connection.execute("ROLLBACK")
         connection.execute("BEGIN")

@@ -127,7 +127,7 @@ def test_before_python_3_11_a_file_is_refused() -> None:
         (("-d", "/d", "--peers", "a=ipc:///a,a=ipc:///b"), "--peers: 'a' is named twice"),
         (("-d", "/d", "--peers", "ipc:///a"), "--peers: 'ipc:///a' is not NAME=ADDRESS"),
         (("-d", "/d", "--peers", "=ipc:///a"), "is not NAME=ADDRESS"),
-        (("-d", "/d", "--peers", ","), "--peers names no member"),
+        (("-d", "/d", "--peers", ","), "--peers lists no members"),
         (("-d", "/d", "--option", "heartbeat"), "--option: 'heartbeat' is not NAME=VALUE"),
         (("-d", "/d", "--option", "heartbeet=1"), "Unknown option 'heartbeet'. Valid options: clock_drift"),
         (("-d", "/d", "--option", "priority=1", "--option", "priority=2"), "'priority' is given twice"),

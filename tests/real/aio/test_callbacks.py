@@ -132,7 +132,7 @@ def test_async_health_check_decides_whether_the_session_is_renewed(entry, tmp_pa
     async def main():
         options = coord.Options(heartbeat=0.05, election_timeout=(0.3, 0.5), session_ttl=1.0)  # frequent checks
         async with getattr(coord.aio, entry)(data_dir=tmp_path, healthcheck=healthy, options=options, registry=None):
-            await soon(lambda: "the health check says no" in caplog.text)
+            await soon(lambda: "the health check failed" in caplog.text)
 
     run(main())
 
@@ -180,7 +180,7 @@ def test_release_of_a_leadership_by_its_async_work_does_not_wait_for_that_work(f
             assert await ended.get() == "resigned"
 
     run(main())
-    assert "after it was to stop" not in caplog.text
+    assert "did not stop within" not in caplog.text
 
 
 def test_hook_that_closes_its_election_does_not_wait_for_itself():

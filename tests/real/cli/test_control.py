@@ -360,7 +360,10 @@ def test_no_quorum_is_told_from_slowness(folder: Path) -> None:
     peers = {name: f"ipc://{folder}/{name}" for name in "abc"}
     with coord.Node("a", bind=peers["a"], peers=peers, registry=None) as alone:
         server = ControlServer(alone, Listener(control_address(None, str(folder))))
-        with ControlClient(server.address) as client, pytest.raises(CommandError, match="knows no leader") as caught:
+        with (
+            ControlClient(server.address) as client,
+            pytest.raises(CommandError, match="has no known leader") as caught,
+        ):
             client.call("get", 0.2, key="k", linearizable=True)
         assert caught.value.code == NO_QUORUM
         server.close(PATIENCE)

@@ -161,7 +161,7 @@ def test_not_in_time(at: tuple[str, str], diary: Diary, hold: LockRun) -> None:
     [
         (("",), "lock name of 0 bytes"),
         (("x" * 256,), "lock name of 256 bytes"),
-        (("election:x",), "those of elections"),
+        (("election:x",), "is reserved for elections"),
         (("x", "--permits", "0"), "permits=0"),
         (("x", "--permits", "2", "--shared"), "shared"),
         (("x", "--priority", "5000"), "priority=5000"),

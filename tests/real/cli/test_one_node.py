@@ -81,7 +81,8 @@ def test_a_value_from_stdin(at: tuple[str, str]) -> None:
 
 def test_compare_and_set(at: tuple[str, str]) -> None:
     first = output("put", "cas", "one", "--if-revision", "0", *at).strip()
-    assert "not what was asked for; nothing was changed" in complaint(1, "put", "cas", "two", "--if-revision", "0", *at)
+    conflict = complaint(1, "put", "cas", "two", "--if-revision", "0", *at)
+    assert "comparison failed: 'cas' is at revision" in conflict and "; nothing was changed" in conflict
     output("put", "cas", "two", "--if-revision", first, *at)
     assert "nothing was changed" in complaint(1, "delete", "cas", "--if-revision", first, *at)
     assert output("get", "cas", *at) == "two\n"

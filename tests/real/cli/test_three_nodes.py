@@ -116,7 +116,7 @@ def test_without_a_quorum_and_back(folder: Path, start_node: StartNode) -> None:
         assert trio.nodes[name].end(signal.SIGKILL) == -signal.SIGKILL
     wait_until(lambda: trio.status(survivor)["leader"] is None, "it knows that there is no leader")
 
-    assert "knows no leader" in complaint(3, "get", "k", "--linearizable", "--timeout", "0.2", *trio.at(survivor))
+    assert "has no known leader" in complaint(3, "get", "k", "--linearizable", "--timeout", "0.2", *trio.at(survivor))
     assert "it had no effect" in complaint(3, "put", "k", "lost", "--timeout", "0.2", *trio.at(survivor))
     assert "no leader is known" in complaint(3, "leader", *trio.at(survivor))
     assert "No leader is known" in complaint(4, "transfer", *trio.at(survivor))

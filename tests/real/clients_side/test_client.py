@@ -483,7 +483,7 @@ def test_no_quorum_is_said_and_passes(three: ClientGroup) -> None:
     three.stop(*(name for name in three.peers if name != keep))
     with pytest.raises((coord.Unavailable, coord.OutcomeUnknown)) as caught:
         client.config.put("k", 2, timeout=1.0)
-    assert "no leader" in str(caught.value) or "not answered" in str(caught.value)
+    assert "no known leader" in str(caught.value) or "not answered" in str(caught.value)
     with pytest.raises(coord.Unavailable):
         client.config.get("k", linearizable=True, timeout=0.5)
 

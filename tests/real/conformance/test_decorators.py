@@ -219,7 +219,7 @@ def test_functions_that_cannot_be_run_are_rejected(here, name, decorators, entry
         with pytest.raises(TypeError, match="3"):
             accept(3)
     for function in (lambda hold, /: None, lambda *hold: None):
-        with pytest.raises(TypeError, match="cannot be given by name"):
+        with pytest.raises(TypeError, match="cannot be passed by keyword"):
             here.locked(name)(function)
 
 

@@ -238,7 +238,7 @@ def test_releasing_a_leadership_resigns_once(here, name):
     with election.lead() as leadership:
         leadership.release()
         assert not election.is_leader
-        with pytest.raises(coord.NotHeld, match="under way"):
+        with pytest.raises(coord.NotHeld, match="already ending"):
             leadership.release()
 
 

@@ -83,7 +83,7 @@ def test_invalid_ttls(here, name):
 def test_invalid_sequencers(here):
     cluster = here.status().cluster_id
     for text in BAD_SEQUENCERS:
-        with pytest.raises(ValueError, match="no sequencer"):
+        with pytest.raises(ValueError, match="not a sequencer"):
             here.check_sequencer(text.replace("{c}", cluster))
     assert not here.check_sequencer(f"v1:{cluster}:x:1:1:1:lock")
 
@@ -115,7 +115,7 @@ def test_a_handle_holds_once(here, name):
     lock = here.lock(name)
     hold = lock.acquire()
     for call in (lock.acquire, lock.__enter__, partial(lock.acquire, False), partial(lock.acquire, timeout=PATIENCE)):
-        with pytest.raises(coord.AlreadyHeld, match="holds it already"):
+        with pytest.raises(coord.AlreadyHeld, match="already holds the lock"):
             call()
     assert hold.held()
     lock.release()
@@ -179,10 +179,10 @@ def test_a_released_hold_cannot_be_used(here, name):
     hold.release()
     with take(here, name) as successor:
         for release in (hold.release, lock.release, hold.downgrade):
-            with pytest.raises(coord.NotHeld, match="released before"):
+            with pytest.raises(coord.NotHeld, match="already released"):
                 release()
         for use in (lambda: hold.token, lambda: hold.sequencer, hold.check, hold.__enter__):
-            with pytest.raises(coord.LockLost, match="released before"):
+            with pytest.raises(coord.LockLost, match="already released"):
                 use()
         assert (hold.held(), hold.remaining()) == (False, 0.0)
         assert successor.held() and here.lock(name).locked()
@@ -217,7 +217,7 @@ def test_another_handle_cannot_release(here, name):
 def test_only_an_exclusive_hold_can_be_downgraded(here, name):
     with here.lock(name) as hold:
         hold.downgrade()
-        with pytest.raises(coord.AlreadyHeld, match="shared already"):
+        with pytest.raises(coord.AlreadyHeld, match="already held in shared mode"):
             hold.downgrade()
         assert hold.held()
     with here.lock(name, permits=2) as hold, pytest.raises(coord.ConfigurationError, match="permits=2"):

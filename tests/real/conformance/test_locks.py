@@ -71,7 +71,7 @@ def test_a_hold_is_a_context_manager(here, name):
     with take(here, name) as hold:
         assert here.lock(name).locked()
     assert idle(here, name)
-    with pytest.raises(coord.NotHeld, match="released before"):
+    with pytest.raises(coord.NotHeld, match="already released"):
         hold.release()
 
 
@@ -248,7 +248,7 @@ def test_shared_holders_share_a_token_and_do_not_starve_a_writer(here, name):
     assert (first.shared, second.token) == (True, token)
     writer, late = enqueue(here.lock(name)), here.lock(name, shared=True)
     assert not late.locked(), "there is no exclusive holder"
-    assert late.describe().why == "1 wait for it already"
+    assert late.describe().why == "1 request(s) already waiting"
     assert late.acquire(blocking=False) is None
     first.release()
     assert not writer.done()

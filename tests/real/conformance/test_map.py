@@ -132,7 +132,7 @@ def test_it_is_a_mutable_mapping_that_cannot_be_cleared(cfg):
     assert isinstance(cfg, MutableMapping)
     cfg["b"], cfg["a"] = 2, 1
     assert cfg == {"a": 1, "b": 2}
-    with pytest.raises(TypeError, match="everybody"):
+    with pytest.raises(TypeError, match="the whole group's config"):
         cfg.clear()
     assert len(cfg) == 2
 
@@ -463,7 +463,7 @@ def test_bad_arguments(cfg):
     for ttl in (None, 0, -1, float("nan"), "1"):
         with pytest.raises(ValueError, match="ttl="):
             cfg.renew("k", ttl)
-    with pytest.raises(ValueError, match="everybody's"):
+    with pytest.raises(ValueError, match="the whole group's config"):
         cfg.delete_prefix("")
     with pytest.raises(ValueError, match="0 bytes"):
         cfg.watch(exact=True)

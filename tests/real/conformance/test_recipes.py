@@ -16,9 +16,9 @@ COVERS = (coord.Party, coord.Barrier, coord.DoubleBarrier, coord.Counter)
 def test_invalid_arguments(here):
     for make in (here.party, here.barrier, here.counter, partial(here.double_barrier, count=2)):
         for name in ("", "x" * 201):
-            with pytest.raises(coord.ConfigurationError, match="name of"):
+            with pytest.raises(coord.ConfigurationError, match="name has"):
                 make(name)
-    with pytest.raises(coord.ConfigurationError, match="name of 0 bytes"):
+    with pytest.raises(coord.ConfigurationError, match="name has 0 bytes"):
         here.party("gpus", member="")
     with pytest.raises(coord.ConfigurationError, match="too long"):
         here.party("gpus", member="ü" * 100).join()
@@ -250,5 +250,5 @@ def test_a_counter_holds_integers_of_64_bits(here):
     here.config["coord/counter/text"] = "ten"
     text = here.counter("text")
     for use in (text.add, text.get, lambda: text.value):
-        with pytest.raises(TypeError, match="no number"):
+        with pytest.raises(TypeError, match="not an integer"):
             use()

@@ -36,7 +36,10 @@ def test_a_pool_works_and_one_beat_sends(folder: Path) -> None:
             os.kill(leading[0].process.pid, signal.SIGKILL)
             sent = row(here)
             until(lambda: row(here) > sent + 2, "another one goes on")
-            until(lambda: sum("leads, and sends" in each.log() for each in beats) == 2, "it says so, and nobody else")
+            until(
+                lambda: sum("elected leader, sending" in each.log() for each in beats) == 2,
+                "it says so, and nobody else",
+            )
             for each in beats:
                 if each is not leading[0]:
                     assert each.stop() == 0, each.log()

@@ -115,6 +115,6 @@ def test_a_loss_that_is_reported_after_the_release_is_ignored(alone: coord.Node)
     hold.release()
     hold._was_lost(hold._request, "expired")
     assert not hold.lost.is_set()
-    with pytest.raises(coord.NotHeld, match="released before"):
+    with pytest.raises(coord.NotHeld, match="already released"):
         hold.release()
     assert reasons == []

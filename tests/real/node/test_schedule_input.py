@@ -58,7 +58,7 @@ def test_a_function_that_the_timer_cannot_call_is_rejected():
     for fn in (coroutine, generator, None):
         with pytest.raises(TypeError):
             here.schedule("job", 60)(fn)
-    with pytest.raises(TypeError, match="name of a job"):
+    with pytest.raises(TypeError, match="job name must be a str"):
         here.schedule(lambda: "job", 60)
     assert not caller_of(here).schedules
 

@@ -120,7 +120,7 @@ def test_only_candidates_that_volunteered_before_the_start_stand_again(opened: O
         closed.close()
     with here:
         until(lambda: early.is_leader, "it leads again")
-        assert [repr(one).rpartition(", ")[2] for one in (late, resigned)] == ["does not stand>"] * 2
+        assert [repr(one).rpartition(", ")[2] for one in (late, resigned)] == ["not campaigning>"] * 2
         with late.lead(PATIENCE) as leadership:
             assert leadership.held()
         with pytest.raises(coord.ClosedError):

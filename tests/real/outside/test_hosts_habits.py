@@ -160,7 +160,7 @@ def test_members_that_nobody_refers_to_go_on() -> None:
 def test_no_handle_can_be_pickled(tmp_path: Path) -> None:
     with coord.Node(registry=None) as node:
         for one in (node, node.config, node.lock("x"), node.lock("x").acquire(), node.election("e"), node.session):
-            with pytest.raises(TypeError, match="belongs to this process and cannot be pickled"):
+            with pytest.raises(TypeError, match="belong to this process and cannot be pickled"):
                 pickle.dumps(one)
 
 

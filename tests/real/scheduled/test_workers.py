@@ -49,5 +49,5 @@ def test_another_worker_completes_a_killed_run(where):
 def test_a_killed_run_is_not_repeated_with_one_attempt():
     with Fleet("processes", [2], options=STEADY, schedule={"attempts": 1}, overdue=True) as fleet:
         fleet.start_and_kill_first_run()
-        fleet.wait(lambda: fleet.duplicates() or "given up" in fleet.log(), "the other worker to give up")
+        fleet.wait(lambda: fleet.duplicates() or "was abandoned" in fleet.log(), "the other worker to give up")
         never(fleet.duplicates(), f"the run was repeated: {fleet.events('start')}")

@@ -49,7 +49,7 @@ def test_a_lock_says_why_it_waits(group, node, caplog):
         node.locked("a", on_busy="raise")(lambda: None)()
     with node.lock("a"):
         assert WAIT - 2 < group.now - start < WAIT + 1
-        with pytest.raises(coord.LockTimeout, match="says who has it"), node.lock("a", timeout=1):
+        with pytest.raises(coord.LockTimeout, match="shows the current holder"), node.lock("a", timeout=1):
             pass
     logs.flush(60)
     assert caplog.text.count("cannot be granted yet") == 1

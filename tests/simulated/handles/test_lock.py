@@ -146,7 +146,7 @@ def test_a_holder_cut_off_knows_before_anybody_else_can_hold(group: Group) -> No
     ended = min(at for at, held in changes if not held)
     assert ended - began == pytest.approx(DEFAULTS.lease, abs=1.1)
     assert ended < group.now
-    with pytest.raises(coord.LockLost, match="no renewal"):
+    with pytest.raises(coord.LockLost, match="did not acknowledge a renewal"):
         hold.token  # noqa: B018
     assert not hold.lost.is_set(), "it cannot know yet"
     assert granted.token > hold._request.token
@@ -238,7 +238,7 @@ def test_a_block_that_cannot_prove_it_says_so_too(group: Group) -> None:
             group.partition([node.name])
             group.run(12.0)
 
-    with pytest.raises(coord.LockLost, match="not held any more at the end"):
+    with pytest.raises(coord.LockLost, match="no longer held at the end"):
         lose()
 
 
@@ -301,11 +301,11 @@ def test_a_release_that_nobody_answers_goes_on(group: Group) -> None:
     hold = take(node)
     group.partition(*group.names)
     began = group.now
-    with pytest.raises(coord.OutcomeUnknown, match="goes on in the background"):
+    with pytest.raises(coord.OutcomeUnknown, match="continues in the background"):
         hold.release()
     assert group.now - began == pytest.approx(DEFAULTS.default_timeout)
     assert not hold.held()
-    with pytest.raises(coord.NotHeld, match="released before"):
+    with pytest.raises(coord.NotHeld, match="already released"):
         hold.release()
     group.heal()
     group.wait_until(lambda: idle(node), what="the release")
@@ -319,7 +319,7 @@ def test_a_block_that_ends_without_an_answer_says_that_and_not_that_it_was_lost(
         with node.lock("lock"):
             group.partition(*group.names)
 
-    with pytest.raises(coord.OutcomeUnknown, match="goes on in the background"):
+    with pytest.raises(coord.OutcomeUnknown, match="continues in the background"):
         work()
     group.heal()
     group.wait_until(lambda: idle(node), what="the release")

@@ -117,7 +117,7 @@ def test_a_function_gives_each_call_its_job(node: coord.Node) -> None:
     assert [bill.run(tenant=tenant).outcome for tenant in "abc"] == ["done", "done", "ran"]
     with pytest.raises(coord.ConfigurationError, match="job name"):
         bill("x" * 200)
-    with pytest.raises(TypeError, match="the name of a job"):
+    with pytest.raises(TypeError, match="the job name must be a str"):
         node.once(lambda tenant: tenant, key="monday")(lambda tenant: None)(7)
 
 

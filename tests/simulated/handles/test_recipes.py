@@ -297,7 +297,7 @@ def test_handles_may_join_by_names_of_their_own(group: Group) -> None:
     assert gpus[0].members(linearizable=True) == {other.name: None, "gpu/1": 1, "gpu/2": 2}
     gpus[0].leave()
     assert sorted(gpus[1]) == sorted(["gpu/2", other.name])
-    with pytest.raises(coord.ConfigurationError, match="name of 0 bytes"):
+    with pytest.raises(coord.ConfigurationError, match="name has 0 bytes"):
         node.party("gpus", member="")
 
 
@@ -766,7 +766,7 @@ def test_who_is_cut_off_may_have_been_let_through_and_is_told_that_nobody_knows(
     group.after(1.0, group.partition, [node])
     group.after(1.5, well.comes)
     began = group.now
-    with pytest.raises(coord.OutcomeUnknown, match="not known"):
+    with pytest.raises(coord.OutcomeUnknown, match="is unconfirmed"):
         lone.barrier.enter(timeout=3)
     limit = 3 + node.default_timeout
     assert group.now - began == pytest.approx(limit, abs=0.1)
@@ -900,11 +900,11 @@ def test_a_counter_has_64_bits_and_holds_whole_numbers_only(group: Group) -> Non
             high.add(wrong)
     node.config["coord/counter/text"] = "ten"
     text = Counter(node, "text")
-    with pytest.raises(TypeError, match="no number"):
+    with pytest.raises(TypeError, match="not an integer"):
         text.add()
-    with pytest.raises(TypeError, match="no number"):
+    with pytest.raises(TypeError, match="not an integer"):
         text.get()
-    with pytest.raises(TypeError, match="no number"):
+    with pytest.raises(TypeError, match="not an integer"):
         text.value  # noqa: B018
 
 

@@ -76,7 +76,7 @@ def test_a_call_by_hand_ends_the_alert_for_a_run_that_was_given_up(caplog):
         node = group.leader()
         job = declare(group, node, lambda divisor=0: 1 / divisor, grace=2, retry=5)
         group.run(15)
-        assert len(messages(caplog, "given up, because its grace has passed")) == 1
+        assert len(messages(caplog, "abandoned, because its grace period has passed")) == 1
         assert next_due(node) == DUE
         assert job(divisor=1) == 1
         assert next_due(node) == DUE + HOUR

@@ -83,14 +83,14 @@ def test_22082_a_late_unlock_releases_the_newer_hold_of_the_same_session(bench: 
 
 
 def test_22123_a_release_without_an_answer_is_forgotten(group: Group) -> None:
-    """What was not acknowledged goes on in the background until it is."""
+    """What was not acknowledged continues in the background until it is."""
     lone, other = followers(group)
     lock = lone.lock("x")
     must(lock.acquire())
     group.partition([lone])
     group.after(5.0, group.heal)
     lone.default_timeout = 1.0
-    with pytest.raises(coord.OutcomeUnknown, match="goes on in the background"):
+    with pytest.raises(coord.OutcomeUnknown, match="continues in the background"):
         lock.release()
     began = group.now
     must(other.lock("x").acquire(timeout=30))

@@ -29,4 +29,4 @@ def test_close_logs_each_stuck_function_with_the_whole_wait(caplog):
         assert results == [False]
     logs.flush(60)
     for item in range(3):
-        assert f"the work of shard 'shard:mail/{item}' goes on 2 s after" in caplog.text
+        assert f"the work of shard 'shard:mail/{item}' did not stop within 2 s" in caplog.text

@@ -318,7 +318,7 @@ def misuses() -> list[tuple[str, Callable[[Group], Any], type[Exception], str]]:
         ("loss", lambda group: setattr(group, "loss", 1.5), ValueError, "loss=1.5"),
         ("delay", lambda group: setattr(group, "delay", -1), ValueError, "delay=-1"),
         ("start", lambda group: group.start(), RuntimeError, "started already"),
-        ("closed", closed, RuntimeError, "closed; make another"),
+        ("closed", closed, RuntimeError, "closed. Create a new one"),
     ]
 
 

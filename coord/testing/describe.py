@@ -61,8 +61,11 @@ from coord.wire.peer_messages import (
     KeepaliveResponse,
     KeepaliveResponses,
     Keepalives,
+    Leave,
     MemberAlive,
     PaxosMessages,
+    RecoveryProbe,
+    RecoveryReport,
     Seek,
     SeekResponse,
 )
@@ -230,6 +233,9 @@ _MESSAGES: dict[type, Callable[[Any], str]] = {
     KeepaliveResponses: lambda m: f"{len(m.renewals)} sessions",
     KeepaliveResponse: lambda m: f"session {m.session:x} number {m.number}{'' if m.alive else ', which is over'}",
     IndexedKeepaliveResponse: lambda m: f"{_MESSAGES[KeepaliveResponse](m)}, index {m.index}",
+    Leave: lambda m: f"stage {m.stage}",
+    RecoveryProbe: lambda m: f"number {m.number}",
+    RecoveryReport: lambda m: f"number {m.number}: state {m.state}, last {m.last_index}/{m.last_term}",
 }
 
 _COMMANDS: dict[type, Callable[[Any], str]] = {

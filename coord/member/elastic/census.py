@@ -2,8 +2,6 @@
 
 An address is *expected* to respond while DNS lists it or it responds, and for a while afterwards, so that one stale or
 partial DNS answer cannot hide a running member. The members' own addresses are probed too, even if DNS omits them.
-
-What must not live here: what follows from the reports (`coord.member.elastic.recovery`).
 """
 
 from __future__ import annotations

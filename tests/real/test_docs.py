@@ -1,4 +1,4 @@
-"""The code in the pages of docs/ runs as it is, what they name is so; and no page has code that nobody runs."""
+"""Run the code blocks in docs/, check the facts that the pages state, and fail if a page has untested code."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -39,7 +40,7 @@ from hosts.server import environment, run
 from node.group import until
 from pages import DOCS, PAGES, ROOT, blocks, output, read
 
-#: What the code of a page prints, all of its blocks one after the other.
+#: The expected output of each page's code blocks, run in order as one program.
 PRINTS = {
     "config-map": """\
 postgres://10.0.0.5/orders 30 True
@@ -54,18 +55,16 @@ put db/url postgres://10.0.0.6/orders
 busy
 False True
 """,
+    "elections": "True done True\nleads: http://10.0.0.1:8000\nfinished\nTrue True\n",
     "jobs": "",
     "metrics": "",
     "locks": """\
+reports/nightly
 True True True False
 True
 node held by 'node'
 True
 True
-True done node
-leads: http://10.0.0.1:8000
-finished
-True True
 """,
     "members": "hello\nhello learner\n[('c', False)]\n['a']\n",
     "monitoring": "",
@@ -75,7 +74,7 @@ True True
     "transactions": "7 ('paid',)\n1\n",
     "databases": "",
 }
-#: Pages whose code takes more than to run it: for each of them there is a test here, or a module that is named.
+#: Pages whose code needs extra setup, and the module that tests each of them.
 ELSEWHERE = {
     "deploy": "hosts/machines.py",
     "etcd": "on_etcd/test_limits.py",
@@ -85,12 +84,13 @@ ELSEWHERE = {
     "testing": "testing/test_plugin.py",
     "tutorial": "test_tutorial.py",
 }
+#: Pages whose code needs extra setup, and that have their own tests in this module.
 HERE = {"asyncio", "integrations", "processes", "security", "shards"}
 
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    """With a short path, for Unix sockets."""
+    """Yield a temporary directory whose path is short enough for Unix sockets."""
     with tempfile.TemporaryDirectory(prefix="coord") as path:
         yield Path(path)
 
@@ -104,7 +104,9 @@ def test_no_page_has_code_that_nobody_runs() -> None:
 
 @pytest.mark.parametrize("page", PRINTS)
 def test_it_runs(page: str, folder: Path) -> None:
-    assert output("\n".join(blocks(read(page))), folder) == PRINTS[page]
+    # Pydantic is optional, so its recipe has a separate test.
+    code = [block for block in blocks(read(page)) if "from pydantic" not in block]
+    assert output("\n".join(code), folder) == PRINTS[page]
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -133,7 +135,7 @@ def test_the_code_for_shards(folder: Path) -> None:
 # ---------------------------------------------------------------------------------------------------------------------
 # asyncio.md
 
-#: What a web server does with a lifespan.
+#: Runs the lifespan twice, as a web server's test client would.
 SERVE = """
 {code}
 async def serve():
@@ -159,8 +161,8 @@ def test_the_code_for_asyncio(folder: Path) -> None:
 
 
 def test_the_node_of_three_and_the_client_are_accepted(folder: Path) -> None:
-    """Their settings are checked when they are made; they are not started, as ports and directory are the reader's."""
-    node, client, *_ = blocks(read("processes"))
+    """The constructors validate the settings. Nothing is started, because the ports and paths are only examples."""
+    _, _, node, client = blocks(read("processes"))
     made = client.replace("coord.connect(", "coord.Client(")
     assert output(f"import coord\n{node}{made}print(node, client)", folder) == (
         "coord.Node('a', group='orders') coord.Client('worker-17', group='orders')\n"
@@ -168,9 +170,9 @@ def test_the_node_of_three_and_the_client_are_accepted(folder: Path) -> None:
 
 
 def test_the_pool_and_the_arguments_for_three_hosts(folder: Path) -> None:
-    _, _, pool, three = blocks(read("processes"))
+    pool, three, _, _ = blocks(read("processes"))
     assert output(pool, folder) == "leader ['client', 'client', 'client', 'client', 'client', 'client'] 6\n"
-    # Started it would be with the reader's addresses; so only that a node takes these.
+    # The addresses are only examples, so check that a node accepts the arguments without starting it.
     made = three.replace("coord.open(", "coord.Node(")
     assert output(f"import coord\nkeys = coord.Keys('11' * 32)\n{made}print(handle)", folder).startswith("coord.Node(")
 
@@ -180,11 +182,11 @@ def test_the_figures_of_processes_are_the_real_ones() -> None:
     assert f"up to {_REST_MAX:g} s" in text
     assert f"`{ATTACH}` and `{SOCKET}` in the data directory" in text
     assert f"than {IPC_PATH_BYTES_MAX - len('.lock') - len(SOCKET) - 1} bytes" in text
-    assert coord.Options().session_ttl == 10.0 and "a\n  session lasts ten" in text
+    assert coord.Options().session_ttl == 10.0 and "the default session TTL is 10 s" in text
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# hosts.md
+# integrations.md
 
 #: A server that loads its application, and then forks.
 FORKING = """
@@ -199,13 +201,13 @@ codes = [os.waitstatus_to_exitcode(os.wait()[1]) for _ in range(3)]
 print(codes, here.config["served"])
 here.stop()
 """
-#: Each process notes what it does itself.
+#: Each process records its own runs under this key.
 OWN = "cleaned/{os.getpid()}"
 
 
 @pytest.fixture
 def examples(folder: Path) -> list[str]:
-    """The blocks of hosts.md; the first, which is the module that all others import, is in `folder`.
+    """Return the code blocks of integrations.md, and save the first, which the others import, in `folder`.
 
     hosts/test_example_apps.py tests the blocks that quote an example."""
     found = [block for block in blocks(read("integrations")) if not block.startswith("# examples/")]
@@ -276,13 +278,40 @@ def test_the_scheduler_for_celery_is_where_it_says(examples: list[str]) -> None:
     assert LeaderScheduler.__module__ == "coord.contrib.celery"
 
 
+#: Requests the page with and without a quorum.
+WITHOUT_QUORUM = """
+import sys, types
+import coord.testing
+
+with coord.testing.Group(virtual=True) as group:
+    node = group.leader()
+    sys.modules["coordination"] = types.SimpleNamespace(here=node)
+    from web import app
+
+    node.config["flags/beta"] = True
+    response = app.test_client().get("/flags")
+    print(response.status_code, response.json)
+    group.partition(["a"], ["b"], ["c"])
+    response = app.test_client().get("/flags")
+    print(response.status_code, response.headers["Retry-After"])
+"""
+
+
+def test_unavailable_becomes_http_503(folder: Path, examples: list[str]) -> None:
+    pytest.importorskip("flask")
+    assert issubclass(coord.Unavailable, OSError) and issubclass(coord.OutcomeUnknown, OSError)
+    (folder / "web.py").write_text(examples[4])
+    (folder / "main.py").write_text(WITHOUT_QUORUM)
+    assert run("main.py", folder=folder) == "200 {'flags/beta': True}\n503 5\n"
+
+
 def test_the_fixture_for_many_processes(folder: Path, examples: list[str]) -> None:
     pytest.importorskip("xdist")
-    assert len(examples) == 5
-    made = examples[4].replace(
+    assert len(examples) == 6
+    made = examples[5].replace(
         "def make_database():\n", "def make_database():\n    print('', file=open('made', 'a'))\n"
     )
-    assert made != examples[4]
+    assert made != examples[5]
     (folder / "conftest.py").write_text(made)
     tests = [
         f"def test_{number}(database):\n    assert database == 'postgres://localhost/test'\n" for number in range(8)
@@ -398,18 +427,29 @@ def test_every_option_has_its_real_default_and_range() -> None:
 # config-map.md
 
 
+def test_a_pydantic_model_is_stored_and_read_back() -> None:
+    pytest.importorskip("pydantic")
+    (recipe,) = [block for block in blocks(read("config-map")) if "from pydantic" in block]
+    with coord.Node() as node:
+        found: dict[str, Any] = {"config": node.config}
+        exec(compile(recipe, "docs/guides/config-map.md", "exec", dont_inherit=True), found)
+        assert (found["limit"].requests, found["limit"].window.total_seconds()) == (100, 60)
+        with pytest.raises(coord.UnstorableValue, match="window"):
+            node.config["limits/api"] = found["limit"].model_dump()
+
+
 def test_the_limits_of_the_config_map_are_those_in_force() -> None:
     text, options = read("config-map"), coord.Options()
     for said in (
         f"1 to {KEY_BYTES_MAX} bytes in UTF-8",
-        f"nested up to {DEPTH_MAX} deep",
-        f"at most {OPERATIONS_MAX} changes\nand {COMPARES_MAX} requirements",
+        f"nested up to {DEPTH_MAX} levels deep",
+        f"at most {OPERATIONS_MAX} changes and {COMPARES_MAX} requirements",
         f"more than {BACKLOG:,} events behind",
         f"the last {options.history_revisions:,} revisions",
         f"more than {options.history_bytes >> 20} MiB",
         f"| {options.max_value_bytes >> 10} KiB | `max_value_bytes`, at most {_RANGES['max_value_bytes'][1] >> 20} MiB",
         f"| {options.max_transaction_bytes >> 10} KiB | `max_transaction_bytes`",
-        f"and {RECORD_OVERHEAD_BYTES} bytes for each key | {options.max_state_bytes >> 20} MiB | `max_state_bytes`",
+        f"plus {RECORD_OVERHEAD_BYTES} bytes for each key | {options.max_state_bytes >> 20} MiB | `max_state_bytes`",
         f"| {options.max_keys:,} | `max_keys`",
     ):
         assert said in text

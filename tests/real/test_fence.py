@@ -936,13 +936,13 @@ def prepare(path: str, *statements: str) -> list[Any]:
 
 def test_every_block_is_run() -> None:
     assert {title: len(found) for title, found in sections().items()} == {
-        "SQL: two lines": 1,
-        "SQL: a guard for what is not one row": 2,
-        "SQLite, from several processes, with nothing of your own open": 1,
+        "SQL: a single row": 1,
+        "SQL: multiple rows": 2,
+        "SQLite from several processes": 1,
         "Files": 2,
         "HTTP": 1,
         "Object stores": 1,
-        "Write once on takeover": 1,
+        "Recording the token on takeover": 1,
     }
     assert DOCS.count("```python") == 9
 
@@ -963,17 +963,17 @@ def test_the_two_lines_of_sql() -> None:
 
 def test_doc_two_lines(run: Callable[..., Any]) -> None:
     prepare("jobs.db", JOBS, "INSERT INTO jobs (id) VALUES (1)")
-    block = run("SQL: two lines")
+    block = run("SQL: a single row")
     with closing(block.database):
         block.finish(1, 7)
         block.finish(1, 9)
-        with pytest.raises(RuntimeError, match="somebody else holds its lock"):
+        with pytest.raises(RuntimeError, match="another process holds its lock"):
             block.finish(1, 8)
     assert prepare("jobs.db", "SELECT * FROM jobs") == [(1, "done", 9)]
 
 
 def test_doc_a_guard_beside_what_it_guards(run: Callable[..., Any]) -> None:
-    section = "SQL: a guard for what is not one row"
+    section = "SQL: multiple rows"
     prepare("reports.db", "CREATE TABLE lines (name TEXT, value INTEGER)")
     run(section, token=9).database.close()
     with pytest.raises(StaleToken) as caught:
@@ -1001,14 +1001,14 @@ def test_doc_another_driver(run: Callable[..., Any], monkeypatch: pytest.MonkeyP
     monkeypatch.setitem(sys.modules, "psycopg", psycopg)
     with closing(driver):
         driver.raw.execute("CREATE TABLE lines (name TEXT, value INTEGER)")
-        block = run("SQL: a guard for what is not one row", 1)
+        block = run("SQL: multiple rows", 1)
         assert block.guard.newest("reports") == 7
         assert not block.guard.accept("reports", 6)
     assert prepare("server.db", "SELECT * FROM lines") == [("total", 42)]
 
 
 def test_doc_writing(run: Callable[..., Any]) -> None:
-    section = "SQLite, from several processes, with nothing of your own open"
+    section = "SQLite from several processes"
     assert run(section, token=9).guard.newest("reports") == 9
     with pytest.raises(StaleToken):
         run(section, token=7)
@@ -1101,6 +1101,6 @@ def test_doc_object_store(run: Callable[..., Any]) -> None:
 
 
 def test_doc_takeover(run: Callable[..., Any]) -> None:
-    block = run("Write once on takeover", token=9)
+    block = run("Recording the token on takeover", token=9)
     assert block.rows == []
     assert not block.guard.accept("reports", 8)

@@ -86,6 +86,8 @@ ELSEWHERE = {
 }
 #: Pages whose code needs extra setup, and that have their own tests in this module.
 HERE = {"asyncio", "integrations", "processes", "security", "shards"}
+#: These pages contain signatures and fragments from docstrings. tests/pure/test_manual.py checks them.
+GENERATED = {"api", "api-asyncio"}
 
 
 @pytest.fixture
@@ -97,7 +99,7 @@ def folder() -> Iterator[Path]:
 
 def test_no_page_has_code_that_nobody_runs() -> None:
     with_code = {page for page in PAGES if blocks(read(page))}
-    assert with_code == PRINTS.keys() | ELSEWHERE.keys() | HERE
+    assert with_code == PRINTS.keys() | ELSEWHERE.keys() | HERE | GENERATED
     for page, module in ELSEWHERE.items():
         assert f'read("{page}")' in (ROOT / "tests" / "real" / module).read_text(encoding="utf-8")
 
@@ -392,7 +394,8 @@ def test_the_limits_of_the_network_are_those_in_force() -> None:
 def test_every_error_has_a_line_that_says_what_to_do() -> None:
     rows = re.findall(r"^\| (`\w+`(?:, `\w+`)*) \| [^|]+ \| [^|]+ \|$", read("errors"), re.MULTILINE)
     names = [name for row in rows for name in re.findall(r"\w+", row)]
-    assert sorted(["CoordError", *names]) == sorted(re.findall(r"autoexception:: (\w+)", read("errors")))
+    exceptions = read("api").partition("\n## Exceptions\n")[2].partition("\n## ")[0]
+    assert sorted(["CoordError", *names]) == sorted(re.findall(r"^### `coord\.(\w+)`$", exceptions, re.MULTILINE))
     assert all(issubclass(getattr(coord, name), coord.CoordError) for name in names)
 
 
@@ -510,7 +513,7 @@ def test_what_helps_performance_is_there() -> None:
     assert "`Options(lease_reads=True)`" in text and not options.lease_reads
     assert '`fsync="auto"`, the default' in text and options.fsync == "auto"
     assert f"a snapshot every {options.snapshot_entries:,} entries" in text
-    assert f"{OPERATIONS_MAX} keys for the price of one" in text
+    assert f"{OPERATIONS_MAX} keys in one log entry" in text
     assert "python -m benchmarks.durable" in text
     assert (ROOT / "benchmarks" / "durable.py").exists()
 
@@ -519,9 +522,3 @@ def test_the_comparison_has_no_figures_of_its_own() -> None:
     figures = re.findall(r"\b\d[\d.,]*(?:x| ms| s)\b", re.sub(r"https://\S+", "", read("comparison")))
     assert len(figures) == 5
     assert [figure for figure in figures if figure not in read("performance")] == []
-
-
-def test_the_reference_has_every_public_name() -> None:
-    told = re.findall(r"^\.\. (?:auto\w+|data):: (\w+)$", read("api").partition("\n## asyncio")[0], re.MULTILINE)
-    told += re.findall(r"^\.\. autoexception:: (\w+)$", read("errors"), re.MULTILINE)
-    assert sorted(told) == sorted(coord.__all__)

@@ -1,6 +1,6 @@
-"""The replicated state machine: what the committed commands mean.
+"""The replicated state machine, which applies committed commands. The entry point is `coord.machine.state_machine`.
 
-Pure and deterministic: no clock, random source, thread, socket, logging or file may be used here, and nothing may
-depend on the hash seed or on the order of a set. Same commands, same state, same bytes, on every member (trap 52).
-Time is an argument, stamped into the entries by the leader. `coord.machine.state_machine` is the way in.
+This package must be pure and deterministic. It must not use clocks, random sources, threads, sockets, logging or files,
+or depend on the hash seed or on set order. The same commands must produce the same state and the same bytes on every
+member (pitfall 52). Time is passed as an argument, from the timestamps that the leader adds to log entries.
 """

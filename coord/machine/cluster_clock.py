@@ -1,19 +1,19 @@
-"""Cluster time: the only time the replicated state knows.
+"""Cluster time, the only clock available to the replicated state.
 
-Leaders stamp it into the log, so it is equal on every member at a log index. It never falls, and stands still while
-there is no leader. It is no wall clock: only differences mean anything.
+Leaders record it in the log, so all members have the same time at a given log index. It never decreases, and it pauses
+while there is no leader. It is not a wall clock, so only differences between times are meaningful.
 """
 
 from __future__ import annotations
 
 #: Nanoseconds in a second. The replicated state and the wire count time in nanoseconds, and the API in seconds.
 NANOSECONDS = 1_000_000_000
-#: The latest cluster time (292 years). Later stamps count as this, so that every time fits a signed 64-bit integer.
+#: The maximum cluster time (292 years). Later timestamps are clamped, so that every time fits a signed 64-bit integer.
 TIME_MAX = (1 << 63) - 1
 
 
 class ClusterClock:
-    """Invariant: `now` never falls, whatever leaders stamp: a new leader may begin below its predecessor's time."""
+    """A monotonic clock. `now` never decreases, even if a new leader's timestamps start below its predecessor's."""
 
     __slots__ = ("now",)
 
@@ -22,10 +22,10 @@ class ClusterClock:
         self.now = now
 
     def advance(self, stamp: int) -> None:
-        """Take the stamp of the entry being applied."""
+        """Advance the clock to the timestamp of the entry being applied."""
         if stamp > self.now:
             self.now = stamp if stamp < TIME_MAX else TIME_MAX
 
     def after(self, duration: int) -> int:
-        """The time `duration` nanoseconds from now."""
+        """Return the cluster time `duration` nanoseconds from now."""
         return min(self.now + duration, TIME_MAX)

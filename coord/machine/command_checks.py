@@ -1,7 +1,7 @@
-"""How every member reads a command back when it is applied.
+"""Decodes and validates commands before they are applied.
 
-`decode` trusts no bytes: it checks all types, ranges and lengths, so the code that applies a command need not. No check
-depends on the state, so all members judge the same bytes alike.
+`decode` checks all types, ranges and lengths, so the code that applies a command does not have to. No check depends on
+the state, so all members accept and reject the same payloads. The text of a `BadCommand` becomes part of the reply.
 """
 
 from __future__ import annotations
@@ -79,13 +79,16 @@ from coord.machine.limits import read_limits
 from coord.machine.roster import read_roster
 
 _COMPARES_OF_VERSION_2 = frozenset((COMPARE_EXISTS, COMPARE_EMPTY, COMPARE_VALUE))
-#: The most arrays in a command: itself, its lists of compares, operations and branches, each compare and operation.
+#: The maximum number of arrays in a command: the command, its three lists, and each compare and operation.
 _ARRAYS_MAX = 4 + OPERATIONS_MAX + COMPARES_MAX
 
 
 def decode(payload: bytes, version: int = ANY_VERSION) -> Command:
-    """Return the command in `payload`, every field checked. All other bytes raise BadCommand, and nothing else.
-    `version` is the version in force: a command that a later one added is refused, even by members that know it."""
+    """Decode `payload` and validate every field. Invalid input raises BadCommand, and never another exception.
+
+    `version` is the cluster protocol version. Commands added in a later version are rejected even if this member
+    supports them.
+    """
     command = _unpack(payload)
     check = _CHECKS.get(command[0])
     if check is None or SINCE.get(command[0], version) > version:
@@ -97,7 +100,7 @@ def decode(payload: bytes, version: int = ANY_VERSION) -> Command:
 
 
 def sender(payload: bytes) -> tuple[int, int] | None:
-    """Return the (session, sequence) that waits for the reply to a command that `decode` refused; None: not known."""
+    """Return the (session, sequence) of a command that `decode` rejected, or None if they cannot be determined."""
     try:
         command = _unpack(payload)
         if command[0] == OPEN_SESSION and len(command) > 1:
@@ -115,8 +118,8 @@ def _unpack(payload: bytes) -> Command:
     if len(payload) > COMMAND_BYTES_MAX:
         raise BadCommand(f"{len(payload)} bytes, more than any command has")
     try:
-        # Tuples, because an empty one costs no memory. More arrays than any command has are refused during unpacking:
-        # two megabytes could become a hundred times as much, and take every member a third of a second.
+        # Use tuples, because an empty tuple costs no memory. Limit the number of arrays during unpacking: a 2 MB
+        # payload could otherwise expand a hundredfold and block every member for a third of a second.
         command = msgpack.unpackb(
             payload,
             use_list=False,
@@ -133,7 +136,7 @@ def _unpack(payload: bytes) -> Command:
 
 
 def _counted_arrays() -> Callable[[Any], Any]:
-    """Return a hook that refuses too many arrays: msgpack calls it with each complete array, the innermost first."""
+    """Return a msgpack list hook that limits the number of arrays. It is called once per array, innermost first."""
     numbers = iter(range(_ARRAYS_MAX))
 
     def count(array: Any) -> Any:
@@ -262,7 +265,7 @@ def _check_move(command: Command) -> None:
 
 
 def check_move(attempt: object, stage: object, to: object, claim: object) -> None:
-    """BadCommand unless these are the fields of a `Move`."""
+    """Raise BadCommand unless the arguments are valid fields of a `Move`."""
     _need(_is_number(attempt, 0) and stage in STAGES, "attempt or stage")
     for text in (to, claim):
         _need(is_text(text, ADDRESS_BYTES_MAX) or (text == "" and stage == OPEN), "address or claim")
@@ -274,7 +277,7 @@ def _check_transaction(command: Command) -> None:
 
 
 def check_branches(id: object, branches: Any, marker: object) -> None:
-    """BadCommand unless these are fields of `commit`."""
+    """Raise BadCommand unless the arguments are valid fields of a `commit` command."""
     _need(fits(id, TRANSACTION_ID) and (marker == "" or fits(marker, BRANCH)), "transaction or marker")
     _need(type(branches) is tuple and len(branches) <= BRANCHES_MAX, "branches")
     _need(all(fits(branch, BRANCH) for branch in branches), "branch")
@@ -313,7 +316,7 @@ def _check_report_branch(command: Command) -> None:
 
 
 def check_changes(compares: Any, operations: Any) -> None:
-    """BadCommand unless these are fields of `transaction`."""
+    """Raise BadCommand unless the arguments are valid fields of a `transaction` command."""
     _need(type(compares) is tuple and len(compares) <= COMPARES_MAX, "compares")
     _need(type(operations) is tuple and len(operations) <= OPERATIONS_MAX, "operations")
     for compare in compares:

@@ -1,9 +1,8 @@
-"""The commands: their numbers and bounds, and their bytes, which are made in the caller's thread.
+"""Operation numbers, bounds and encoders for the state machine's commands. Encoding runs on the caller's thread.
 
-A command is a msgpack array that starts with its operation number. From CLOSE_SESSION up, session, sequence and low
-water follow. They make it exactly-once: a session numbers its commands, and says how far it has received the replies.
-
-What must not live here: reading them back (`coord.machine.command_checks`).
+A command is a msgpack array that starts with its operation number. For operations from CLOSE_SESSION up, the next
+fields are the session, the sequence number and the low-water mark. These provide exactly-once execution: a session
+numbers its commands, and the low-water mark is the sequence number up to which it has received all replies.
 """
 
 from __future__ import annotations
@@ -28,73 +27,73 @@ ACQUIRE, RELEASE, CANCEL, SET_VALUE, DOWNGRADE = 48, 49, 50, 51, 52
 ACQUIRE_FOR, RENEW_HOLD = 53, 54
 
 FIRST_VERSION = 1
-#: For `decode`: whatever this software knows.
+#: The `version` that makes `decode` accept every command that this release supports.
 ANY_VERSION = 255
 #: Commands that the first version of the protocol did not have, and the version that added each.
 SINCE: dict[int, int] = dict.fromkeys(
     (COMMIT, RESOLVE, ACKNOWLEDGE, SET_ROSTER, RENEW_KEY, DELETE_PREFIX, ACQUIRE_FOR, RENEW_HOLD, MOVE), 2
 ) | dict.fromkeys((REPORT_BRANCH, SET_ID_PREFIX, CLOSE_GATE, LIMIT_TTL), 3)
 
-#: Kinds of compare in a transaction; those above the second are new in version 2.
+#: Kinds of compare in a transaction. The last three were added in version 2.
 COMPARE_REVISION, COMPARE_HOLD, COMPARE_EXISTS, COMPARE_EMPTY, COMPARE_VALUE = 1, 2, 3, 4, 5
 
-#: Values of `expected`. ANY: write whatever the key holds; ABSENT: write only if the key does not exist.
+#: Values of `expected`. ANY writes unconditionally, and ABSENT writes only if the key does not exist.
 ANY, ABSENT = -1, 0
 
-#: The stages of a move to etcd. HANDED_OVER: the copy is whole, and etcd may be in use.
+#: The stages of a move to etcd. HANDED_OVER means that the copy is complete and etcd may be in use.
 STAGES = OPEN, CLOSED, HANDED_OVER = "open", "closed", "handed over"
-#: The longest address, and claim, of a move.
+#: The maximum size of a move's address and of its claim.
 ADDRESS_BYTES_MAX = 1024
 
-#: The longest command, whatever the limits say. Room for the largest transaction and its frame.
+#: The maximum size of a command, regardless of the configured limits. It fits the largest transaction and its framing.
 COMMAND_BYTES_MAX = (2 << 20) + (128 << 10)
 KEY_BYTES_MAX = 512
 OWNER_BYTES_MAX = 255
 OPERATIONS_MAX = 128
 COMPARES_MAX = 128
 BRANCHES_MAX = 32
-#: The most keys that `delete_prefix` deletes: every member does nothing else meanwhile.
+#: The maximum number of keys that `delete_prefix` deletes. Every member is blocked while it applies the command.
 PREFIX_KEYS_MAX = 10_000
-#: The id of a transaction; and a branch: the name of a resource, and which one of that name it is.
+#: The formats of a transaction ID and of a branch. A branch is a resource's name and an identifier of the instance.
 TRANSACTION_ID = re.compile(r"[0-9a-f]{16}-[1-9][0-9]{0,17}-[1-9][0-9]{0,17}")
 BRANCH = re.compile(r"[\w.:/-]{1,64}@[\w.:/-]{1,64}", re.ASCII)
-#: A command of at most this many bytes cannot become enough objects to matter, so its arrays are not counted.
+#: A command up to this size cannot expand to a harmful number of objects, so its arrays are not counted.
 HARMLESS_BYTES = 4096
 LOCK_NAME_BYTES_MAX = 255
 LOCK_VALUE_BYTES_MAX = 4096
 #: The most permits a lock can have.
 PERMITS_MAX = 1000
-#: Priorities of lock requests range from minus this to this.
+#: The maximum absolute value of a lock request's priority.
 PRIORITY_MAX = 1000
 #: The longest lock-delay, nanoseconds.
 LOCK_DELAY_MAX = 60 * 1_000_000_000
 #: An epoch has 24 bits.
 EPOCH_MAX = (1 << 24) - 1
-#: How far a sequence may be ahead of its low water. It bounds the replies that a session can make the group remember.
-#: The check needs no state, so a command and its duplicate are either both accepted or both refused (trap 51).
+#: How far a sequence number may be ahead of its low-water mark. This bounds the replies cached for a session.
+#: The check needs no state, so a command and its duplicate are either both accepted or both rejected (pitfall 51).
 WINDOW = 1024
-#: Sequences, revisions, low waters, lifetimes fit a signed 64-bit integer; session ids and instances an unsigned one.
+#: Sequences, revisions, low-water marks and TTLs are signed 64-bit integers. Session IDs and instances are unsigned.
 SIGNED_MAX, UNSIGNED_MAX = (1 << 63) - 1, (1 << 64) - 1
 
-#: (operation number, field, ...), checked.
+#: A validated command: (operation number, field, ...).
 Command = tuple[Any, ...]
 
 
 class BadCommand(ValueError):
-    """These bytes are no command; the text says why."""
+    """A payload is not a valid command. The message gives the reason."""
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# How callers make commands. Times are nanoseconds.
+# Command encoders. Times are in nanoseconds.
 
 
 def open_session(session: int, owner: str, instance: int, ttl: int, replaces: int = 0, gone: bool = False) -> bytes:
     """Open `session`, a random number from 1 to 2**64 - 1, for the member or client named `owner`.
 
-    `instance` tells apart the processes of one owner. `replaces` is the owner's previous session, which ends at that
-    moment with all it holds; 0: none. If the owner's live session is another one, nothing happens: this command may
-    come from a process that died long ago, and must not end its successor's session. `gone`: the process of the
-    previous session is known to be dead, so the locks it held are free without lock-delay. Harmless to repeat.
+    `instance` distinguishes the processes of one owner. `replaces` is the owner's previous session, or 0. That session
+    ends and releases everything it holds. If the owner has a different live session, the command has no effect, because
+    a delayed command from a dead process must not end its successor's session. `gone` means that the previous session's
+    process is known to be dead, so its locks are released without a lock-delay. The command is idempotent.
     """
     return pack((OPEN_SESSION, session, owner, instance, ttl, replaces, gone))
 
@@ -105,18 +104,18 @@ def expire_session(session: int, proposer_term: int) -> bytes:
 
 
 def tick() -> bytes:
-    """End the keys, holds and lock-delays that are due. Every command moves the clock; only this one acts on it."""
+    """Expire the keys, holds and lock-delays that are due. Other commands advance the clock but expire nothing."""
     return pack((TICK,))
 
 
 def set_limits(limits: Limits, replaces: int) -> bytes:
-    """Set the limits, if those in force were set at index `replaces` (0: never); so a late duplicate does nothing."""
+    """Set the limits if the current ones were set at index `replaces` (0 if never). A late duplicate has no effect."""
     return pack((SET_LIMITS, replaces, limits.row()))
 
 
 def report_hash(owner: str, index: int, state_hash: int) -> bytes:
-    """Tell all members that the member `owner` had this state hash at log index `index`. The state does not change: see
-    `Machine.hash_reports`."""
+    """Report the state hash of member `owner` at log index `index` to all members. This does not change the replicated
+    state; see `Machine.hash_reports`."""
     return pack((REPORT_HASH, owner, index, state_hash))
 
 
@@ -133,22 +132,22 @@ def close_gate(epoch: int, wait: int, unix_time: int, recovered: bool = False) -
 
 
 def limit_ttl(ttl: int) -> bytes:
-    """Refuse sessions and holds with a TTL above `ttl`; 0 removes the limit. Since version 3."""
+    """Reject sessions and holds with a TTL above `ttl`; 0 removes the limit. Since version 3."""
     return pack((LIMIT_TTL, ttl))
 
 
 def set_roster(roster: Roster) -> bytes:
-    """Set the roster of the registers, if its epoch is the next one."""
+    """Set the roster of the registers, if its version (`epoch`) directly follows the current one."""
     return pack((SET_ROSTER, *roster))
 
 
 def set_id_prefix(prefix: int) -> bytes:
-    """Begin new transaction ids with `prefix`, 1 to 2**64 - 1, instead of the group's number. Since version 3."""
+    """Start new transaction IDs with `prefix`, 1 to 2**64 - 1, instead of the group's number. Since version 3."""
     return pack((SET_ID_PREFIX, prefix))
 
 
 def close_session(session: int, sequence: int, low_water: int) -> bytes:
-    """End `session` and all it holds."""
+    """End `session` and release everything it holds."""
     return pack((CLOSE_SESSION, session, sequence, low_water))
 
 
@@ -162,18 +161,22 @@ def put(
     ttl: int = 0,
     expected: int = ANY,
 ) -> bytes:
-    """Set `key` to an encoded value. An `ephemeral` key ends with its session, one with a `ttl` above 0 some time after
-    that has passed. With `expected`, nothing happens unless the key has that revision (ABSENT: does not exist)."""
+    """Set `key` to an encoded value.
+
+    An `ephemeral` key is deleted when its session ends. A key with a `ttl` above 0 is deleted some time after the TTL
+    has passed. With `expected`, the write only happens if the key has that revision, or does not exist for ABSENT.
+    """
     return pack((PUT, session, sequence, low_water, key, value, ephemeral, ttl, expected))
 
 
 def delete(session: int, sequence: int, low_water: int, key: str, expected: int = ANY) -> bytes:
-    """Delete `key`, on condition of `expected` as in `put`."""
+    """Delete `key`. `expected` has the same meaning as in `put`."""
     return pack((DELETE, session, sequence, low_water, key, expected))
 
 
 def renew_key(session: int, sequence: int, low_water: int, key: str, ttl: int, expected: int = ANY) -> bytes:
-    """Let `key`, which must exist, end `ttl` from now; `expected` as in `put`. Makes no revision. Since version 2."""
+    """Make the existing `key` expire `ttl` from now, without a new revision. See `put` for `expected`. Since version
+    2."""
     return pack((RENEW_KEY, session, sequence, low_water, key, ttl, expected))
 
 
@@ -192,15 +195,17 @@ def move(
     to: str = "",
     claim: str = "",
 ) -> bytes:
-    """Take the move from stage `before` of this `attempt` to stage `after`; see `coord.machine.move`. If it is not
-    there, as with the defaults, this only asks where it is. Since version 2."""
+    """Advance the move to etcd from stage `before` of this `attempt` to stage `after` (see `coord.machine.move`).
+
+    If the move is not at that stage, as with the default arguments, this only queries its progress. Since version 2.
+    """
     return pack((MOVE, session, sequence, low_water, attempt, before, after, to, claim))
 
 
 def transaction(
     session: int, sequence: int, low_water: int, compares: Sequence[Command], operations: Sequence[Command]
 ) -> bytes:
-    """If all `compares` hold, do all `operations`, at one revision; else nothing. No key twice in `operations`."""
+    """Apply all `operations` at one revision if all `compares` succeed. The operations must have distinct keys."""
     return pack((TRANSACTION, session, sequence, low_water, compares, operations))
 
 
@@ -214,8 +219,11 @@ def commit(
     branches: Sequence[str],
     marker: str,
 ) -> bytes:
-    """As `transaction`, and decide that the prepared `branches` of the transaction `id` commit. With `marker`, the
-    branch whose row decides, it only holds the keys until `resolve`."""
+    """Apply a `transaction`, and record the decision to commit the prepared `branches` of transaction `id`.
+
+    `marker` names a branch whose database row decides the outcome. If it is set, the keys are only reserved until
+    `resolve`.
+    """
     return pack((COMMIT, session, sequence, low_water, compares, operations, id, branches, marker))
 
 
@@ -235,50 +243,55 @@ def acknowledge(
     ceiling: int = 0,
     exceptions: Sequence[int] = (),
 ) -> bytes:
-    """These (transaction, branch) have committed. And if this is the session that was `opened` at that log index, it
-    closes its transactions up to the number `ceiling`, with `exceptions`."""
+    """Acknowledge that the (transaction, branch) pairs in `finished` have committed.
+
+    If this session was opened at log index `opened`, also close its transactions up to number `ceiling`, except for
+    those in `exceptions`.
+    """
     return pack((ACKNOWLEDGE, session, sequence, low_water, finished, opened, ceiling, exceptions))
 
 
 def report_branch(session: int, sequence: int, low_water: int, id: str, branch: str, age: int | None) -> bytes:
-    """Report a prepared `branch` of a transaction that is in doubt, or that another group began. It is listed as
-    unfinished until the branch is acknowledged, unless the group knows the outcome, or `age` proves an abort. `age`:
-    the time since the prepare; None: never presume an abort. Since version 3."""
+    """Report a prepared `branch` of a transaction that is in doubt, or that another group started. Since version 3.
+
+    The transaction is listed as unfinished until the branch is acknowledged, unless the group knows the outcome or
+    `age` proves an abort. `age` is the time since the prepare. With None, an abort is never presumed.
+    """
     return pack((REPORT_BRANCH, session, sequence, low_water, id, branch, age))
 
 
 def compare_revision(key: str, revision: int) -> Command:
-    """For `transaction`: `key` has this revision, or does not exist if `revision` is ABSENT."""
+    """Return a compare that succeeds if `key` has this revision, or does not exist if `revision` is ABSENT."""
     return (COMPARE_REVISION, key, revision)
 
 
 def compare_exists(key: str) -> Command:
-    """For `transaction`: `key` exists. Since version 2."""
+    """Return a compare that succeeds if `key` exists. Since version 2."""
     return (COMPARE_EXISTS, key)
 
 
 def compare_empty(prefix: str) -> Command:
-    """For `transaction`: no key begins with `prefix`. Since version 2."""
+    """Return a compare that succeeds if no key starts with `prefix`. Since version 2."""
     return (COMPARE_EMPTY, prefix)
 
 
 def compare_value(key: str, value: bytes) -> Command:
-    """For `transaction`: `key` holds just this encoded value. Since version 2."""
+    """Return a compare that succeeds if `key` has exactly this encoded value. Since version 2."""
     return (COMPARE_VALUE, key, value)
 
 
 def compare_hold(name: str, session: int, request: int, token: int) -> Command:
-    """For `transaction`: request `request` of `session` (any session) holds the lock `name` with just this token."""
+    """Return a compare that succeeds if `request` of `session` (any session) holds the lock `name` with `token`."""
     return (COMPARE_HOLD, name, session, request, token)
 
 
 def put_operation(key: str, value: bytes, ephemeral: bool = False, ttl: int = 0) -> Command:
-    """For `transaction`: as `put`."""
+    """Return a put operation for `transaction`. The arguments are those of `put`."""
     return (PUT, key, value, ephemeral, ttl)
 
 
 def delete_operation(key: str) -> Command:
-    """For `transaction`: as `delete`."""
+    """Return a delete operation for `transaction`."""
     return (DELETE, key)
 
 
@@ -296,22 +309,26 @@ def acquire(
     value: bytes = b"",
     ttl: int = 0,
 ) -> bytes:
-    """Ask for the lock `name`; `sequence` becomes the number of the request.
+    """Request the lock `name`. `sequence` becomes the request's number.
 
-    Up to `permits` requests hold the lock at a time, and all requests must give the same number; `shared` ones (only
-    with 1 permit) hold it together. Higher priorities are served first. Without `wait`, the lock is granted at once or
-    not at all. If the session is lost while it holds the lock, the lock stays closed for `delay`; a request of the same
-    owner with `reclaim` gets it all the same, ahead of all waiters. `value` is for others to see.
+    Up to `permits` requests can hold the lock at a time, and all requests must pass the same number. `shared` requests,
+    which require 1 permit, can hold it together. Higher priorities are served first. Without `wait`, the lock is
+    granted
+    immediately or not at all. `value` is visible to other clients.
 
-    With a `ttl` above 0, which is since version 2, the hold is also lost once that has passed after its grant.
+    If the session is lost while it holds the lock, the lock stays unavailable for `delay`. A request from the same
+    owner
+    with `reclaim` skips that delay and all waiters.
+
+    With a `ttl` above 0 (since version 2), the hold also expires that long after it was granted.
     """
     fields = session, sequence, low_water, name, shared, permits, priority, wait, delay, reclaim, value
     return pack((ACQUIRE_FOR, *fields, ttl) if ttl else (ACQUIRE, *fields))
 
 
 def renew_hold(session: int, sequence: int, low_water: int, name: str, request: int, ttl: int) -> bytes:
-    """Let the hold that `request` of this session has on `name` end `ttl` from now, unless a renewal with a higher
-    sequence came first. Since version 2."""
+    """Make the hold of this session's `request` on `name` expire `ttl` from now, unless a renewal with a higher
+    sequence number was already applied. Since version 2."""
     return pack((RENEW_HOLD, session, sequence, low_water, name, request, ttl))
 
 
@@ -324,40 +341,42 @@ def release(
 
 
 def cancel(session: int, sequence: int, low_water: int, name: str, request: int) -> bytes:
-    """End `request` of this session for the lock `name`, whether it waits, holds, or has not arrived yet."""
+    """Cancel this session's `request` for the lock `name`, whether it is queued, granted, or still in flight."""
     return pack((CANCEL, session, sequence, low_water, name, request))
 
 
 def set_value(session: int, sequence: int, low_water: int, name: str, request: int, token: int, value: bytes) -> bytes:
-    """Change what others see of the hold that `request` of this session has on `name` with this token."""
+    """Set the published value of the hold that this session's `request` has on `name` with this token."""
     return pack((SET_VALUE, session, sequence, low_water, name, request, token, value))
 
 
 def downgrade(session: int, sequence: int, low_water: int, name: str, request: int, token: int) -> bytes:
-    """Make the exclusive hold of `request` on `name` with this token a shared one. The reply has its new token."""
+    """Convert the exclusive hold of `request` on `name` to a shared hold. The reply contains the new token."""
     return pack((DOWNGRADE, session, sequence, low_water, name, request, token))
 
 
 def check_key(key: object) -> None:
     """Raise TypeError or ValueError, with the reason, if `key` cannot be a config key."""
     if not isinstance(key, str):
-        raise TypeError(f"a config key is a str, not {type(key).__name__}")
+        raise TypeError(f"A config key must be a str, not {type(key).__name__}.")
     try:
         length = len(key.encode())
     except UnicodeEncodeError as error:
-        raise ValueError(f"config key has a lone surrogate at {error.start}; it cannot be stored as UTF-8") from error
+        raise ValueError(
+            f"The config key cannot be encoded as UTF-8: it has a lone surrogate at position {error.start}."
+        ) from error
     if not 0 < length <= KEY_BYTES_MAX:
-        raise ValueError(f"config key of {length} bytes in UTF-8; it must have 1 to {KEY_BYTES_MAX}")
+        raise ValueError(f"A config key must be 1 to {KEY_BYTES_MAX} bytes long in UTF-8, but this one is {length}.")
 
 
 def kind_of(command: bytes) -> int:
-    """Return the operation number (PUT, ACQUIRE and so on) of a command that these functions made: its second byte,
-    because a command has fewer than 16 fields, and the number is below 128."""
+    """Return the operation number (PUT, ACQUIRE and so on) of an encoded command. It is always the second byte,
+    because a command has fewer than 16 fields and the number is below 128."""
     return command[1]
 
 
 def is_text(field: object, most: int) -> bool:
-    """Tell whether this, decoded by msgpack and so without lone surrogates, is a str of 1 to `most` bytes of UTF-8."""
+    """Return whether `field` is a str of 1 to `most` UTF-8 bytes. Strings from msgpack have no lone surrogates."""
     return type(field) is str and 0 < len(field) <= most and (field.isascii() or len(field.encode()) <= most)
 
 
@@ -366,5 +385,5 @@ def fits(field: object, pattern: re.Pattern[str]) -> bool:
 
 
 def is_lock_value(field: object) -> bool:
-    """Tell whether this can be the value of a hold."""
+    """Return whether `field` is a valid value for a hold."""
     return type(field) is bytes and len(field) <= LOCK_VALUE_BYTES_MAX

@@ -1,11 +1,7 @@
 """The config map's keys and records.
 
-Only the thread that applies commands writes. Any thread reads, without a lock and without making the writer wait. A
-change of several keys becomes visible to all readers at one moment, whichever way they read, and none goes back to an
-older revision.
-
-What must not live here: who may write what (`coord.machine.state_machine`), or what a value means
-(`coord.machine.values`).
+Only the thread that applies commands writes. Any thread can read without taking a lock or blocking the writer. A change
+to several keys becomes visible atomically through all read methods, and a reader never goes back to an older revision.
 """
 
 from __future__ import annotations
@@ -22,51 +18,52 @@ from coord.machine.key_index import Blocks, KeyIndex, pieces
 from coord.machine.limits import RECORD_OVERHEAD_BYTES, Limits
 from coord.machine.records import Record, Row, Write
 
-#: A row is kept as one `bytes`: its fixed fields, then the value. Python's garbage collector never looks into a table
-#: of `bytes`. With a million keys as plain tuples, each full collection would stop the whole process for 80 ms, and
-#: every key would take half as much memory again.
+#: Each row is stored as one `bytes` object: the fixed fields, then the value. The garbage collector does not traverse a
+#: dict of `bytes`. With a million keys stored as tuples, each full collection would pause the process for 80 ms, and
+#: each key would use 50% more memory.
 _FIXED = Struct("<6Q")
 _VALUE = _FIXED.size
 _fix, _unfix = _FIXED.pack, _FIXED.unpack_from
 
-#: (revision, the writes under way, rows, index, the newest change that is complete). During a change, the rows may have
-#: part of it already, while the revision is still the one before: readers undo the writes.
+#: (revision, writes in progress, rows, index, last completed change). During a change, the rows may already contain
+#: some
+#: of the writes while the revision is still the old one, so readers must undo those writes.
 _Version = tuple[int, Sequence[Write], dict[str, bytes], KeyIndex, "_Undo"]
 
-#: How many keys a long piece of work looks at between two pauses that let other threads go on.
+#: How many keys a long operation processes before it yields the GIL.
 STRIDE = 256
 
 
 def pack(row: Row) -> bytes:
-    """Return `row` as the store keeps it."""
+    """Encode `row` in the store's packed format."""
     return _fix(*row[1:]) + row[0]
 
 
 def unpack(packed: bytes) -> Row:
-    """Return the row that `pack` packed."""
+    """Decode a row that `pack` encoded."""
     revision, created, version, session, expires_at, digest = _unfix(packed)
     return packed[_VALUE:], revision, created, version, session, expires_at, digest
 
 
 def revision_in(packed: bytes) -> int:
-    """The revision of a packed row."""
+    """Return the revision of a packed row."""
     revision: int = _unfix(packed)[0]
     return revision
 
 
 def differs(packed: bytes, other: bytes | None) -> bool:
-    """Whether watches see a difference between two packed rows. A renewal makes none."""
+    """Return whether two packed rows differ in a way that watches report. A TTL renewal does not count."""
     return packed != other and (other is None or unpack(packed)[:5] != unpack(other)[:5])
 
 
 def key_bytes(key: str) -> int:
-    """Length of `key` in UTF-8."""
+    """Return the length of `key` in UTF-8 bytes."""
     return len(key) if key.isascii() else len(key.encode())
 
 
 class _Undo:
-    """One change of the store, with a link to the next one. The store refers only to the newest change. A `Frozen` that
-    refers to an older one finds all changes since; without it, each is freed as soon as the next is made."""
+    """A node in the linked list of changes. The store refers only to the newest node, so older nodes are freed
+    immediately, unless a `Frozen` refers to one in order to find all later changes."""
 
     __slots__ = ("next", "writes")
 
@@ -75,7 +72,7 @@ class _Undo:
 
 
 def _undo_of(writes: Sequence[Write]) -> _Undo:
-    # A method named __init__ would take twice as long, and there is one of these for each write.
+    # An __init__ method would take twice as long, and this runs for every write.
     undo = _Undo()
     undo.writes = writes
     undo.next = None
@@ -83,19 +80,19 @@ def _undo_of(writes: Sequence[Write]) -> _Undo:
 
 
 class Frozen:
-    """The store as it was at one moment, made without copying the rows: for a key that has changed since, the change
-    says what the key had before. One thread may read it while the writer goes on."""
+    """A point-in-time view of the store. It does not copy the rows, but finds the old values of changed keys in the
+    list of changes. One thread may read it while the writer continues."""
 
     __slots__ = ("_before", "_blocks", "_count", "_rows", "_seen", "revision")
 
     def __init__(self, version: _Version) -> None:
-        """For `ConfigStore.freeze`, which sees to it that the version is still that one afterwards."""
+        """Create the view. Use `ConfigStore.freeze`, which checks that `version` is still current afterwards."""
         self.revision, writes, self._rows, index, self._seen = version
         self._blocks, self._count = index.blocks(), len(self._rows)
-        #: For each key that has changed since then, its row from before; None: it did not exist.
+        #: The old row of each key that has changed since the view was created, or None if the key did not exist.
         self._before: dict[str, Row | None] = {}
         if writes:
-            # The writer is in the middle of a change: the order may lack keys, or have new ones.
+            # The writer is in the middle of a change, so the index may already have gained or lost keys.
             self._blocks = _without(writes, self._blocks)
             self._count = sum(map(len, self._blocks))
 
@@ -114,7 +111,7 @@ class Frozen:
         return packed
 
     def pieces(self, prefix: str = "") -> Iterator[list[tuple[str, bytes]]]:
-        """Yield the keys that started with `prefix`, in order, with the packed rows that they had, some at a time."""
+        """Yield the keys with `prefix` and their packed rows, in sorted batches."""
         rows = self._rows
         for keys in pieces(self._blocks, prefix):
             held = [(key, rows.get(key)) for key in keys]
@@ -126,14 +123,14 @@ class Frozen:
             yield [(key, packed) for key, packed in held if packed is not None]
 
     def keys(self, prefix: str = "") -> list[str]:
-        """The keys that started with `prefix`, in order."""
+        """Return the sorted keys with `prefix`."""
         found: list[str] = []
         for piece in pieces(self._blocks, prefix):
             found += piece
         return found
 
     def is_of(self, store: ConfigStore) -> bool:
-        """Tell whether this was made from `store`, and no snapshot has replaced the store's rows since."""
+        """Return whether this is a view of `store`, and no snapshot has replaced the store's rows since."""
         return self._rows is store._rows
 
     def __iter__(self) -> Iterator[str]:
@@ -142,13 +139,13 @@ class Frozen:
             yield from block
 
     def changed(self) -> list[str]:
-        """The keys changed since, in order."""
+        """Return the sorted keys that have changed since the view was created."""
         self._catch_up()
         return sorted(self._before)
 
     def dismantle(self, breathe: Callable[[], None]) -> None:
-        """Free the rows little by little, because freeing a million at once would stop all threads. Only for rows that
-        the store no longer uses, nor any other `Frozen`."""
+        """Free the rows in small batches, because freeing a million in one step would block all threads. Neither the
+        store nor another `Frozen` may still be using the rows."""
         rows = self._rows
         while rows:
             for _ in range(min(STRIDE, len(rows))):
@@ -169,7 +166,7 @@ def _pack(row: Row | None) -> bytes | None:
 
 
 def _without(writes: Sequence[Write], blocks: Blocks) -> Blocks:
-    """Return the order as it was before `writes`, of which `blocks` may have some."""
+    """Return the index blocks as they were before `writes`, some of which may already be applied to `blocks`."""
     index = KeyIndex.of(blocks)
     for key, before, _ in writes:
         there = index.first(key) == key
@@ -183,21 +180,22 @@ def _without(writes: Sequence[Write], blocks: Blocks) -> Blocks:
 class ConfigStore:
     """A sorted map of key to record.
 
-    Invariant: `_version` is replaced by a new tuple before and after every change. So a reader that finds the same
-    tuple before and after reading has read one version, and undoes the writes under way in it. This is a sequence lock
-    whose counter says what to undo, so that a reader need not wait for the end of a change either.
+    `_version` is replaced by a new tuple before and after every change. A reader that sees the same tuple before and
+    after its read has read a consistent version, and undoes the writes that the tuple lists as in progress. This is a
+    sequence lock in which the counter also records what to undo, so readers never wait for a change to finish.
     """
 
     __slots__ = ("_digest", "_expiry", "_index", "_rows", "_version", "compared", "jobs", "state_bytes")
 
     def __init__(self, revision: int = 0, records: Iterable[tuple[str, Row]] | Mapping[str, Row] = ()) -> None:
-        """Start with `records` at `revision`: a mapping, or pairs in order of their keys."""
+        """Initialize the store at `revision` with `records`, which is a mapping or an iterable of pairs in key
+        order."""
         self._rows: dict[str, bytes] = {}
         self._expiry: Expiry[str] = Expiry()
         self._digest = 0
         #: Bytes that count towards the limit `state_bytes`.
         self.state_bytes = 0
-        #: True: `differences` returns none, because its caller tells watches what differs, or there are no watches yet.
+        #: If True, `differences` returns nothing: either the caller notifies watches itself, or none exist yet.
         self.compared = False
         rows, digest, size = self._rows, 0, 0
         for key, row in sorted(records.items()) if isinstance(records, Mapping) else records:
@@ -227,12 +225,12 @@ class ConfigStore:
                 return count if not version[1] else len(self.freeze())
 
     def get(self, key: str) -> Record | None:
-        """Return what `key` holds, or None."""
+        """Return the record of `key`, or None."""
         row = self._read(key)
         return None if row is None else tuple.__new__(Record, row)
 
     def value(self, key: str) -> bytes | None:
-        """Return the encoded value of `key`, or None: the shortest way for a plain read."""
+        """Return the encoded value of `key`, or None. This is the fast path for plain reads."""
         # A bare lookup could see one key of a change and then, in the same thread, another key as it was before.
         while True:
             version = self._version
@@ -256,8 +254,7 @@ class ConfigStore:
         return None if packed is None else unpack(packed)
 
     def freeze(self) -> Frozen:
-        """Return everything as it is now. Takes a few microseconds for each thousand keys, and costs the writer nothing
-        afterwards."""
+        """Return a point-in-time view. This takes a few microseconds per thousand keys and does not slow the writer."""
         while True:
             version = self._version
             frozen = Frozen(version)
@@ -265,24 +262,24 @@ class ConfigStore:
                 return frozen
 
     def view(self) -> tuple[int, dict[str, Row]]:
-        """Return everything at one revision: (revision, a new dict)."""
+        """Return the revision and a new dict of all rows at that revision."""
         frozen = self.freeze()
         return frozen.revision, {key: unpack(packed) for piece in frozen.pieces() for key, packed in piece}
 
     def range(self, prefix: str = "") -> tuple[int, list[tuple[str, Record]]]:
-        """Return one revision, and the keys with `prefix` and their records in order, all at that one revision."""
+        """Return the revision and the sorted keys with `prefix`, each with its record at that revision."""
         frozen, new = self.freeze(), tuple.__new__
         return frozen.revision, [
             (key, new(Record, unpack(packed))) for piece in frozen.pieces(prefix) for key, packed in piece
         ]
 
     def values(self, prefix: str = "") -> Iterator[list[tuple[str, bytes]]]:
-        """Yield the keys with `prefix` and their encoded values in order, all at one revision, some at a time."""
+        """Yield the keys with `prefix` and their encoded values in sorted batches, all at one revision."""
         for piece in self.freeze().pieces(prefix):
             yield [(key, packed[_VALUE:]) for key, packed in piece]
 
     def keys(self, prefix: str = "") -> list[str]:
-        """The keys with `prefix` in order, all at one revision."""
+        """Return the sorted keys with `prefix`, all at one revision."""
         return self.freeze().keys(prefix)
 
     def key_blocks(self, prefix: str) -> Iterator[tuple[str, ...]]:
@@ -294,15 +291,15 @@ class ConfigStore:
         """Return the packed row of each key, or None, for cheap comparisons. May include part of a change in flight."""
         return list(map(self._version[2].get, keys))
 
-    # -- the thread that applies
+    # -- the apply thread
 
     def row(self, key: str) -> Row | None:
-        """What `key` holds."""
+        """Return the row of `key`, or None."""
         packed = self._rows.get(key)
         return None if packed is None else unpack(packed)
 
     def first_with(self, prefix: str) -> str | None:
-        """The first key that starts with `prefix`, or None."""
+        """Return the first key that starts with `prefix`, or None."""
         return self._index.first(prefix)
 
     def sizes_after(self, writes: Sequence[Write]) -> tuple[int, int]:
@@ -322,13 +319,13 @@ class ConfigStore:
         return size, keys
 
     def commit(self, revision: int, writes: Sequence[Write], size: int) -> None:
-        """Make `writes`, at least one, in one step for all readers. `size`: the bytes that `sizes_after` found."""
+        """Apply the non-empty `writes` atomically. `size` is the byte count that `sizes_after` returned."""
         rows, index, newest = self._rows, self._index, self._version[4]
         self._version = (self._version[0], writes, rows, index, newest)
         newest.next = undo = _undo_of(writes)
         for key, before, after in writes:
             if after is None:
-                assert before is not None, "a delete of an absent key is no write"
+                assert before is not None, "deleting a missing key must not produce a write"
                 del rows[key]
                 index.discard(key)
                 self._digest -= before[6]
@@ -350,14 +347,16 @@ class ConfigStore:
         self._version = (revision, (), rows, index, undo)
 
     def renew(self, key: str, row: Row, expires_at: int) -> None:
-        """Give `key`, which holds `row`, another end. No revision changes."""
+        """Set a new expiry time for `key`, whose current row is `row`. The revision does not change."""
         after = (*row[:5], expires_at, record_digest(key.encode(), *row[:5], expires_at))
         self.commit(self.revision, [(key, row, after)], self.state_bytes)
 
     def put_plain(self, revision: int, key: str, value: bytes, limits: Limits) -> Sequence[Write] | None:
-        """Put `key`, which is ASCII, is not a job's, and gets neither an owner nor an end: what `make_row`,
-        `sizes_after` and `commit` do, in one step. Returns the writes. None, and nothing changed: the key has an owner
-        or an end, or a limit may forbid it."""
+        """Put a key on the fast path, which combines `make_row`, `sizes_after` and `commit`, and return the writes.
+
+        The key must be ASCII and must not belong to a job. It gets no owner or TTL. Returns None without changing
+        anything if the key currently has an owner or TTL, or if the write might exceed a limit.
+        """
         rows, index, length, old = self._rows, self._index, len(value), 0
         size, keys = self.state_bytes + length, len(rows)
         packed = rows.get(key)
@@ -390,16 +389,16 @@ class ConfigStore:
         return writes
 
     def become(self, other: ConfigStore) -> None:
-        """Hold what `other` holds, in one step for all readers. `other` must not be used any more."""
+        """Atomically replace this store's contents with those of `other`, which must not be used afterwards."""
         self._rows, self._index, self._expiry = other._rows, other._index, other._expiry
         self._digest, self.state_bytes, self.jobs = other._digest, other.state_bytes, other.jobs
         self._version = other._version
 
     def differences(self, newer: ConfigStore) -> list[tuple[int, list[Write]]]:
-        """Return the writes that lead from here to `newer`, by revision, in order; none if it is `compared`.
+        """Return the writes that turn this store into `newer`, grouped by revision. Empty if `newer.compared` is set.
 
-        A put has the revision that made it. The revision of a delete is lost, so a delete gets the newest one. So does
-        a put whose revision watches here have already passed, because this member had diverged: watches never go back.
+        A put keeps its own revision. A delete gets the newest revision, because its own is not recorded. So does a put
+        whose revision local watches have already passed (after this member diverged), because watches never go back.
         """
         if newer.compared:
             return []
@@ -416,16 +415,16 @@ class ConfigStore:
         return [(revision, sorted(found[revision], key=itemgetter(0))) for revision in sorted(found)]
 
     def digest(self) -> int:
-        """Digest of all records."""
+        """Return the digest of all records."""
         self._digest &= MASK
         return self._digest
 
     def next_due(self) -> int | None:
-        """The earliest cluster time at which a key falls due, or None."""
+        """Return the earliest cluster time at which a key expires, or None."""
         return self._expiry.next()
 
     def take_due(self, now: int, most: int) -> list[str]:
-        """Return up to `most` keys that are due at `now`; they must be deleted at once."""
+        """Return up to `most` keys that have expired by `now`. The caller must delete them immediately."""
         return self._expiry.take_due(now, most)
 
     def first(self, count: int) -> list[tuple[str, Row]]:
@@ -434,5 +433,5 @@ class ConfigStore:
         return list(islice(((key, row) for key, row in rows if row is not None), count))
 
     def after(self, key: str, prefix: str, least: int) -> tuple[list[str], int]:
-        """The first keys above `key` that begin with `prefix`, in order, `least` or more; and how many follow them."""
+        """Return the next keys with `prefix` after `key` (at least `least`, if available), and how many remain."""
         return self._index.after(key, prefix, least)

@@ -2,7 +2,7 @@
 
 Each item of the state has a digest of all its fields. The digest of a table is their sum modulo 2**64, so it does not
 depend on any order, and replacing an item costs one subtraction and one addition. The state hash is a digest of these
-sums. It finds members that diverged (trap 52); it is no defence against forged collisions.
+sums. It detects members that have diverged (pitfall 52), but does not protect against deliberate collisions.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _pack_record, _record_hasher, _number = _RECORD.pack, _RECORD_HASH.copy, _DIGEST
 def record_digest(
     key: bytes, value: bytes, revision: int, created: int, version: int, session: int, expires_at: int
 ) -> int:
-    """Digest of a config key and all its record holds. `key` is in UTF-8."""
+    """Return the digest of a config key and all fields of its record. `key` is UTF-8 encoded."""
     hasher = _record_hasher()
     hasher.update(_pack_record(revision, created, version, session, expires_at, len(key)) + key + value)
     digest: int = _number(hasher.digest())[0]
@@ -38,35 +38,35 @@ def record_digest(
 
 
 def session_digest(row: tuple[object, ...]) -> int:
-    """Digest of a live session: its attributes, low water and remembered replies, in sequence order."""
+    """Return the digest of a live session: its attributes, low-water mark, and cached replies in sequence order."""
     hasher = _SESSION_HASH.copy()
     hasher.update(pack(row))
     return int.from_bytes(hasher.digest(), "little")
 
 
 def ended_digest(session: int, index: int) -> int:
-    """Digest of the note that `session` ended at log index `index`."""
+    """Return the digest of the record that `session` ended at log index `index`."""
     hasher = _ENDED_HASH.copy()
     hasher.update(struct.pack("<QQ", session, index))
     return int.from_bytes(hasher.digest(), "little")
 
 
 def lock_digest(row: tuple[object, ...]) -> int:
-    """Digest of a lock: its permits, delays, holders and waiters, in their order."""
+    """Return the digest of a lock: its permits, delays, holders and waiters, in order."""
     hasher = _LOCK_HASH.copy()
     hasher.update(pack(row))
     return int.from_bytes(hasher.digest(), "little")
 
 
 def transaction_digest(row: tuple[object, ...]) -> int:
-    """Digest of the record of a two-phase commit, or of the numbers that sessions have closed."""
+    """Return the digest of a two-phase commit record, or of the transaction numbers that sessions have closed."""
     hasher = _TRANSACTION_HASH.copy()
     hasher.update(pack(row))
     return int.from_bytes(hasher.digest(), "little")
 
 
 def state_digest(row: tuple[object, ...]) -> int:
-    """The state hash: a digest of the tables' sums, and of single values such as the time."""
+    """Return the state hash, which is a digest of the tables' sums and of scalar values such as the time."""
     hasher = _STATE_HASH.copy()
     hasher.update(pack(row))
     return int.from_bytes(hasher.digest(), "little")

@@ -1,4 +1,4 @@
-"""When config keys and holds expire and lock-delays end: a heap of times, cleaned as it is read."""
+"""A heap of the expiry times of config keys, holds and lock-delays. Stale entries are removed lazily."""
 
 from __future__ import annotations
 
@@ -21,27 +21,27 @@ class Expiry(Generic[Key]):
         self._heap: list[tuple[int, Key]] = []
 
     def set(self, key: Key, time: int) -> None:
-        """Set the time at which `key` ends, in place of the one before; 0: never."""
+        """Set or replace the expiry time of `key`. A time of 0 means that it never expires."""
         if time == 0:
             self._times.pop(key, None)
             return
         self._times[key] = time
         if len(self._heap) > 2 * len(self._times) + 64:
-            # A key renewed often leaves its old times behind: without this they would pile up until they fall due.
+            # Each renewal leaves a stale entry behind. Rebuild the heap so that they do not accumulate.
             self._heap = [(due, name) for name, due in self._times.items()]
             heapify(self._heap)
         else:
             heappush(self._heap, (time, key))
 
     def next(self) -> int | None:
-        """The earliest time at which a key ends, or None."""
+        """Return the earliest expiry time, or None."""
         heap, times = self._heap, self._times
         while heap and times.get(heap[0][1]) != heap[0][0]:
             heappop(heap)
         return heap[0][0] if heap else None
 
     def take_due(self, now: int, most: int) -> list[Key]:
-        """Forget and return up to `most` keys whose time has come, the earliest first, then by name."""
+        """Remove and return up to `most` expired keys, ordered by time and then by name."""
         taken: list[Key] = []
         while len(taken) < most:
             due = self.next()

@@ -1,9 +1,10 @@
 """The lock gate of an elastic group. Since protocol version 3.
 
-A new or recovered group may replace one whose holders are still at work. So it closes the gate: it queues lock requests
-but grants none until the old leases have ended. A limit on TTLs bounds how long that takes for the next group.
+A new or recovered group may replace a group whose lock holders are still running. It therefore closes the gate: it
+queues lock requests but grants none until the old leases have expired. A limit on TTLs bounds this wait for the next
+group.
 
-The wait counts in cluster time, which never runs faster than real time, so a change of leader can only prolong it.
+The wait is measured in cluster time, which never runs faster than real time, so a leader change can only prolong it.
 `coord.member.epoch` chooses its length, and `coord.machine.gate_commands` changes the gate.
 """
 
@@ -21,7 +22,7 @@ class Gate(NamedTuple):
     started_at: int = 0
     #: Unix time, in seconds, of the latest automatic recovery; 0 if there was none. For monitoring only.
     recovered_at: int = 0
-    #: The number of automatic recoveries that this state has been through.
+    #: The number of automatic recoveries so far.
     recoveries: int = 0
 
     def remaining(self, now: int) -> int:

@@ -35,6 +35,6 @@ def _close(table: LockTable, sessions: Mapping[int, Session], index: int, now: i
     else:
         table.gate = gate._replace(started_at=unix_time)
     table.epoch = epoch
-    # These requests may have come before the limit on TTLs. When they are repeated, they are checked against it, and
-    # their callers learn of the wait.
+    # The queued requests may predate the limit on TTLs. When callers retry them, they are checked against the limit,
+    # and the reply reports the remaining wait.
     empty_queues(table, sessions, index, now)

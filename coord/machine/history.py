@@ -1,8 +1,7 @@
-"""Changes for watches that have missed some: the recent ones, so that a watch can resume where it stopped, and the
-differences when a snapshot replaces the state.
+"""Lets watches catch up on missed changes, from a history of recent changes or by comparing a snapshot with the state.
 
-History is not part of the replicated state: it is not in snapshots or in the state hash, no reply depends on it, and a
-member that installed a snapshot has less of it than one that applied every entry.
+The history is not part of the replicated state. It is not included in snapshots or the state hash, and no reply depends
+on it. A member that installed a snapshot has less history than a member that applied every entry.
 """
 
 from __future__ import annotations
@@ -21,10 +20,10 @@ BYTES_MAX = 16 << 20
 
 
 class History:
-    """What changed at each revision above `compacted`, in order.
+    """The changes at each revision above `compacted`, in order.
 
-    Invariant: every change with a revision above `compacted` is here, and no other. So a watch that has seen everything
-    up to and including `compacted`, deletes too, still resumes without a gap.
+    It contains exactly the changes above `compacted`, including deletes, so a watch that has seen every revision up to
+    `compacted` can resume without a gap.
     """
 
     __slots__ = ("_bytes", "_bytes_max", "_dropped_bytes", "_entries", "_revisions_max", "compacted")
@@ -37,7 +36,7 @@ class History:
         self._bytes = self._dropped_bytes = 0
 
     def append(self, revision: int, writes: Sequence[Write]) -> None:
-        """Remember what `revision` changed, and forget what there is no longer room for."""
+        """Record the writes of `revision`, and evict the oldest entries if the history is over its limits."""
         size = CHANGE_OVERHEAD_BYTES * len(writes)
         for key, before, after in writes:
             size += len(key)
@@ -48,7 +47,7 @@ class History:
         self.add(revision, writes, size)
 
     def add(self, revision: int, writes: Sequence[Write], size: int) -> None:
-        """As `append`, for a caller that knows how many bytes these writes count for."""
+        """Do the same as `append`, with the size of the writes already computed."""
         entries = self._entries
         entries.append((revision, writes, size))
         self._bytes += size
@@ -58,21 +57,21 @@ class History:
             self._dropped_bytes += dropped
 
     def turnover(self, revision: int) -> float:
-        """Return a number that rises by at least 1 between adding a change and forgetting it. `revision` is the newest.
-        Always 0 for a history that keeps nothing."""
+        """Return a counter that increases by at least 1 between the time a change is added and the time it is evicted.
+        `revision` is the newest revision. Returns 0 if the history is disabled."""
         if not self._revisions_max or not self._bytes_max:
             return 0.0
         return revision / self._revisions_max + (self._dropped_bytes + self._bytes) / self._bytes_max
 
     def begin_anew(self, compacted: int) -> None:
-        """Forget all changes, none of which is above `compacted`."""
+        """Clear the history and restart it at `compacted`, which must be at least the newest recorded revision."""
         self.compacted = compacted
         self._entries.clear()
         self._dropped_bytes += self._bytes
         self._bytes = 0
 
     def since(self, revision: int) -> list[tuple[int, Sequence[Write]]] | None:
-        """Return what changed above `revision`, oldest first; None if some of it is forgotten."""
+        """Return the changes after `revision`, oldest first, or None if some of them were evicted."""
         if revision < self.compacted:
             return None
         found: list[tuple[int, Sequence[Write]]] = []
@@ -84,32 +83,35 @@ class History:
         return found
 
 
-#: The most keys sorted in one step, which stops every other thread. More keys are first divided by their revisions.
+#: The maximum number of keys per sort, because sorting holds the GIL. Larger sets are first bucketed by revision.
 _SORTED_MAX = 4096
-#: Keys are divided into 2 to this power heaps at a time.
+#: Each bucketing pass splits the keys by this many bits of their revision.
 _HEAP_BITS = 10
 
 
 class Difference:
-    """What watches are told when one store replaces another. It is worked out in three steps, none of which stops other
-    threads for long: `compare`, on any thread, while the old store goes on changing; `settle`, on the thread that
-    applies, at the moment of the replacement; and `take`, on that thread too, piece by piece.
+    """Computes the changes to report to watches when one store replaces another.
 
-    Order and revisions are those of `ConfigStore.differences`: a put has the revision that made it, or a later one if
-    watches have already passed that; a delete, whose own revision is lost, has the newest.
+    The work has three steps, none of which holds the GIL for long. `compare` runs on any thread while the old store
+    keeps changing. `settle` runs on the apply thread at the time of the replacement. `take` then returns the changes in
+    batches, also on the apply thread.
+
+    Order and revisions follow `ConfigStore.differences`. A put keeps its revision, or gets a later one if watches have
+    already passed it. A delete gets the newest revision, because its own is not recorded.
     """
 
     def __init__(self, before: Frozen, after: ConfigStore) -> None:
-        """`before` was made from the store in use, which still changes; `after`, its replacement, does not change."""
+        """Prepare to compare `before`, a view of the live store, with its replacement `after`, which must not
+        change."""
         self._before, self._after = before, after.freeze()
-        #: Keys of puts, by revision and key; and keys of all changes that get the newest revision, by key. They are in
-        #: tuples, which the garbage collector need not look into.
+        #: `_ordered` has the keys of puts, sorted by revision and key. `_late` has the sorted keys of all changes that
+        #: get the newest revision. Both use tuples, which the garbage collector does not need to traverse.
         self._ordered: list[tuple[str, ...]] = []
         self._late: list[tuple[str, ...]] = []
         self._changes: Iterator[Change] = iter(())
 
     def compare(self, breathe: Callable[[], None]) -> None:
-        """Find what differs so far. Calls `breathe`, which may let other threads go on, every STRIDE keys."""
+        """Find the differences so far. Calls `breathe` every STRIDE keys to yield the GIL."""
         before, after = self._before, self._after
         seen, bits = before.revision, max(0, after.revision.bit_length() - _HEAP_BITS)
         heaps: dict[int, list[str]] = {}
@@ -129,8 +131,8 @@ class Difference:
             self._ordered += _pieces(_in_order(heaps.pop(heap), self._place, bits, breathe))
 
     def settle(self, current: ConfigStore) -> None:
-        """Add what has changed in `current` since `before` was made from it, and prepare `take`. To be called just
-        before `current` is replaced."""
+        """Add the changes made to `current` since the view `before` was created, and prepare `take`. Call this just
+        before replacing `current`."""
         before, after = self._before, self._after
         floor = current.revision
         last = max(floor, after.revision)
@@ -151,11 +153,11 @@ class Difference:
         self._changes = self._told(puts, rest, floor, last)
 
     def take(self, most: int) -> list[Change]:
-        """Return the next `most` changes; fewer are the last ones."""
+        """Return up to `most` further changes. A shorter list means that no more remain."""
         return list(islice(self._changes, most))
 
     def _told(self, puts: Iterator[str], rest: Iterator[str], floor: int, last: int) -> Iterator[Change]:
-        # Watches have seen everything up to `floor` and never go back, so older puts are told at the revision after it.
+        # Watches have seen everything up to `floor` and never go back, so older puts are reported at `floor + 1`.
         placed = ((min(max(self._place(key)[0], floor + 1), last), key) for key in puts)
         for revision, key in merge(placed, ((last, key) for key in rest)):
             packed = self._after.get(key)
@@ -171,15 +173,17 @@ class Difference:
 
 
 class Present:
-    """The keys with one prefix, as a watch begins with them: in order of their revisions, at the moment of `settle`.
-    Any thread may prepare this, however many there are, and only what has changed meanwhile is left for `settle`."""
+    """The initial events of a watch: the keys with a prefix at the time of `settle`, ordered by revision.
+
+    Any thread can do the bulk of the work in the constructor. `settle` only handles the changes made since then.
+    """
 
     def __init__(self, store: ConfigStore, prefix: str, breathe: Callable[[], None]) -> None:
-        """Calls `breathe`, which may let other threads go on, every STRIDE keys."""
+        """Collect the keys with `prefix`. Calls `breathe` every STRIDE keys to yield the GIL."""
         self._store, self._prefix, self._frozen = store, prefix, store.freeze()
-        #: Keys with their packed rows, in tuples, which the garbage collector need not look into.
+        #: Keys and their packed rows, in tuples so that the garbage collector does not need to traverse them.
         self._pieces: list[tuple[tuple[str, bytes], ...]] = []
-        #: The same for keys that have changed since, and None for those that are gone.
+        #: The packed rows of keys that have changed since then, or None for deleted keys.
         self._later: dict[str, bytes | None] = {}
         frozen = self._frozen
         self._revision = frozen.revision
@@ -187,15 +191,17 @@ class Present:
         while piece := tuple((key, self._held(key)) for key in islice(ordered, STRIDE)):
             self._pieces.append(piece)
             breathe()
-        # This took a while. What changed in that time takes less, and what changes in the meantime is left over.
+        # Catch up on the changes made during the first pass, so that less work remains for `settle`.
         newer = store.freeze()
         if frozen.is_of(store):
             self._later = {key: newer.get(key) for key in frozen.changed() if key.startswith(prefix)}
             self._frozen = newer
 
     def settle(self) -> Iterator[Change] | None:
-        """Return the puts of all keys, safe to be taken by several threads. On the thread that applies. None: a
-        snapshot has replaced the state meanwhile; prepare it again."""
+        """Return a thread-safe iterator of puts for all keys. Must be called on the apply thread.
+
+        Returns None if a snapshot has replaced the state in the meantime. The caller must then start again.
+        """
         if not self._frozen.is_of(self._store):
             return None
         later = self._later
@@ -212,7 +218,7 @@ class Present:
 
     def _held(self, key: str) -> bytes:
         packed = self._frozen.get(key)
-        assert packed is not None, f"{key!r} is in the index and not in the table"
+        assert packed is not None, f"{key!r} is in the index but not in the table"
         return packed
 
     def _place(self, key: str) -> tuple[int, str]:
@@ -220,10 +226,10 @@ class Present:
 
 
 class _Puts:
-    """The puts of keys with their packed rows; without the rows that `later` has replaced.
+    """An iterator of puts for pairs of keys and packed rows, which skips the rows that `later` has replaced.
 
-    Several threads may take from it. So `pairs` must run no Python code: a thread could be interrupted there, and an
-    iterator of `itertools` that another one enters meanwhile loses what is left."""
+    Several threads may consume it, so `pairs` must not run Python code. A thread could be preempted there, and an
+    `itertools` iterator loses its remaining items if another thread enters it at that point."""
 
     def __init__(self, pairs: Iterator[tuple[str, bytes]], later: Mapping[str, bytes | None]) -> None:
         self._pairs, self._later = pairs, later
@@ -242,7 +248,7 @@ class _Puts:
 def _in_order(
     keys: list[str], place: Callable[[str], tuple[int, str]], bits: int, breathe: Callable[[], None]
 ) -> Iterator[str]:
-    """Yield `keys`, which are in order, by `place`: revision and key. Revisions differ in the last `bits` bits only."""
+    """Yield the sorted `keys` in (revision, key) order. Their revisions differ only in the lowest `bits` bits."""
     if bits <= 0:
         yield from keys
         return

@@ -1,9 +1,6 @@
-"""The times to live of those requests for locks that have one.
+"""The TTLs of lock requests.
 
-They are kept beside the holds, whose fields released members and clients rely on.
-
-What must not live here: what the end of a hold does (`coord.machine.lock_table`), how its holder counts
-(`coord.engine.lease`).
+They are stored separately from the holds, because members and clients of earlier releases rely on a hold's fields.
 """
 
 from __future__ import annotations
@@ -14,21 +11,21 @@ from coord.machine.cluster_clock import TIME_MAX
 from coord.machine.digests import MASK, lock_digest
 from coord.machine.expiry import Expiry
 
-#: (session, request): the session, and the sequence of the command that asked for the lock.
+#: (session, request), where `request` is the sequence number of the acquire command.
 RequestId = tuple[int, int]
 
 
 class Ttl(NamedTuple):
     #: Nanoseconds.
     length: int
-    #: Of the command that gave it.
+    #: The sequence number of the command that set the TTL.
     sequence: int
     #: Cluster time; 0 while the request waits.
     ends_at: int = 0
 
 
 class HoldTtls:
-    """Invariant: `expiry` has the `ends_at` of each record, and `digest` is the sum of their digests."""
+    """TTLs by request. `expiry` tracks the `ends_at` of each record, and `digest` is the sum of their digests."""
 
     def __init__(self) -> None:
         self.records: dict[RequestId, Ttl] = {}
@@ -47,11 +44,11 @@ class HoldTtls:
             self.digest = (self.digest - lock_digest((*id, *ttl))) & MASK
 
     def granted(self, id: RequestId, now: int) -> None:
-        """The request's ttl begins to run, if it has one."""
+        """Start the request's TTL, if it has one."""
         if (ttl := self.records.get(id)) is not None:
             self.renew(id, ttl.length, ttl.sequence, now)
 
     def renew(self, id: RequestId, length: int, sequence: int, now: int) -> None:
-        """A renewal that was overtaken does nothing: the holder may rely on the later one already."""
+        """Restart the TTL. Ignore a renewal that arrives out of order, because the holder may rely on the newer one."""
         if id not in self.records or self.records[id].sequence <= sequence:
             self.put(id, Ttl(length, sequence, min(now + length, TIME_MAX)))

@@ -11,9 +11,9 @@ from coord.machine.limits import RECORD_OVERHEAD_BYTES
 from coord.machine.records import Write
 
 #: The prefixes of the keys that jobs write, each followed by the job's name. RECORDS and RESTS continue with a slash
-#: and a period key, and hold its record and its retry delay. NEWEST holds the key of the current period.
+#: and a period key, and store the period's record and retry delay. NEWEST stores the key of the current period.
 JOB_KEYS = RECORDS, NEWEST, RESTS = "coord/once/", "coord/once-newest/", "coord/once-rests/"
-#: Part of all three. The fast path for puts leaves keys that contain it to the general path: `in` is the cheapest test.
+#: A substring of all three prefixes. Puts of keys that contain it skip the fast path; `in` is the cheapest test.
 JOB_STEM = "coord/once"
 
 

@@ -1,7 +1,4 @@
-"""What renewing a key and deleting a prefix do, and when a key satisfies a compare.
-
-What must not live here: puts, deletes and transactions (`coord.machine.state_machine`).
-"""
+"""Applies the commands that renew a key and delete a prefix, and evaluates compares on keys."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ from coord.machine.transaction_commands import State
 
 
 def satisfies(row: Row | None, compare: Command) -> bool:
-    """Whether what a key holds satisfies a compare of its revision, existence or value."""
+    """Return whether a key's row satisfies a compare of its revision, existence or value."""
     if compare[0] == commands.COMPARE_REVISION:
         return bool(compare[2] == (commands.ABSENT if row is None else row[1]))
     return row is not None and (compare[0] == commands.COMPARE_EXISTS or row[0] == compare[2])
@@ -45,7 +42,7 @@ def delete_prefix(state: State, session: Session, index: int, command: Command) 
     if len(keys) + more > commands.PREFIX_KEYS_MAX:
         return replies.QUOTA, "prefix_keys", commands.PREFIX_KEYS_MAX
     table = state.transactions
-    # An intent may also be about to make a key there, and its database may have committed already.
+    # An intent may be about to create a key with this prefix, and its database may already have committed.
     if table.intent_bytes and (held := table.in_the_way([commands.compare_empty(prefix)], keys)):
         return replies.DENIED, *held
     state.carry_out(index, session, [commands.delete_operation(key) for key in keys])

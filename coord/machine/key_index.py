@@ -1,10 +1,10 @@
-"""Config keys in order, for reads by prefix and for snapshots.
+"""A sorted index of config keys, for prefix reads and snapshots.
 
-The keys are in sorted blocks. A block is a tuple that is never changed, only replaced. So a copy of the list of blocks,
-ten thousand words for a million keys, keeps the order as it was at one moment. And Python's garbage collector stops
-looking into tuples of strings, while one list of a million strings costs every full collection tens of milliseconds.
+The keys are stored in sorted blocks. Each block is an immutable tuple, so copying the list of blocks (ten thousand
+pointers for a million keys) captures the index at one point in time. The garbage collector also stops tracking tuples
+of strings, whereas a list of a million strings would add tens of milliseconds to every full collection.
 
-Any thread may take the order as it is with `blocks`; all else is for the writer's thread.
+Any thread may call `blocks`. All other methods are for the writer's thread only.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from operator import itemgetter
 #: The most keys in a block; a larger one is split in two. A change copies one block, and so touches every key in it:
 #: with a million keys scattered in memory, each touch is a cache miss.
 _BLOCK_MAX = 128
-#: How many keys a block gets when all blocks are built at once, or two are joined: this leaves room for more.
+#: The size of a block after a bulk load, and the maximum size after a merge. It leaves room for inserts.
 _BLOCK_FILLED = 96
-#: A block that shrinks below this joins its neighbour, if the two fit.
+#: A block that shrinks below this size is merged with its neighbour, if the result fits.
 _BLOCK_MIN = 16
 
-#: Every key, in order, in pieces.
+#: All keys in order, split into blocks.
 Blocks = list[tuple[str, ...]]
 
 
@@ -45,13 +45,13 @@ def pieces(blocks: Blocks, prefix: str = "") -> Iterator[tuple[str, ...]]:
 
 
 class KeyIndex:
-    """Invariants: every existing key is in exactly one block, and no other key is in any; no block is empty; the first
-    key of each block is in `_firsts` at the same position."""
+    """A sorted set of keys. Every key is in exactly one block, no block is empty, and `_firsts` has the first key of
+    each block."""
 
     __slots__ = ("_blocks", "_firsts")
 
     def __init__(self, keys: Iterable[str] = (), *, ordered: bool = False) -> None:
-        """`ordered`: the keys come in order, so that none of them need be compared."""
+        """Build the index. Set `ordered` to skip sorting if `keys` is already sorted."""
         source = iter(keys if ordered else sorted(keys))
         blocks: Blocks = []
         while block := tuple(islice(source, _BLOCK_FILLED)):
@@ -60,7 +60,7 @@ class KeyIndex:
 
     @classmethod
     def of(cls, blocks: Blocks) -> KeyIndex:
-        """An index with this order."""
+        """Return an index that uses the given blocks."""
         made = cls()
         made._take(blocks)
         return made
@@ -70,7 +70,7 @@ class KeyIndex:
         self._firsts = [block[0] for block in blocks]
 
     def add(self, key: str) -> None:
-        """Note that `key`, which did not exist, was created."""
+        """Add `key`, which must not be in the index yet."""
         blocks, firsts = self._blocks, self._firsts
         if not blocks:
             self._exchange(0, 0, [(key,)])
@@ -89,7 +89,7 @@ class KeyIndex:
         self._exchange(at, at + 1, pieces)
 
     def discard(self, key: str) -> None:
-        """Note that `key`, which existed, was deleted."""
+        """Remove `key`, which must be in the index."""
         blocks, firsts = self._blocks, self._firsts
         at = bisect_right(firsts, key) - 1
         block = blocks[at]
@@ -128,7 +128,7 @@ class KeyIndex:
         return found, rest
 
     def first(self, prefix: str) -> str | None:
-        """The first key that starts with `prefix`, or None."""
+        """Return the first key that starts with `prefix`, or None."""
         at = max(0, bisect_right(self._firsts, prefix) - 1)
         for block in self._blocks[at : at + 2]:
             place = bisect_left(block, prefix)
@@ -137,8 +137,8 @@ class KeyIndex:
         return None
 
     def blocks(self) -> Blocks:
-        """Return the order as it is now; later changes do not change it. From any thread; but in the middle of a change
-        of several keys, the order may have part of it."""
+        """Return a copy of the list of blocks, which later changes do not affect. Any thread may call this, but the
+        result may include part of a multi-key change that is in progress."""
         return self._blocks.copy()
 
     def __iter__(self) -> Iterator[str]:

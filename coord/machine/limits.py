@@ -1,14 +1,14 @@
-"""The quotas of the replicated state, which are replicated state themselves.
+"""The limits on the replicated state, which are themselves replicated.
 
-`apply` checks against these, never against local options, so every member gives the same answer. The constants here
-bound what a limit may be set to. The bounds of a command that no limit changes are in `coord.machine.commands`.
+`apply` checks these limits and never local options, so every member returns the same reply. The constants here define
+the valid range of each limit. The fixed bounds on commands are in `coord.machine.commands`.
 """
 
 from __future__ import annotations
 
 from dataclasses import astuple, dataclass, fields
 
-#: Bytes that a key costs beside its own and its value's: its share of the tables, rounded up.
+#: The bytes counted for each key in addition to the key and its value. This is its table overhead, rounded up.
 RECORD_OVERHEAD_BYTES = 256
 
 _RANGES = {
@@ -24,24 +24,25 @@ _RANGES = {
 
 @dataclass(slots=True, frozen=True)
 class Limits:
-    """A command that would leave the state over one of these limits is refused; `coord.machine.quotas` has details.
+    """Limits on the replicated state. A command that would exceed one is rejected; see `coord.machine.quotas`.
 
-    All members must start with equal limits, because they are part of the state hash. Raises ValueError out of range.
+    All members must start with the same limits, because they are part of the state hash. Raises ValueError if a limit
+    is out of range.
     """
 
-    #: Largest encoded value, bytes; 1 to 1 MiB.
+    #: The maximum size of an encoded value, in bytes; 1 to 1 MiB.
     value_bytes: int = 64 << 10
-    #: Keys and encoded values of one transaction together, bytes; 1 to 2 MiB.
+    #: The maximum total size of the keys and encoded values in one transaction, in bytes; 1 to 2 MiB.
     transaction_bytes: int = 256 << 10
-    #: Keys, values and RECORD_OVERHEAD_BYTES for each key, bytes.
+    #: The maximum total size of all keys and values, in bytes, including RECORD_OVERHEAD_BYTES for each key.
     state_bytes: int = 64 << 20
     #: Number of config keys; up to 10 million.
     keys: int = 100_000
     #: Number of live sessions; 1 to 100,000.
     sessions: int = 10_000
-    #: Requests for locks, those that hold and those that wait together; 1 to 1 million.
+    #: Number of lock requests, both granted and waiting; 1 to 1 million.
     lock_requests: int = 100_000
-    #: Requests that wait for one lock; up to 100,000.
+    #: Number of requests waiting for one lock; up to 100,000.
     waiters: int = 1000
 
     def __post_init__(self) -> None:
@@ -52,12 +53,12 @@ class Limits:
                 raise ValueError(f"limit {field.name} is {value!r}; give an int from {low} to {high}")
 
     def row(self) -> tuple[int, ...]:
-        """The values in field order, as commands and snapshots carry them."""
+        """Return the values in field order, as stored in commands and snapshots."""
         return astuple(self)
 
 
 def read_limits(row: object) -> Limits:
-    """Make Limits from a tuple of `Limits.row`; ValueError for anything else."""
+    """Build `Limits` from the output of `Limits.row`. Raises ValueError if `row` is invalid."""
     if type(row) is not tuple or len(row) != len(_RANGES):
         raise ValueError(f"limits are {len(_RANGES)} integers")
     return Limits(*row)

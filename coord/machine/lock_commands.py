@@ -1,7 +1,6 @@
-"""What the commands of the lock table do, and the reply to each.
+"""Applies lock commands to the lock table and builds their replies.
 
-`apply` is called for a command that is neither a duplicate nor stale, in a live session. What must not live here: how
-locks are kept and served (`coord.machine.lock_table`); what else ends with a session (`coord.machine.state_machine`).
+`apply` is only called for commands of a live session that are neither duplicates nor stale.
 """
 
 from __future__ import annotations
@@ -18,14 +17,14 @@ from coord.machine.sessions import Session
 
 
 def apply(table: LockTable, session: Session, limits: Limits, index: int, now: int, command: Command) -> Reply:
-    """Apply a lock's command of `session`, from the entry at `index`, at cluster time `now`; return the reply."""
+    """Apply a lock command of `session` from the entry at `index`, at cluster time `now`, and return the reply."""
     if command[0] in (commands.ACQUIRE, commands.ACQUIRE_FOR):
         return _acquire(table, session, limits, index, now, command)
     return _OF_A_REQUEST[command[0]](table, session, index, now, command)
 
 
 def empty_queues(table: LockTable, sessions: Mapping[int, Session], index: int, now: int) -> None:
-    """Remove every waiting request. A process that finds its request gone repeats it, in every release."""
+    """Remove every waiting request. Clients of all releases resubmit a request that has disappeared."""
     for lock in sorted((lock for lock in table.records() if lock.queue), key=lambda lock: lock.name):
         for waiting in list(lock.queue):
             table.remove_waiting(lock, waiting)
@@ -69,7 +68,7 @@ def _acquire(table: LockTable, session: Session, limits: Limits, index: int, now
             table.lift_delay(lock, slot)
         hold: Hold | None = table.grant(lock, asked, slot, index, now)
         if lock.queue:
-            # Shared requests in the queue may have waited for the end of the delay only.
+            # Shared requests in the queue may have been blocked only by the delay.
             table.pump(lock, index, now)
     else:
         table.enqueue(lock, asked)
@@ -95,8 +94,8 @@ def _cancel(table: LockTable, session: Session, index: int, now: int, command: C
         _remove(table, session, index, now, name, request, "")
     low_water = session.low_water
     if low_water < request <= low_water + commands.WINDOW and request not in session.replies:
-        # The request has not arrived yet: this is the reply it will get. From beyond the window none can arrive, and
-        # replies kept for those would have no bound.
+        # The request has not arrived yet, so cache the reply that it will get. Requests beyond the window cannot
+        # arrive, and caching replies for them would use unbounded memory.
         session.remember(request, replies.CANCELLED_REPLY)
     return replies.OK, index, int(found)
 
@@ -104,7 +103,7 @@ def _cancel(table: LockTable, session: Session, index: int, now: int, command: C
 def _remove(table: LockTable, session: Session, index: int, now: int, name: str, request: int, successor: str) -> None:
     """End a request that holds or waits for `name`, and serve the lock's queue."""
     lock = table.record(name)
-    assert lock is not None, f"session {session.id} has a request for {name!r}, which is no lock"
+    assert lock is not None, f"session {session.id} has a request for the unknown lock {name!r}"
     hold, waiting = table.hold(session.id, request), table.waiting(session.id, request)
     if hold is not None:
         table.remove_hold(lock, hold)
@@ -135,7 +134,7 @@ def _renew(table: LockTable, session: Session, index: int, now: int, command: Co
 
 
 def _downgrade(table: LockTable, session: Session, index: int, now: int, command: Command) -> Reply:
-    """Make an exclusive hold a shared one. It gets a new token, as if just granted, but keeps the time of its grant."""
+    """Convert an exclusive hold to a shared hold. It gets a new token but keeps its original grant time."""
     _, id, _, _, name, request, token = command
     lock, hold = table.record(name), table.hold(id, request)
     if lock is None or hold is None or not table.stands(name, id, request, token):

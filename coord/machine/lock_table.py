@@ -1,10 +1,10 @@
 """The locks: their holders, their waiters, and their lock-delays.
 
-Only the thread that applies commands writes; any thread may call `hold`, `waiting` and `stands`. The entry that frees a
-lock also grants it to the head of its queue, so nobody polls, and only a request that was granted is woken.
+Only the thread that applies commands writes. Any thread may call `hold`, `waiting` and `stands`. The entry that
+releases
+a lock also grants it to the head of its queue, so clients do not poll and only the new holder is woken.
 
-What must not live here: the replies to commands (`coord.machine.lock_commands`), and sessions, except for their ids and
-owners. A caller that removes a request also deletes it from `Session.requests`.
+The table does not modify sessions. A caller that removes a request must also delete it from `Session.requests`.
 """
 
 from __future__ import annotations
@@ -19,36 +19,36 @@ from coord.machine.expiry import Expiry
 from coord.machine.gate import NO_GATE
 from coord.machine.hold_ttls import HoldTtls, RequestId
 
-#: A fencing token is the epoch, then this many bits for the log index of the grant: less than 2**63 together.
+#: A fencing token is the epoch followed by this many bits for the log index of the grant. It is always below 2**63.
 EPOCH_SHIFT = 39
 
-#: What happened to a request. GONE: it held or waited, and no longer does. CHANGED: its hold has another value or mode.
+#: Events for a request. GONE: it no longer holds or waits. CHANGED: its hold has a new value or mode.
 GRANTED, GONE, CHANGED = "granted", "gone", "changed"
 
-#: (not before, not before for shared requests, owner whose loss caused it, "" if there were several); cluster time,
-#: nanoseconds.
+#: A lock-delay: (end for exclusive requests, end for shared requests, the lost owner or "" if there were several).
+#: Times are nanoseconds of cluster time.
 Delay = tuple[int, int, str]
 
 
 class Hold(NamedTuple):
     """A granted request."""
 
-    #: Of the lock.
+    #: The lock's name.
     name: str
     session: int
-    #: Sequence of the command that asked.
+    #: The sequence number of the acquire command.
     request: int
-    #: Of the session.
+    #: The session's owner.
     owner: str
     #: Whether others may share it.
     shared: bool
-    #: Which of the permits it has, from 0.
+    #: The zero-based index of the permit that it holds.
     slot: int
     #: Fencing token: greater than that of every earlier hold that excluded this one. Shared holds have the same one.
     token: int
-    #: How long its slot stays closed if the session is lost, nanoseconds.
+    #: The lock-delay in nanoseconds: how long the slot stays unavailable if the session is lost.
     delay: int
-    #: What the holder wants others to see.
+    #: The value that the holder publishes.
     value: bytes
     #: Cluster time, nanoseconds.
     granted_at: int
@@ -59,32 +59,32 @@ class Hold(NamedTuple):
 class Waiting(NamedTuple):
     """A request in the queue."""
 
-    #: Of the lock.
+    #: The lock's name.
     name: str
     session: int
-    #: Sequence of the command that asked.
+    #: The sequence number of the acquire command.
     request: int
-    #: Of the session.
+    #: The session's owner.
     owner: str
     #: Whether others may share it.
     shared: bool
     priority: int
-    #: How long its slot is to stay closed if the session is lost while it holds, nanoseconds.
+    #: The lock-delay in nanoseconds: how long the slot stays unavailable if the session is lost while holding it.
     delay: int
-    #: What it wants others to see.
+    #: The value that the requester publishes.
     value: bytes
     #: Cluster time, nanoseconds.
     asked_at: int
-    #: Index of the entry that asked.
+    #: The log index of the acquire command.
     asked: int
 
 
 class LockEvent(NamedTuple):
-    """What happened to a request, for the driver."""
+    """A change in a request's status, reported to the driver."""
 
     #: GRANTED, GONE or CHANGED.
     kind: str
-    #: Of the lock.
+    #: The lock's name.
     name: str
     session: int
     request: int
@@ -93,10 +93,12 @@ class LockEvent(NamedTuple):
 class LockRecord:
     """One lock.
 
-    Invariant: a lock in the table has a holder, waiter, delay or pin. A slot has at most one holder, except for slot 0
-    of a lock with one permit: any number of shared holds can have it, all with one token. The first time of a delay,
-    for exclusive requests, is never before the second, for shared ones. The two are equal unless the second has passed:
-    until then the slot has no holder whose loss could prolong the first alone. So only first times can fall due.
+    Every lock in the table has a holder, waiter, delay or pin. A slot has at most one holder, except that slot 0 of a
+    lock with one permit can have any number of shared holds, all with the same token.
+
+    A delay never ends earlier for exclusive requests than for shared requests. The two end times are equal unless the
+    shared one has passed, because until then the slot has no holder whose loss could extend only the exclusive one.
+    Only the exclusive end time therefore needs a timer.
     """
 
     __slots__ = ("delays", "digest", "holders", "name", "permits", "pins", "queue", "taken")
@@ -106,20 +108,20 @@ class LockRecord:
         self.permits = permits
         #: In the order in which they were granted.
         self.holders: dict[RequestId, Hold] = {}
-        #: Bit n: slot n has a holder.
+        #: Bit n is set if slot n has a holder.
         self.taken = 0
-        #: By priority, then in order of arrival; but a successor named in a release went in front of all others.
+        #: Ordered by priority, then by arrival. A successor named in a release is moved to the front.
         self.queue: list[Waiting] = []
         #: By slot.
         self.delays: dict[int, Delay] = {}
         #: (transaction, slot, shared): the slot counts as held until that transaction is finished. Digests and
-        #: snapshots have these with the transactions.
+        #: snapshots store pins with their transactions.
         self.pins: tuple[tuple[str, int, bool], ...] = ()
-        #: Its share of the table's digest when that was last asked for.
+        #: This lock's contribution to the table's digest when that was last computed.
         self.digest = 0
 
     def free_slot(self, shared: bool, now: int) -> int:
-        """The lowest slot that an exclusive or a shared request can have at `now`; -1: none."""
+        """Return the lowest slot that is available to an exclusive or shared request at `now`, or -1."""
         taken = self.taken
         if shared and taken and self.first_holder().shared:
             taken = 0
@@ -133,7 +135,7 @@ class LockRecord:
         return (free & -free).bit_length() - 1
 
     def reclaimable_slot(self, owner: str, now: int) -> int:
-        """The lowest slot that is under delay because `owner` was lost, and has no holder; -1: none."""
+        """Return the lowest unheld slot that is in a lock-delay caused by the loss of `owner`, or -1."""
         fitting = (
             slot
             for slot, (not_before, _, lost) in self.delays.items()
@@ -142,24 +144,24 @@ class LockRecord:
         return min(set(fitting) - {pin[1] for pin in self.pins}, default=-1)
 
     def first_holder(self) -> Hold:
-        """The hold that was granted first; there must be one."""
+        """Return the oldest hold. The lock must have a holder."""
         return next(iter(self.holders.values()))
 
     def compute_digest(self) -> int:
-        """Its digest as it is now. Owners of live sessions are left out: the digests of the sessions have them."""
+        """Compute the lock's digest. It omits the owners of live sessions, which the sessions' digests cover."""
         holders, queue = map(_hold_row, self.holders.values()), map(_waiting_row, self.queue)
         return lock_digest((self.name, self.permits, sorted(self.delays.items()), [*holders], [*queue]))
 
 
 class TableCopy(NamedTuple):
-    """The parts of a table as they were. Only the holds of each lock and the requests in each queue are in order."""
+    """A copy of a lock table. Only the holds of each lock and the requests within each queue are ordered."""
 
     #: (name, permits)
     locks: list[tuple[str, int]]
     #: (name, slot, not before, not before for shared requests, owner whose loss caused it)
     delays: list[tuple[str, int, int, int, str]]
     holds: list[Hold]
-    #: Those that are not empty.
+    #: Only the non-empty queues.
     queues: list[list[Waiting]]
 
     def rows(self) -> Iterator[tuple[Any, ...]]:
@@ -173,24 +175,24 @@ class TableCopy(NamedTuple):
 
 
 class LockTable:
-    """Every lock.
+    """The table of all locks.
 
-    Invariant: the request at the head of a queue cannot be granted, except while `granting` is false, and between the
-    end of a delay and the next tick. `_holds` and `_waits` have exactly the requests that the records have; `_holds`
-    has those of each lock in the order in which they were granted.
+    The request at the head of a queue is never grantable, except while `granting` is false and between the end of a
+    delay and the next tick. `_holds` and `_waits` contain exactly the requests in the lock records. `_holds` keeps each
+    lock's holds in grant order.
     """
 
     __slots__ = ("_events", "_expiry", "_holds", "_locks", "_sum", "_touched", "_waits", "epoch", "gate", "ttls")
 
     def __init__(self, epoch: int = 0) -> None:
-        #: Every fencing token begins with it. Nothing is granted while it is 0.
+        #: The prefix of every fencing token. No lock is granted while it is 0.
         self.epoch = epoch
         self.gate = NO_GATE
         self.ttls = HoldTtls()
         self._locks: dict[str, LockRecord] = {}
         self._holds: dict[RequestId, Hold] = {}
         self._waits: dict[RequestId, Waiting] = {}
-        #: For each lock under delay, when its next delay ends.
+        #: For each lock in a lock-delay, the time at which its next delay ends.
         self._expiry: Expiry[str] = Expiry()
         #: Sum of the digests of all locks. For those in `_touched` it still has the old digests.
         self._sum = 0
@@ -205,7 +207,7 @@ class LockTable:
         return self.epoch != 0 and not self.gate.opens_at
 
     def hold(self, session: int, request: int) -> Hold | None:
-        """Return what this request holds, or None."""
+        """Return the request's hold, or None if it is not granted."""
         return self._holds.get((session, request))
 
     def waiting(self, session: int, request: int) -> Waiting | None:
@@ -214,11 +216,11 @@ class LockTable:
         return self._waits.get((session, request))
 
     def stands(self, name: str, session: int, request: int, token: int) -> bool:
-        """Tell whether this request holds the lock `name` with just this token."""
+        """Return whether this request holds the lock `name` with exactly this token."""
         hold = self._holds.get((session, request))
         return hold is not None and hold.token == token and hold.name == name
 
-    # -- the thread that applies: questions
+    # -- the apply thread: queries
 
     def holders(self, name: str) -> list[Hold]:
         """Return the holds of `name`, the oldest first."""
@@ -226,18 +228,17 @@ class LockTable:
         return [] if lock is None else list(lock.holders.values())
 
     def queue(self, name: str) -> list[Waiting]:
-        """Return the requests that wait for `name`, the next first."""
+        """Return the requests waiting for `name`, in the order in which they will be granted."""
         lock = self._locks.get(name)
         return [] if lock is None else list(lock.queue)
 
     def permits(self, name: str) -> int:
-        """How many requests can hold `name` at a time; 0: there is no such lock."""
+        """Return how many requests can hold `name` at a time, or 0 if the lock does not exist."""
         lock = self._locks.get(name)
         return 0 if lock is None else lock.permits
 
     def delayed(self, name: str) -> dict[int, Delay]:
-        """Return the slots of `name` under delay: (not before, not before for shared requests, owner that was lost). A
-        delay that has passed is there until the next tick."""
+        """Return the lock-delay of each slot of `name`. An expired delay is still listed until the next tick."""
         lock = self._locks.get(name)
         return {} if lock is None else dict(sorted(lock.delays.items()))
 
@@ -251,20 +252,20 @@ class LockTable:
         return sorted(name for name in self._locks if name.startswith(prefix))
 
     def records(self) -> Collection[LockRecord]:
-        """Every lock that `names` has, in no order. Only this table may change them."""
+        """Return all lock records, in no particular order. The caller must not modify them."""
         return self._locks.values()
 
     def request_count(self) -> int:
-        """How many requests hold or wait, in all locks."""
+        """Return the number of granted and waiting requests across all locks."""
         return len(self._holds) + len(self._waits)
 
     def record(self, name: str) -> LockRecord | None:
-        """The lock `name`. Only this table may change it."""
+        """Return the record of the lock `name`, or None. The caller must not modify it."""
         return self._locks.get(name)
 
     def next_due(self) -> int | None:
-        """The earliest cluster time at which a delay or the ttl of a hold passes, or None. While the gate is closed
-        nothing can be granted, so return when it opens."""
+        """Return the earliest cluster time at which a lock-delay or a hold's TTL expires, or None. While the gate is
+        closed nothing can be granted, so return the time at which it opens."""
         if self.gate.opens_at:
             return self.gate.opens_at
         delay = self._expiry.next()
@@ -273,7 +274,7 @@ class LockTable:
         return hold if delay is None else min(delay, hold)
 
     def digest(self) -> int:
-        """Digest of the table. As with sessions, the digests of changed locks are made only for this call."""
+        """Return the table's digest. The digests of changed locks are computed lazily, in this call."""
         for lock in self._touched.values():
             before, lock.digest = lock.digest, lock.compute_digest()
             self._sum += lock.digest - before
@@ -282,7 +283,7 @@ class LockTable:
         return (self._sum + self.ttls.digest) & MASK
 
     def copy(self) -> TableCopy:
-        """Copy all of it, about 150 ns for each lock."""
+        """Return a copy of the table. This takes about 150 ns per lock."""
         locks = self._locks.values()
         return TableCopy(
             [(lock.name, lock.permits) for lock in locks],
@@ -292,13 +293,13 @@ class LockTable:
         )
 
     def take_events(self) -> list[LockEvent]:
-        """Return what happened to requests since the last call, in order."""
+        """Return and clear the pending request events, oldest first."""
         if not self._events:
             return []
         events, self._events = self._events, []
         return [tuple.__new__(LockEvent, event) for event in events]
 
-    # -- the thread that applies: changes
+    # -- the apply thread: updates
 
     def make(self, name: str, permits: int) -> LockRecord:
         """Add a lock; the same entry must give it a holder or a waiter."""
@@ -306,7 +307,7 @@ class LockTable:
         return lock
 
     def enqueue(self, lock: LockRecord, waiting: Waiting) -> None:
-        """Put a request into the queue, behind all with its priority or a higher one."""
+        """Insert a request into the queue, behind all requests of the same or higher priority."""
         queue, priority = lock.queue, waiting.priority
         place = len(queue)
         while place and queue[place - 1].priority < priority:
@@ -316,7 +317,7 @@ class LockTable:
         self._touched[lock.name] = lock
 
     def grant(self, lock: LockRecord, asked: Waiting, slot: int, index: int, now: int) -> Hold:
-        """Grant `slot`, which must be free for it, to a request that is not in the queue, or about to leave it."""
+        """Grant `slot`, which must be available, to a request that is not queued or is about to leave the queue."""
         _, session, request, owner, shared, _, delay, value, _, _ = asked
         name = lock.name
         # Shared holds have one token: a higher one for a new reader would fence off the present readers.
@@ -332,8 +333,8 @@ class LockTable:
         return hold
 
     def pump(self, lock: LockRecord, index: int, now: int) -> None:
-        """Grant the lock to the head of the queue while that is possible; delete a lock that has nothing left. Must
-        follow everything that removes a request or a delay."""
+        """Grant the lock to as many requests at the head of the queue as possible, and delete the lock if it is unused.
+        Must be called after removing any request or delay."""
         queue = lock.queue
         if queue and self.granting:
             granted = 0
@@ -342,7 +343,7 @@ class LockTable:
                 if slot < 0:
                     break
                 self.grant(lock, head, slot, index, now)
-                # Only after the grant, so that other threads always find the request in one of the two.
+                # Delete after the grant, so that other threads always find the request in `_waits` or `_holds`.
                 del self._waits[head.session, head.request]
                 granted += 1
             del queue[:granted]
@@ -357,7 +358,7 @@ class LockTable:
             self.pump(self._locks[name], index, now)
 
     def remove_hold(self, lock: LockRecord, hold: Hold) -> None:
-        """End a hold. `pump` must follow."""
+        """Remove a hold. The caller must then call `pump`."""
         id = (hold.session, hold.request)
         del self._holds[id]
         del lock.holders[id]
@@ -368,7 +369,7 @@ class LockTable:
         self._events.append((GONE, lock.name, hold.session, hold.request))
 
     def remove_waiting(self, lock: LockRecord, waiting: Waiting) -> None:
-        """Take a request out of the queue. `pump` must follow: the next one may have waited for this one only."""
+        """Remove a queued request. The caller must then call `pump`, because the next request may now be grantable."""
         place = next(place for place, other in enumerate(lock.queue) if other is waiting)
         del lock.queue[place]
         self._forget_waiting(lock, waiting)
@@ -395,7 +396,7 @@ class LockTable:
                 return
 
     def pin(self, transaction: str, holds: Iterable[tuple[str, int, bool]]) -> None:
-        """Keep these (lock, slot, shared) from passing on, even if their holds end."""
+        """Prevent these (lock, slot, shared) entries from passing to another holder, even if their holds end."""
         for name, slot, shared in holds:
             self._locks[name].pins += ((transaction, slot, shared),)
 
@@ -407,15 +408,17 @@ class LockTable:
             self.pump(lock, index, now)
 
     def lift_delay(self, lock: LockRecord, slot: int) -> None:
-        """End the delay of a slot. `pump` must follow."""
+        """End the delay of a slot. The caller must then call `pump`."""
         del lock.delays[slot]
         self._delays_changed(lock)
 
     def end_session(
         self, session: int, requests: Iterable[tuple[int, str]], delayed: bool, index: int, now: int
     ) -> None:
-        """End all `requests`, (request, lock) of one session, waiters first; then `pump` their locks, in order of name.
-        `delayed`: its process may still be at work, so each slot it held stays closed for the delay of that hold."""
+        """Remove a session's (request, lock) pairs, waiters first, then `pump` the locks in name order.
+
+        `delayed` means that the session's process may still be running, so each slot it held enters a lock-delay.
+        """
         held: dict[str, list[int]] = {}
         for request, name in sorted(requests):
             held.setdefault(name, []).append(request)
@@ -433,7 +436,7 @@ class LockTable:
             self.pump(lock, index, now)
 
     def _drop_waiters(self, lock: LockRecord, session: int, requests: list[int]) -> None:
-        """Take the waiters among the `requests` of a session out of the queue, all in one go."""
+        """Remove a session's waiting `requests` from the queue in one pass."""
         gone = [waiting for request in requests if (waiting := self._waits.get((session, request))) is not None]
         if gone:
             lock.queue = [waiting for waiting in lock.queue if waiting.session != session]
@@ -441,10 +444,10 @@ class LockTable:
                 self._forget_waiting(lock, waiting)
 
     def _close(self, lock: LockRecord, hold: Hold, now: int) -> None:
-        """Put the slot of a lost hold under delay."""
+        """Start the lock-delay for the slot of a lost hold."""
         until = min(now + hold.delay, TIME_MAX)
         not_before, not_before_shared, lost = lock.delays.get(hold.slot, (0, 0, ""))
-        # Reclaiming skips the whole delay, so it has an owner only if no other owner's loss is part of it.
+        # Reclaiming skips the whole delay, so record an owner only if no other owner's loss contributed to the delay.
         owner = hold.owner if not_before <= now or lost == hold.owner else ""
         if not hold.shared:
             not_before_shared = max(not_before_shared, until)
@@ -467,8 +470,8 @@ class LockTable:
             self.pump(lock, index, now)
 
     def expire(self, index: int, now: int, most: int) -> list[RequestId]:
-        """End up to `most` holds whose ttl has passed, and return them. Their holders may still be at work, so their
-        slots are put under delay."""
+        """Remove and return up to `most` holds whose TTL has expired. Their holders may still be running, so their
+        slots enter a lock-delay."""
         due = self.ttls.expiry.take_due(now, most)
         for id in due:
             hold = self._holds[id]
@@ -484,7 +487,7 @@ class LockTable:
     def restore(
         self, name: str, permits: int, delays: dict[int, Delay], holders: Iterable[Hold], queue: list[Waiting]
     ) -> None:
-        """Add a lock from a snapshot; all of it must have been checked."""
+        """Add a lock from a snapshot. The arguments must already be validated."""
         lock = self.make(name, permits)
         lock.queue, lock.delays = queue, delays
         for hold in holders:
@@ -496,7 +499,7 @@ class LockTable:
         self._delays_changed(lock)
 
     def become(self, other: LockTable) -> None:
-        """Hold what `other` holds, which must not be used any more. The differences become events."""
+        """Take over the contents of `other`, which must not be used afterwards. Differences are reported as events."""
         self._events.extend(self._differences(other))
         self._locks, self._expiry, self._sum, self._touched = other._locks, other._expiry, other._sum, other._touched
         self.epoch, self.gate = other.epoch, other.gate
@@ -505,7 +508,7 @@ class LockTable:
         self._waits = other._waits
 
     def _differences(self, newer: LockTable) -> Iterator[tuple[str, str, int, int]]:
-        """Yield the events that lead to `newer`, by kind, lock and request; steps in between are not known."""
+        """Yield the events that lead to `newer`, sorted by kind, lock and request. Intermediate states are unknown."""
         gone = [item for items in (self._waits, self._holds) for item in items.items()]
         lost = [(item.name, *id) for id, item in gone if id not in newer._holds and id not in newer._waits]
         granted = [(hold.name, *id) for id, hold in newer._holds.items() if id not in self._holds]
@@ -516,10 +519,10 @@ class LockTable:
 
 
 def _hold_row(hold: Hold) -> tuple[Any, ...]:
-    """All fields but the owner, which the session has."""
+    """Return all fields except the owner, which is stored with the session."""
     return hold[:3] + hold[4:]
 
 
 def _waiting_row(waiting: Waiting) -> tuple[Any, ...]:
-    """All fields but the owner, which the session has."""
+    """Return all fields except the owner, which is stored with the session."""
     return waiting[:3] + waiting[4:]

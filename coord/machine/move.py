@@ -1,9 +1,7 @@
-"""How far the group has come in a move to etcd, and what it still does while it is closed.
+"""The progress of a move to etcd, and the commands that a group still accepts once it is closed for the move.
 
-A closed group gets no new lock, waiter or two-phase commit. So once it has none left it stays so, and no key that moves
-is written any more: movers may copy at any time, and side by side.
-
-What must not live here: the order of the steps (`coord.cli.move`).
+A closed group accepts no new locks, waiters or two-phase commits. After the existing ones have finished, no key that
+must be moved can change, so movers can copy the data at any time, even concurrently.
 """
 
 from __future__ import annotations
@@ -20,7 +18,7 @@ from coord.machine.sessions import ENDING, Session
 from coord.machine.transaction_commands import State, decision_of
 from coord.machine.transaction_table import UNDECIDED
 
-#: What holds, sessions and two-phase commits need to come to their end.
+#: The commands that existing holds, sessions and two-phase commits need in order to finish.
 _WINDING_UP = frozenset(
     (
         *(commands.RELEASE, commands.CANCEL, commands.SET_VALUE, commands.DOWNGRADE, commands.RENEW_HOLD),
@@ -30,12 +28,12 @@ _WINDING_UP = frozenset(
 
 
 class Move(NamedTuple):
-    #: Rises with each undo, which so ends all movers that began before it.
+    #: Incremented by each undo, which invalidates all movers that started earlier.
     attempt: int = 0
     stage: str = OPEN
-    #: The address that callers are told; after an undo, the one that they were told.
+    #: The etcd address reported to callers. It keeps its value after an undo.
     to: str = ""
-    #: Identifies the place in etcd, as an address may lead to different servers.
+    #: Identifies the destination in etcd, because one address can lead to different servers.
     claim: str = ""
 
 
@@ -43,7 +41,7 @@ NO_MOVE = Move()
 
 
 class Progress(NamedTuple):
-    """What the reply to `commands.move` has after (OK, log index, 0): the fields of `Move`, and more."""
+    """The fields that follow (OK, log index, 0) in the reply to `commands.move`. The first four are a `Move`."""
 
     attempt: int
     stage: str
@@ -54,13 +52,13 @@ class Progress(NamedTuple):
     time: int
     #: 0: no register was ever used.
     roster_epoch: int
-    #: How many are held or under delay; how many are unfinished.
+    #: The number of locks that are held or in a lock-delay, and the number of unfinished transactions.
     locks: int
     transactions: int
 
 
 def step(state: State, sessions: Mapping[int, Session], move: Move, index: int, command: Command) -> Move:
-    """Apply `commands.move`; returns what `move` has become."""
+    """Apply a `commands.move` command and return the new state of the move."""
     attempt, before, after, to, claim = command[4:]
     if (attempt, before) != (move.attempt, move.stage):
         return move
@@ -79,10 +77,10 @@ def reply(state: State, move: Move, index: int, roster_epoch: int) -> Reply:
 
 
 def is_refused(state: State, command: Command) -> bool:
-    """Whether a closed group refuses this command of a session."""
+    """Return whether a closed group rejects this session command."""
     kind = command[0]
     if kind == commands.COMMIT:
-        # Whoever asks again for one that is decided must hear the decision.
+        # A caller that retries a decided transaction must get the decision.
         return decision_of(state, command[6]).state == UNDECIDED
     if kind not in (commands.PUT, commands.TRANSACTION):
         return kind not in _WINDING_UP
@@ -93,7 +91,8 @@ def is_refused(state: State, command: Command) -> bool:
 
 
 def _may_hand_over(state: State) -> bool:
-    """Records without an owner do not count: recovery can report a branch during the copy, and it holds no key."""
+    """Return whether all locks and transactions have finished. Records without an owner are ignored, because recovery
+    can report a branch during the copy and such a record reserves no keys."""
     records = state.transactions.records.values()
     return not state.locks.records() and not any(record.unfinished and record.owner for record in records)
 

@@ -4,8 +4,8 @@ A database failover can lose a COMMIT PREPARED that was acknowledged, so that th
 must not presume that it was aborted.
 
 A commit costs one bit in a *block* of consecutive numbers of one session. A block is evicted when its newest commit is
-older than RETENTION, or when the blocks exceed BYTES_MAX. Evictions leave a trace, so that `may_have_forgotten` and
-`covers` never claim too much.
+older than RETENTION, or when the blocks exceed BYTES_MAX. Evictions are tracked, so that `may_have_forgotten` and
+`covers` always give conservative answers.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ class Outcomes:
         return 2 * age < now - self.horizon
 
     def add(self, id: str, now: int, is_live: Callable[[int], object]) -> None:
-        """Remember that `id` committed, and evict the blocks that are too old or too many."""
+        """Record that `id` committed, and evict blocks that exceed the retention time or the size limit."""
         key, bit = _locate(id)
         bits = 1 << bit | (int.from_bytes(self._pop(key).bits, "little") if key in self.blocks else 0)
         self.put(Block(*key, now, bits.to_bytes((bits.bit_length() + 7) // 8, "little")))

@@ -1,7 +1,6 @@
-"""Plain puts that nobody will see one by one, as in the older part of a long log at a start.
+"""Coalesces plain puts whose intermediate values are never observed, such as when a long log is replayed at startup.
 
-Only the last value of each key gets its row and its digest, which is most of what a put costs.
-What must not live here: which puts are plain (`coord.machine.state_machine`).
+Building the row and its digest is most of the cost of a put, so this is done only for the last value of each key.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from coord.machine.records import Write
 
 
 class Overwrites:
-    """Puts that the store does not have yet. Nothing else may use the store until `commit`."""
+    """A buffer of puts that are not in the store yet. Nothing else may use the store until `commit`."""
 
     def __init__(self, store: ConfigStore, limits: Limits) -> None:
         self._store, self._limits = store, limits
@@ -23,7 +22,7 @@ class Overwrites:
         self._revision = 0
 
     def put(self, revision: int, key: str, value: bytes) -> bool:
-        """As `ConfigStore.put_plain`. False: nothing changed."""
+        """Buffer a put, with the rules of `ConfigStore.put_plain`. Return False if it needs the general path."""
         before, limits, length = self._last.get(key), self._limits, len(value)
         if before is None and (row := self._store.row(key)) is not None:
             if row[4] or row[5]:
@@ -42,7 +41,7 @@ class Overwrites:
         return True
 
     def commit(self) -> None:
-        """Give the store what was put."""
+        """Write the buffered puts to the store."""
         writes: list[Write] = [
             (key, self._store.row(key), (*last, 0, 0, record_digest(key.encode(), *last, 0, 0)))
             for key, last in self._last.items()

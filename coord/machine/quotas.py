@@ -1,7 +1,6 @@
 """Decides whether a write, a new session or a TTL fits within the limits of the replicated state.
 
-What must not live here: the limits themselves (`coord.machine.limits`), the limits on lock requests
-(`coord.machine.lock_commands`) and on transactions (`coord.machine.transaction_commands`).
+`lock_commands` and `transaction_commands` check the limits on lock requests and transactions.
 """
 
 from __future__ import annotations
@@ -20,17 +19,17 @@ from coord.machine.replies import Reply
 from coord.machine.sessions import ENDING, Session, ending_key
 
 #: From this protocol version on, a full group accepts writes that do not grow the state, requests to end a session, and
-#: the sessions of members. The request to end a session is also deleted together with that session. And the keys of
-#: jobs have a quota of their own.
+#: the sessions of members. The request to end a session is deleted together with that session, and the keys of jobs
+#: have a separate quota.
 FREEING_VERSION = 3
 #: The largest value of a request to end a session that is exempt from the limits. `Cluster.end_session` writes True.
 _ENDING_VALUE_BYTES_MAX = 8
-#: The quota of jobs is this multiple of the application's. One job gets half of it, and so as many records as it could
-#: have before version 3.
+#: The quota for jobs is this multiple of the application's quota. One job can use half of it, which allows as many
+#: records as before version 3.
 JOB_QUOTA_FACTOR = 2
 #: Jobs get this many keys even if the application's limit is lower, because one job needs several.
 _JOB_KEYS_MIN = 64
-#: The keys to allow for each job: its current period, two records, and as much room for other jobs as for one record.
+#: The keys reserved per job: one for its current period, two for records, and one to leave room for other jobs.
 _KEYS_PER_JOB = 4
 
 
@@ -47,8 +46,8 @@ class State(Protocol):
 
 
 def session_refusal(state: State, owner: str, ttl: int, replaces_one: bool) -> Reply | None:
-    """Return the reply that refuses a new session of `owner`, or None if there is room."""
-    # An operator ends sessions through a member, which needs one to do so.
+    """Return the reply that rejects a new session of `owner`, or None if there is room."""
+    # An operator ends sessions through a member, so a member must always be able to open its own session.
     if state.protocol >= FREEING_VERSION and _is_member(owner):
         return None
     if (refusal := _ttl_refusal(state, replies.SESSION_TTL, ttl)) is not None:
@@ -59,7 +58,7 @@ def session_refusal(state: State, owner: str, ttl: int, replaces_one: bool) -> R
 
 
 def lock_refusal(state: State, session: Session, command: Command) -> Reply | None:
-    """Return the reply that refuses a lock command because of a TTL, or None."""
+    """Return the reply that rejects a lock command because of a TTL, or None."""
     if not state.locks.gate.ttl_max:
         return None
     # The session may be older than the limit.
@@ -73,8 +72,8 @@ def lock_refusal(state: State, session: Session, command: Command) -> Reply | No
 
 
 def _ttl_refusal(state: State, name: str, ttl: int) -> Reply | None:
-    """Refuse `ttl` in an elastic group if it exceeds the `session_ttl` of every member. The leader's alone is not the
-    limit, because then no roll-out could raise it: the new members would never become ready."""
+    """Reject `ttl` in an elastic group if it exceeds the `session_ttl` of every member. If only the leader's value
+    counted, a rollout could never raise it, because the new members would never become ready."""
     limit = state.locks.gate.ttl_max
     if not limit or ttl <= limit:
         return None
@@ -88,7 +87,7 @@ def _is_member(owner: str) -> bool:
 
 
 def size_refusal(state: State, writes: Sequence[Write]) -> Reply | None:
-    """Return the reply that refuses `writes`, which include a put, if the config map would be too large; else None."""
+    """Return the reply that rejects `writes`, which include a put, if the config map would be too large; else None."""
     limits, store = state.limits, state.store
     size, keys = store.sizes_after(writes)
     if state.protocol >= FREEING_VERSION:
@@ -110,9 +109,9 @@ def size_refusal(state: State, writes: Sequence[Write]) -> Reply | None:
 
 
 def _job_refusal(state: State, added: JobUsage) -> Reply | None:
-    """Return the reply that refuses a write which adds `added` to the keys of jobs, or None if there is room.
+    """Return the reply that rejects a write which adds `added` to the keys of jobs, or None if there is room.
 
-    A job gets another record only while its records take no more than remains free. So one job can use half of the
+    A job can add a record only while its records use no more than the remaining free space. One job can use half of the
     quota, busy jobs converge to equal shares, and there is room left for other jobs and for the end of each run.
     """
     limits, used = state.limits, state.store.jobs
@@ -133,8 +132,8 @@ def _job_refusal(state: State, added: JobUsage) -> Reply | None:
 
 
 def with_ending_key(state: State, session: Session, deletes: list[Write]) -> list[Write]:
-    """Return the deletes for the end of `session`, in key order, including that of a request to end it. That key may
-    exceed the limits, and would otherwise take up the room that is freed next."""
+    """Return the sorted deletes for the end of `session`, including the key that requested its end. That key is exempt
+    from the limits, so if it stayed it would use up the next space that is freed."""
     key = ending_key(session.id)
     row = state.store.row(key)
     if state.protocol < FREEING_VERSION or row is None or key in session.keys:

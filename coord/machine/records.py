@@ -1,4 +1,4 @@
-"""What a config key holds, and what changes are made of: plain values, shared by the store, the history and readers."""
+"""The value types for config records and changes, shared by the store, the history and readers."""
 
 from __future__ import annotations
 
@@ -7,47 +7,47 @@ from typing import NamedTuple
 
 from coord.machine.digests import record_digest
 
-#: A record as a plain tuple, with Record's fields. Python's garbage collector stops looking at plain tuples of numbers
-#: and bytes, but not at instances: with a million keys that is 1 ms of the host's time against 140.
+#: A record as a plain tuple with the fields of `Record`. The garbage collector stops tracking plain tuples of numbers
+#: and bytes, but not instances. With a million keys, a collection takes 1 ms instead of 140 ms.
 Row = tuple[bytes, int, int, int, int, int, int]
 #: (key, row before, row after); None where the key does not exist.
 Write = tuple[str, "Row | None", "Row | None"]
 
-#: What a remembered change costs beside its key and values.
+#: The bytes counted for each change in the history, in addition to its key and values.
 CHANGE_OVERHEAD_BYTES = 200
 
 PUT, DELETE = "put", "delete"
 
 
 class Record(NamedTuple):
-    """What a config key holds, with named fields. `Record(*row)` makes one from a row."""
+    """The value and metadata of a config key. `Record(*row)` converts a row."""
 
-    #: As `coord.machine.values` encoded it.
+    #: The value, encoded by `coord.machine.values`.
     value: bytes
     #: Log index of the entry that last wrote it.
     revision: int
     #: Log index of the entry that created it.
     created: int
-    #: How often the key was written since it was created, that first time included. A delete ends the count.
+    #: The number of writes since the key was created, including the first. A delete resets it.
     version: int
-    #: The session with which an ephemeral key ends, or 0.
+    #: The session that owns an ephemeral key, or 0.
     session: int
-    #: Cluster time in nanoseconds at which it falls due, or 0.
+    #: The expiry time in nanoseconds of cluster time, or 0.
     expires_at: int
-    #: Its share of the state hash.
+    #: The record's contribution to the state hash.
     digest: int
 
 
 class Change(NamedTuple):
-    """One key's change, for watches."""
+    """A change to one key, as delivered to watches."""
 
     #: PUT or DELETE.
     kind: str
     key: str
-    #: What the key holds now; None when deleted.
+    #: The key's new record, or None if it was deleted.
     record: Record | None
     revision: int
-    #: True: found by comparing the state with a snapshot that replaced it, so steps in between may be missing.
+    #: True if the change was found by comparing the state with a snapshot, so intermediate changes may be missing.
     resync: bool
 
 
@@ -59,7 +59,7 @@ def make_row(key: bytes, value: bytes, revision: int, before: Row | None, sessio
 
 
 def changes_of(revision: int, writes: Iterable[Write], resync: bool) -> list[Change]:
-    """`writes` as watches see them."""
+    """Convert `writes` to the changes that watches receive."""
     new = tuple.__new__  # a third of what calling a NamedTuple costs
     return [
         new(Change, (DELETE, key, None, revision, resync))

@@ -1,7 +1,6 @@
-"""The replies to commands: small tuples that start with a status, kept for duplicates and in snapshots.
+"""Replies to commands: small tuples that start with a status. They are cached for duplicates and stored in snapshots.
 
-Every status is named here and nowhere else. The texts a user reads are made by the callers of the machine, from the
-status and its details; a reply carries facts only.
+All statuses are defined here. Callers of the state machine build user-facing messages from the status and its details.
 """
 
 from __future__ import annotations
@@ -11,33 +10,33 @@ from typing import Any
 #: (status, detail, ...): integers, strings, bytes, None and tuples of these.
 Reply = tuple[Any, ...]
 
-#: (OK, revision, changed): done. `revision` is the log index at which it happened; `changed` how many keys it changed,
-#: 0 for a delete of an absent key; for a lock's commands, how many requests (0: a cancel found none). For
-#: `open_session`, `revision` is the index at which the session was opened. For `commit` and `resolve` it is (OK,
-#: revision, 0, state of the transaction), and `revision` is 0 unless that has written the map. For `renew_key` it
-#: is (OK, log index, 0, revision of the key, cluster time at which it ends).
+#: (OK, revision, changed): success. `revision` is the command's log index. `changed` is the number of changed keys (0
+#: for a delete of a missing key) or, for lock commands, of changed requests (0 if a cancel found none). For
+#: `open_session`, `revision` is the index at which the session was opened. For `commit` and `resolve` the reply is (OK,
+#: revision, 0, state of the transaction), and `revision` is 0 unless the transaction has written to the map. For
+#: `renew_key` it is (OK, log index, 0, revision of the key, expiry time in cluster time).
 OK = 0
-#: (BAD_COMMAND, reason): these bytes are no command. No effect; never remembered, since a duplicate fails the same way.
-#: (BAD_COMMAND, MOVES_TO, address): the group is closed. No effect; remembered, since it may open again. Released
-#: clients take no new status, and show these words.
+#: (BAD_COMMAND, reason): the command is invalid. No effect. Not cached, because a duplicate fails the same way.
+#: (BAD_COMMAND, MOVES_TO, address): the group is closed. No effect. Cached, because the group may reopen. This reuses
+#: BAD_COMMAND because released clients reject new statuses, but display this text.
 BAD_COMMAND = 1
 MOVES_TO = "it is closed for its move to"
-#: (SESSION_ENDED,): the session is over, or was never opened. No effect, now or later.
+#: (SESSION_ENDED,): the session has ended or was never opened. The command will never take effect.
 SESSION_ENDED = 2
 #: (STALE,): a duplicate of a command whose reply its session has acknowledged. No effect.
 STALE = 3
 #: (CONFLICT, key, current): a compare failed. No effect. `current` is None when the key is absent, else
-#: (value, revision, created, version, session, expires_at); `value` is None when it was too large to remember.
+#: (value, revision, created, version, session, expires_at); `value` is None when it was too large to cache.
 CONFLICT = 4
 #: (OWNED_BY_OTHER, key, session): the key is ephemeral and belongs to another live session. No effect.
 OWNED_BY_OTHER = 5
 #: (QUOTA, name, limit): the command would leave the state over `limit`, the field `name` of Limits. No effect.
-#: With the name SESSION_TTL or HOLD_TTL, that TTL is longer than `limit` nanoseconds, which an elastic group refuses.
+#: With the name SESSION_TTL or HOLD_TTL, the TTL exceeds `limit` nanoseconds, the maximum in an elastic group.
 QUOTA = 6
 SESSION_TTL, HOLD_TTL = "session_ttl", "hold_ttl"
-#: (SESSION_ID_IN_USE,): another process drew the same session id. Draw again.
+#: (SESSION_ID_IN_USE,): another process chose the same session ID. Retry with a new ID.
 SESSION_ID_IN_USE = 7
-#: (OWNER_IN_USE, session): the owner has another live session than the one that the open should replace.
+#: (OWNER_IN_USE, session): the owner has a live session other than the one that the command replaces.
 OWNER_IN_USE = 8
 
 #: (GRANTED, token, slot): the lock is held.
@@ -46,21 +45,21 @@ GRANTED = 9
 #: While the gate is closed, this reply and DENIED end with GATE_CLOSED and the nanoseconds until the gate opens.
 WAITING = 10
 GATE_CLOSED = "gate closed"
-#: (DENIED, owner): the lock is not free, and the request was not to wait. `owner` is the first holder's, "" if the lock
-#: has no holder: then others wait, or it is under delay, or no epoch is set. No effect.
-#: (DENIED, key, transaction): the intent of that transaction holds a key of this write. No effect.
+#: (DENIED, owner): the lock is unavailable and the request is non-blocking. No effect. `owner` is the first holder's
+#: owner, or "" if there is no holder: other requests are waiting, a lock-delay is active, or no epoch is set.
+#: (DENIED, key, transaction): that transaction's intent has reserved a key of this write. No effect.
 DENIED = 11
 #: (NOT_HELD,): that request does not hold that lock with that token or, for a downgrade, not exclusively. No effect.
 NOT_HELD = 12
-#: (PERMITS_DIFFER, permits): the lock has another number of permits. No effect.
+#: (PERMITS_DIFFER, permits): the lock has a different number of permits. No effect.
 PERMITS_DIFFER = 13
-#: (QUEUE_FULL, limit): as many requests wait for the lock as `limit` allows. No effect.
+#: (QUEUE_FULL, limit): `limit` requests are already waiting for the lock. No effect.
 QUEUE_FULL = 14
 #: (HOLD_GONE, name): a compare with a hold failed. No effect.
 HOLD_GONE = 15
-#: (CANCELLED,): the request was cancelled before it came. No effect.
+#: (CANCELLED,): the request was cancelled before it arrived. No effect.
 CANCELLED = 16
-#: (NOT_ALLOWED, what): a client's home refused the command, and did not pass it on. The state never gives this reply.
+#: (NOT_ALLOWED, what): the client's attached member rejected the command. The state machine never returns this reply.
 NOT_ALLOWED = 17
 
 ENDED_REPLY: Reply = (SESSION_ENDED,)
@@ -71,38 +70,38 @@ CANCELLED_REPLY: Reply = (CANCELLED,)
 
 
 def intent_in(reply: Reply) -> str:
-    """The transaction whose intent has refused a write; "" for any other reply."""
+    """Return the ID of the transaction whose intent blocked a write, or "" for any other reply."""
     return str(reply[2]) if reply[0] == DENIED and len(reply) == 3 else ""
 
 
 def gate_wait(reply: Reply) -> int:
-    """Return the nanoseconds until the gate opens if the reply to an acquire says that it is closed; otherwise 0."""
+    """Return the nanoseconds until the gate opens if the reply to an acquire reports a closed gate; otherwise 0."""
     return reply[-1] if len(reply) > 2 and reply[-2] == GATE_CLOSED and type(reply[-1]) is int else 0
 
 
 def moved_to(reply: Reply) -> str:
-    """The address to which a closed group sends its caller; "" for any other reply."""
+    """Return the etcd address in a closed group's reply, or "" for any other reply."""
     return str(reply[2]) if reply[:2] == (BAD_COMMAND, MOVES_TO) and len(reply) == 3 else ""
 
 
 def is_too_new(reply: Reply) -> bool:
-    """Whether the version in force does not have the command. Every release says so in these words."""
+    """Return whether the command is too new for the cluster protocol version. All releases use this exact text."""
     return bool(reply[0] == BAD_COMMAND and reply[1].startswith("no operation has the number"))
 
 
 def lacks_value(reply: Reply) -> bool:
-    """Whether this is a conflict with a value that was too large to remember."""
+    """Return whether `reply` is a conflict whose value was too large to cache."""
     return bool(reply[0] == CONFLICT and reply[2] is not None and reply[2][0] is None)
 
 
 def remembered_value_bytes(reply: Reply) -> int:
-    """How many bytes of a config value the conflict `reply` keeps in memory."""
+    """Return the size of the config value in the conflict `reply`, in bytes."""
     current = reply[2]
     return 0 if current is None or current[0] is None else len(current[0])
 
 
 def is_reply(reply: object) -> bool:
-    """Tell whether this, read from a snapshot, is a reply: flat, except for the record in a conflict."""
+    """Return whether an object from a snapshot is a valid reply: a flat tuple, except for a conflict's record."""
     if type(reply) is not tuple or not reply or type(reply[0]) is not int or not OK <= reply[0] <= NOT_ALLOWED:
         return False
     if reply[0] != CONFLICT:

@@ -1,7 +1,7 @@
-"""Who proposes and who accepts for the registers. The log decides it, in steps that follow the membership.
+"""The roster of the registers' proposers and acceptors. It is replicated through the log and follows the membership.
 
-The acceptors change through a joint roster, in which every quorum is a majority of the old ones and of the incoming
-ones. It ends once every key was written again under it, or goes back to the old ones.
+Acceptors change through a joint roster, in which a quorum needs a majority of both the old and the incoming acceptors.
+The joint phase ends when every key has been rewritten under it, or when the roster reverts to the old acceptors.
 """
 
 from __future__ import annotations
@@ -15,18 +15,19 @@ _NUMBER_LIMIT, _EPOCH_LIMIT = 1 << 32, 1 << 62
 
 
 class Seat(NamedTuple):
-    """One member with one data directory."""
+    """The roster entry for one incarnation of a member."""
 
-    #: In its ballots. Never given again.
+    #: Identifies the member in ballots. Never reused.
     number: int
     name: str
     incarnation: int
-    #: The epoch at which it last became an acceptor. What it accepted before may have been deleted by the others since.
+    #: The roster version at which it last became an acceptor. Other acceptors may have deleted what it accepted
+    #: earlier.
     since: int
 
 
 class Roster(NamedTuple):
-    #: Rises with each change; 0: no register was ever used.
+    #: The roster version, incremented by each change. 0 means that no register was ever used.
     epoch: int = 0
     seats: tuple[Seat, ...] = ()
     acceptors: tuple[int, ...] = ()
@@ -38,7 +39,8 @@ class Roster(NamedTuple):
         return is_majority(numbers, self.acceptors) and (not self.incoming or is_majority(numbers, self.incoming))
 
     def towards(self, members: Sequence[Who], voters: Sequence[Who], rescanned: bool = False) -> Roster:
-        """The next step to these members, with `voters` as the acceptors; this roster if there is none to take now."""
+        """Return the next roster on the way to these members, with `voters` as acceptors, or `self` if no step is
+        due."""
         seats, last = {(seat.name, seat.incarnation): seat for seat in self.seats}, self.last_number
         for who in (*voters, *members):
             if who not in seats:
@@ -61,7 +63,7 @@ def is_majority(numbers: Collection[int], of: Sequence[int]) -> bool:
 
 
 def read_roster(row: Any) -> Roster:
-    """From what msgpack made of one that is in use; ValueError for anything else."""
+    """Build a non-empty roster from its msgpack-decoded form. Raises ValueError if `row` is invalid."""
     if not has_shape(row, int, tuple, tuple, tuple, int) or not all(
         has_shape(one, int, str, int, int) for one in row[1]
     ):

@@ -1,7 +1,7 @@
-"""Sessions: the live ones, with the replies that they may ask for again, and those that have ended.
+"""Tracks live sessions with their cached replies, and recently ended sessions.
 
-When a session ends is not decided here, but by the leader's clock and a committed command.
-`coord.machine.state_machine` removes what ends with it: its ephemeral keys and its locks.
+The leader's clock decides when a session expires, and a committed command ends it. `coord.machine.state_machine` then
+removes its ephemeral keys and releases its locks.
 """
 
 from __future__ import annotations
@@ -12,29 +12,29 @@ from coord.machine.commands import Command
 from coord.machine.digests import MASK, ended_digest, session_digest
 from coord.machine.replies import CONFLICT, Reply, remembered_value_bytes
 
-#: How many ended sessions are remembered. A late duplicate of an open must not bring a session back to life, because a
-#: late duplicate of a write could then be done twice (trap 51).
+#: How many ended sessions are remembered. A late duplicate of an open must not revive a session, because a late
+#: duplicate of a write could then be applied twice (pitfall 51).
 ENDED_MAX = 10_000
-#: How many bytes of config values the remembered replies of one session may hold.
+#: The maximum total size of the config values in one session's cached replies.
 REPLY_VALUE_BYTES_MAX = 1 << 20
 
-#: In the config map, followed by a session's id: somebody wants that session to end.
+#: A config key with this prefix, followed by a session ID, requests the end of that session.
 ENDING = "coord/ending/"
 
-#: What happened to a session, for the driver. ENDED: closed, expired or superseded, but this member did not see which.
+#: Session events for the driver. ENDED means closed, expired or superseded, when this member does not know which.
 OPENED, CLOSED, EXPIRED, SUPERSEDED, ENDED = "opened", "closed", "expired", "superseded", "ended"
 
 
 def ending_key(session: int) -> str:
-    """The key that says that `session` is to end."""
+    """Return the config key that requests the end of `session`."""
     return f"{ENDING}{session:016x}"
 
 
 class Session:
     """A live session.
 
-    Invariant: every remembered reply has a sequence above `low_water`, and none is more than `commands.WINDOW` below
-    the highest, so there are at most that many.
+    Every cached reply has a sequence number above `low_water` and within `commands.WINDOW` of the highest one, so at
+    most `commands.WINDOW` replies are cached.
     """
 
     __slots__ = (
@@ -66,14 +66,14 @@ class Session:
         self.reply_value_bytes = 0
         #: Its ephemeral config keys. Only ever read in sorted order.
         self.keys: set[str] = set()
-        #: Its requests that wait for or hold a lock: sequence of the request, name of the lock. Nothing may depend on
+        #: Its waiting and granted lock requests, as a map from sequence number to lock name. No code may depend on
         #: their order.
         self.requests: dict[int, str] = {}
-        #: Its share of the table's digest when that was last asked for.
+        #: This session's contribution to the table's digest when that was last computed.
         self.digest = 0
 
     def acknowledge(self, low_water: int) -> None:
-        """Forget the replies up to `low_water`, which is higher than the one before."""
+        """Drop the cached replies up to `low_water`, which must be above the current low-water mark."""
         replies = self.replies
         passed: Iterable[int] = (low_water,)
         if (count := low_water - self.low_water) > len(replies):
@@ -87,17 +87,17 @@ class Session:
         self.low_water = low_water
 
     def remember(self, sequence: int, reply: Reply) -> None:
-        """Keep the reply for duplicates."""
+        """Cache the reply, so that a duplicate of the command gets the same reply."""
         self.replies[sequence] = reply
         if reply[0] == CONFLICT:
             self.reply_value_bytes += remembered_value_bytes(reply)
 
     def row(self) -> Command:
-        """Its attributes, as snapshots carry them."""
+        """Return the session's attributes as a snapshot row."""
         return (self.id, self.owner, self.instance, self.ttl, self.opened, self.low_water)
 
     def compute_digest(self) -> int:
-        """Its digest as it is now."""
+        """Compute the session's current digest."""
         return session_digest((*self.row(), sorted(self.replies.items())))
 
 
@@ -112,7 +112,7 @@ class SessionTable:
         self.owners: dict[str, int] = {}
         #: The live sessions by the log index that opened them.
         self.by_opened: dict[int, Session] = {}
-        #: Ended session: log index of its end, oldest first. An entry ends at most one session.
+        #: The log index at which each ended session ended, oldest first. An entry ends at most one session.
         self.ended: dict[int, int] = {}
         #: Sum of the digests of all these sessions. For those in `_touched` it still has the old digests.
         self._sum = 0
@@ -120,14 +120,14 @@ class SessionTable:
         self._events: list[tuple[int, str]] = []
 
     def add(self, session: Session) -> None:
-        """Make `session` a live one."""
+        """Add a live session."""
         self.live[session.id] = self.by_opened[session.opened] = session
         self.owners[session.owner] = session.id
         self._touched[session.id] = session
         self._events.append((session.id, OPENED))
 
     def end(self, session: Session, index: int, event: str) -> None:
-        """Make `session` an ended one, by the entry at `index`."""
+        """Mark `session` as ended by the entry at `index`."""
         del self.live[session.id]
         del self.owners[session.owner]
         self.by_opened.pop(session.opened, None)
@@ -140,16 +140,16 @@ class SessionTable:
             self._sum -= ended_digest(oldest, self.ended.pop(oldest))
 
     def remember_ended(self, session: int, index: int) -> None:
-        """Note that `session` ended at `index`, later than all noted before."""
+        """Record that `session` ended at `index`, which must be later than all recorded ends."""
         self.ended[session] = index
         self._sum += ended_digest(session, index)
 
     def touch(self, session: Session) -> None:
-        """Note that a live session changed."""
+        """Mark a live session as changed, so that its digest is recomputed."""
         self._touched[session.id] = session
 
     def digest(self) -> int:
-        """Digest of the table. Sessions change with every write, so their digests are made only for this call."""
+        """Return the table's digest. Sessions change with every write, so their digests are computed lazily here."""
         for session in self._touched.values():
             before, session.digest = session.digest, session.compute_digest()
             self._sum += session.digest - before
@@ -158,12 +158,12 @@ class SessionTable:
         return self._sum
 
     def follow(self, older: SessionTable) -> None:
-        """Take the place of `older`: report the events that it has not reported yet, and then the difference."""
+        """Replace the table `older`. Queue its unreported events, followed by events for the differences."""
         ended = [(id, ENDED) for id in sorted(older.live.keys() - self.live.keys())]
         opened = [(id, OPENED) for id in sorted(self.live.keys() - older.live.keys())]
         self._events = [*older.take_events(), *ended, *opened]
 
     def take_events(self) -> list[tuple[int, str]]:
-        """Return (session, what happened to it) since the last call, in order."""
+        """Return and clear the pending (session, event) pairs, oldest first."""
         events, self._events = self._events, []
         return events

@@ -1,7 +1,7 @@
-"""The machine: applies committed commands one at a time, and is the same on every member after each.
+"""The state machine, which applies committed commands in order and reaches the same state on every member.
 
 Drivers use the state through this module. `coord.machine.commands` defines the commands, `coord.machine.replies` the
-replies. Only one thread may use the machine, except for what `store` and `locks` offer to any thread.
+replies. Only one thread may use the machine, except for the thread-safe methods of `store` and `locks`.
 """
 
 from __future__ import annotations
@@ -36,30 +36,30 @@ from coord.machine.sessions import CLOSED, EXPIRED, REPLY_VALUE_BYTES_MAX, SUPER
 from coord.machine.state_snapshot import Cut, State, read_state
 from coord.machine.transaction_table import TransactionTable
 
-#: The most keys that one tick removes, so that none holds up the driver; `next_due` then asks for another at once.
+#: The maximum keys removed per tick, so that a tick never stalls the driver. If more are due, another tick follows.
 TICK_KEYS_MAX = 1000
-#: The same for locks whose delay has passed, and for holds whose ttl has.
+#: The same limit for expired lock-delays and expired holds.
 TICK_LOCKS_MAX = 1000
 
-#: For how many log indexes hash reports are kept.
+#: The number of log indexes for which hash reports are kept.
 HASH_REPORTS_MAX = 4
 
-#: How every put begins: an array of nine fields, and the operation number.
+#: The first bytes of every put: an array of nine fields, and the operation number.
 _PUT_BEGINS = bytes([0x99, commands.PUT])
-#: How a plain one ends: not ephemeral, no time to live, any revision.
+#: The last bytes of a plain put: not ephemeral, no TTL, any revision.
 _PLAIN_PUT_ENDS = b"\xc2\x00\xff"
 _unpackb = msgpack.unpackb
 _NO_SESSION = Session(0, "", 0, 0, 0)
 
-#: (session, sequence, reply): which command is answered, and the reply. Sequence 0: the open of the session.
+#: (session, sequence, reply): a command's identity and its reply. Sequence 0 is the command that opens the session.
 Outcome = tuple[int, int, Reply]
 
 
 class Machine:
     """The replicated state.
 
-    Invariant: everything here is a function of the commands applied so far, their indexes, terms and times; except
-    `hash_reports`, `eventful`, `history`, `_pending` and the events, which are about what this member saw happen.
+    The state is a function of the commands applied so far and their indexes, terms and times. The exceptions are
+    `hash_reports`, `eventful`, `history`, `_pending` and the events, which record this member's local observations.
     """
 
     def __init__(
@@ -69,20 +69,22 @@ class Machine:
         history_revisions: int = REVISIONS_MAX,
         history_bytes: int = BYTES_MAX,
     ) -> None:
-        """Start empty. `limits` must be equal on all members of a group, so leave them out: `commands.set_limits` sets
-        them for all. How much history is kept is each member's own affair."""
-        #: Log index of the last applied entry: changed together with the state, in one thread (trap 44).
+        """Create an empty state. `limits` must be equal on all members, so normally omit it and replicate the limits
+        with `commands.set_limits`. The history size can differ between members."""
+        #: The index of the last applied entry. It is updated together with the state, on one thread (pitfall 44).
         self.applied_index = 0
-        #: The version in force at `applied_index`. The driver sets it from the log, so it is equal on all members at a
-        #: log index, and so are replies that depend on it.
+        #: The cluster protocol version at `applied_index`. The driver sets it from the log, so all members have the
+        #: same
+        #: version at a given index, and produce the same replies.
         self.protocol = commands.FIRST_VERSION
         self.limits = Limits() if limits is None else limits
         #: Index of the entry that set the limits, 0 before the first.
         self.limits_index = 0
-        #: By log index: the state hash that each member reported. The newest few, to compare; not part of the state.
+        #: The state hash that each member reported, for the last few reported indexes. Not part of the replicated
+        #: state.
         self.hash_reports: dict[int, dict[str, int]] = {}
         self.hash_report_count = 0
-        #: Rises whenever more has happened than plain puts, which concern no session, lock or timer.
+        #: Incremented by everything except plain puts, which affect no session, lock or timer.
         self.eventful = 0
         self.store = ConfigStore()
         self.locks = LockTable()
@@ -94,7 +96,7 @@ class Machine:
         self.history = History(history_revisions, history_bytes)
         self._pending: list[tuple[int, Sequence[Write], bool]] = []
 
-    # -- what a driver asks
+    # -- queries for the driver
 
     @property
     def time(self) -> int:
@@ -103,16 +105,16 @@ class Machine:
 
     @property
     def epoch(self) -> int:
-        """The epoch, with which every fencing token begins; 0 before the first, and until then no lock is granted."""
+        """The prefix of every fencing token. It is 0 until it is first set, and no lock is granted until then."""
         return self.locks.epoch
 
     @property
     def sessions(self) -> dict[int, Session]:
-        """The live sessions by id. Not to be changed."""
+        """The live sessions by ID. The caller must not modify them."""
         return self._sessions.live
 
     def has_session(self, session: int) -> bool:
-        """Tell whether `session` is live."""
+        """Return whether `session` is live."""
         return session in self._sessions.live
 
     def session_ttls(self) -> dict[int, tuple[str, int]]:
@@ -120,31 +122,31 @@ class Machine:
         return {session.id: (session.owner, session.ttl) for session in self._sessions.live.values()}
 
     def session_of(self, owner: str) -> int:
-        """The live session of `owner`; 0: it has none."""
+        """Return the live session of `owner`, or 0 if it has none."""
         return self._sessions.owners.get(owner, 0)
 
     def session_opened_at(self, index: int) -> Session | None:
-        """The live session that the entry at `index` opened."""
+        """Return the live session that the entry at `index` opened, or None."""
         return self._sessions.by_opened.get(index)
 
     def remembered_reply(self, session: int, sequence: int) -> Reply | None:
-        """Return the reply to that command; None if it was not applied, or is acknowledged, or its session is over."""
+        """Return a command's cached reply, or None if it is unapplied or acknowledged, or its session has ended."""
         found = self._sessions.live.get(session)
         return None if found is None else found.replies.get(sequence)
 
     @property
     def state_hash(self) -> int:
-        """64 bits that are equal on all members at a log index, unless one has diverged (trap 52)."""
+        """A 64-bit hash that is equal on all members at a given log index, unless one has diverged (pitfall 52)."""
         return self._state().digest()
 
     def next_due(self) -> int | None:
-        """The cluster time at which a tick is wanted, or None."""
+        """Return the cluster time at which the next tick is needed, or None."""
         keys, locks = self.store.next_due(), self.locks.next_due()
         return keys if locks is None else locks if keys is None else min(keys, locks)
 
     @property
     def compacted(self) -> int:
-        """`changes_since` knows everything above this revision."""
+        """The oldest revision that `changes_since` can resume from."""
         return self.history.compacted
 
     def changes_since(self, revision: int) -> list[Change] | None:
@@ -155,30 +157,30 @@ class Machine:
         return [change for number, writes in found for change in changes_of(number, writes, False)]
 
     def take_changes(self) -> list[Change]:
-        """Return the changes since the last call, oldest first. Call it every turn: they are kept until then."""
+        """Return and clear the pending changes, oldest first. Call this in every loop iteration, or they accumulate."""
         pending, self._pending = self._pending, []
         return [change for number, writes, resync in pending for change in changes_of(number, writes, resync)]
 
     def drop_changes(self) -> bool:
-        """Drop what `take_changes` would return, and tell whether there was any."""
+        """Discard the pending changes, and return whether there were any."""
         pending, self._pending = self._pending, []
         return bool(pending)
 
     def take_session_events(self) -> list[tuple[int, str]]:
-        """Return (session, sessions.OPENED, CLOSED, EXPIRED or SUPERSEDED) since the last call. Call it every turn."""
+        """Return and clear the pending (session, event) pairs. Call this in every loop iteration."""
         return self._sessions.take_events()
 
     def take_lock_events(self) -> list[LockEvent]:
-        """Return what happened to requests for locks since the last call, oldest first. Call it every turn."""
+        """Return and clear the pending lock events, oldest first. Call this in every loop iteration."""
         return self.locks.take_events()
 
     # -- applying
 
     def apply(self, index: int, term: int, time: int, payload: bytes) -> Outcome | None:
-        """Apply the command of the entry at `index`, whose leader stamped it with `time`, nanoseconds of cluster time.
+        """Apply the command at log index `index`. `time` is the leader's timestamp, in nanoseconds of cluster time.
 
-        Returns the reply and the command it answers, or None if no session waits for one. Never raises, whatever the
-        bytes are; a bad command changes only the applied index and the clock. `index` must be the one after the last.
+        Returns the command's identity and reply, or None if no session is waiting for a reply. An invalid payload never
+        raises, and changes only the applied index and the clock. `index` must directly follow `applied_index`.
         """
         assert index == self.applied_index + 1, f"entry {index} after {self.applied_index}"
         self.applied_index = index
@@ -191,8 +193,8 @@ class Machine:
         return self._apply_any(index, term, payload)
 
     def replay(self, runs: Iterable[tuple[int, int, Iterable[bytes]]]) -> None:
-        """Come to the state that `apply` would, in half the time, but without replies and changes. History
-        begins anew. `runs`: the entries that follow, as (term, time, payloads)."""
+        """Apply the next entries in half the time that `apply` takes, without returning replies or recording changes.
+        `runs` yields (term, time, payloads). The history is cleared."""
         index, unseen = self.applied_index, None
         for term, time, payloads in runs:
             self._clock.advance(time)
@@ -244,13 +246,13 @@ class Machine:
         return None
 
     def skip(self, index: int, time: int) -> None:
-        """Pass over entries up to `index` that carry no command (no-ops, memberships)."""
+        """Skip entries up to `index` that contain no command, such as no-ops and membership changes."""
         assert index >= self.applied_index, f"entry {index} after {self.applied_index}"
         self.applied_index = index
         self._clock.advance(time)
 
     def _apply_in_session(self, index: int, command: Command) -> Outcome:
-        """Exactly once: a duplicate gets the remembered reply, or STALE if the session has received that (trap 51)."""
+        """Apply a command exactly once. A duplicate gets the cached reply, or STALE once acknowledged (pitfall 51)."""
         operation, id, sequence, low_water = command[0], command[1], command[2], command[3]
         session = self._sessions.live.get(id)
         if session is None:
@@ -290,10 +292,12 @@ class Machine:
         return id, sequence, reply
 
     def _put_plain(self, index: int, payload: bytes, unseen: Overwrites | None = None) -> Outcome | None:
-        """The short path. Most entries are puts that ask for nothing more: no condition, no time to live, no session
-        that the key ends with. This does all that `_apply_any` does with one of these, in half the time. None, and
-        nothing changed: it is not such a put, or it is refused, and the general path says how. unseen: takes the put
-        in place of the store and the history."""
+        """Apply a plain put on the fast path, in half the time that `_apply_any` takes.
+
+        Most entries are plain puts, which have no condition, TTL or owning session. Returns None without changing
+        anything if the command is not a plain put or would be rejected; the general path then handles it. If `unseen`
+        is given, it buffers the put instead of the store and the history.
+        """
         try:
             _, id, sequence, low_water, key, value, ephemeral, ttl, expected = _unpackb(payload, use_list=False)
             session = self._sessions.live[id]
@@ -362,8 +366,11 @@ class Machine:
             self._end_session(index, session, EXPIRED)
 
     def _end_session(self, index: int, session: Session, event: str, gone: bool = True) -> int:
-        """End `session` and delete its ephemeral keys (none is inherited) at one revision; return how many. The same
-        entry passes its locks on, or puts them under delay if its process may still be at work; `gone`: it is not."""
+        """End `session`, delete its ephemeral keys at one revision, and return the number of deleted keys.
+
+        Its locks pass to the next waiters, or enter a lock-delay if its process may still be running. `gone` means that
+        the process is known to have stopped.
+        """
         writes: list[Write] = [(key, self.store.row(key), None) for key in sorted(session.keys)]
         writes = quotas.with_ending_key(self, session, writes)
         self._commit(index, writes, self.store.sizes_after(writes)[0])
@@ -399,7 +406,8 @@ class Machine:
 
     def _set_move(self, now: move.Move) -> None:
         self.move = now
-        #: The longest put for the short path. So a closed group has none, and an open one pays for no other check.
+        #: The size limit for the fast path. Setting it to 0 disables that path in a closed group without an extra
+        #: check.
         self._plain_bytes = commands.HARMLESS_BYTES if now.stage == commands.OPEN else 0
 
     # -- config writes
@@ -431,7 +439,7 @@ class Machine:
     def plan(
         self, index: int, session: Session, compares: Sequence[Command], operations: Sequence[Command]
     ) -> Reply | list[Write]:
-        """Return the writes of a transaction, or the reply that refuses it."""
+        """Return the writes of a transaction, or the reply that rejects it."""
         table = self.transactions
         if table.intent_bytes and (held := table.in_the_way(compares, [operation[1] for operation in operations])):
             return replies.DENIED, *held
@@ -467,8 +475,8 @@ class Machine:
         return writes
 
     def carry_out(self, index: int, session: Session | None, operations: Sequence[Command]) -> None:
-        """Do the `operations` of a transaction that has committed, so no limit refuses them now. session: None if it
-        has ended, and its ephemeral keys with it."""
+        """Apply the `operations` of a committed transaction, without checking limits. `session` is None if the session
+        has ended, in which case its ephemeral puts become deletes."""
         writes: list[Write] = []
         for kind, key, *put in operations:
             before = self.store.row(key)
@@ -481,14 +489,14 @@ class Machine:
     def _plan_put(
         self, index: int, session: Session, key: str, before: Row | None, value: bytes, ephemeral: bool, ttl: int
     ) -> Write:
-        """Return the write of a put. A plain put leaves an ephemeral key to its session; only a delete changes that.
-        The time to live of a key ends with the next put."""
+        """Return the write for a put. An ephemeral key keeps its owning session until it is deleted, even after a plain
+        put. Every put replaces or clears the key's TTL."""
         owner = session.id if ephemeral else 0 if before is None else before[4]
         expires_at = self._clock.after(ttl) if ttl else 0
         return key, before, make_row(key.encode(), value, index, before, owner, expires_at)
 
     def _write(self, index: int, session: Session, writes: list[Write]) -> Reply:
-        """Make `writes`, all or none."""
+        """Check `writes` and apply them atomically, or return the reply that rejects them."""
         if (refusal := self.refusal(session, writes)) is not None:
             return refusal
         self._commit(index, writes, self.store.sizes_after(writes)[0])
@@ -508,7 +516,7 @@ class Machine:
         return quotas.size_refusal(self, writes) if puts else None
 
     def _commit(self, index: int, writes: Sequence[Write], size: int) -> None:
-        """Make `writes`, which have been checked. No writes make no revision and no event."""
+        """Apply validated `writes`. An empty list creates no revision and no event."""
         if not writes:
             return
         self.store.commit(index, writes, size)
@@ -524,7 +532,7 @@ class Machine:
         self._pending.append((index, writes, False))
 
     def _conflict(self, session: Session, key: str, current: Row | None) -> Reply:
-        """Return the reply to a failed compare, with the value unless the session's replies already hold too much."""
+        """Return the reply to a failed compare. Omit the value if the session's cached replies are too large."""
         if current is None:
             return replies.CONFLICT, key, None
         value, *rest = current[:6]
@@ -549,27 +557,28 @@ class Machine:
         )
 
     def cut(self) -> Cut:
-        """Return the state as it is now, to be encoded later and elsewhere. Takes about 25 ns for each key, and 150 for
-        each lock."""
+        """Capture the current state, so that another thread can encode it later. This takes about 25 ns per key and
+        150 ns per lock."""
         return Cut(self._state())
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Become the state in a snapshot; ValueError, and nothing changed, if it is damaged or older than this one.
+        """Replace the state with a snapshot. Raises ValueError, and changes nothing, if it is damaged or older.
 
-        For a large state call `state_snapshot.read_state` in another thread, and `install` with what it returns.
+        For a large state, call `state_snapshot.read_state` on another thread and pass the result to `install`.
         """
         self.install(read_state(chunks))
 
     def install(self, state: State) -> None:
-        """Become `state`, which is this machine's from now on; ValueError if it is older than this one.
+        """Take ownership of `state` and make it the current state. Raises ValueError if it is older.
 
-        Watches see the difference as changes with `resync` set: puts at the revision that made them, and deletes, whose
-        own revisions are lost, at the new state's. None is below what they have seen. History begins anew.
+        Watches receive the differences as changes with `resync` set. Puts keep their revisions, and deletes get the new
+        state's revision because their own is not recorded. No revision is lower than one already delivered. The history
+        is cleared.
         """
         if state.index < self.applied_index:
             raise ValueError(
-                f"snapshot of index {state.index} is older than the state, which is at {self.applied_index}; "
-                "watches and readers would go back. Restore it into a fresh machine instead"
+                f"The snapshot at index {state.index} is older than the state at index {self.applied_index}, so "
+                "watches and readers would go back in time. Restore it into a new state machine instead."
             )
         self._pending.extend((number, writes, True) for number, writes in self.store.differences(state.store))
         self.eventful += 1
@@ -586,10 +595,10 @@ class Machine:
 
 
 def is_plain_put(payload: bytes) -> bool:
-    """Whether it looks like a put without a condition. Nearly each of these makes a revision."""
+    """Return whether `payload` looks like an unconditional put. Almost every such put creates a revision."""
     return payload.startswith(_PUT_BEGINS) and payload.endswith(_PLAIN_PUT_ENDS)
 
 
 def _revision(row: Row | None) -> int:
-    """The revision of what a key holds, as commands compare it."""
+    """Return the revision that compares use for a row: ABSENT if the key does not exist."""
     return commands.ABSENT if row is None else row[1]

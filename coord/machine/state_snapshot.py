@@ -1,6 +1,6 @@
-"""The replicated state as bytes, and back.
+"""Encodes the replicated state as a snapshot, and decodes it.
 
-Layout: the magic and a format version byte, with which every version begins, then frames: length 4 (little endian) |
+Every format starts with the magic and a version byte. Frames follow, each with a 4-byte little-endian length and a
 msgpack array of rows. The rows are::
 
     header       applied index, time, limits, limits index, config revision, epoch, state hash, and how many rows of
@@ -16,11 +16,11 @@ msgpack array of rows. The rows are::
     waiting      lock, session, request, shared, priority, delay, value, asked at, asked
                  by lock, then as they will be granted
 
-Format 3 goes on with rows that begin with their kind. A state that has none of them is written as format 2, so members
-of protocol version 1 never meet format 3::
+Format 3 appends rows that start with their kind. A state without such rows is written as format 2, so members that run
+protocol version 1 never receive format 3::
 
     closed       opened, ceiling, exceptions                          by opened
-    decision     the fields of `Decision`, but the number of its operations, which follow as rows      by id
+    decision     the fields of `Decision`, with a count for its operations, which follow as rows      by id
     roster       the fields of `Roster`
     ttl          session, request, the fields of `Ttl`                by session and request
     move         the fields of `Move`
@@ -33,8 +33,8 @@ Format 4 is written only for a state that needs protocol version 3. It adds deci
     floor        opened, number                                       live sessions by opened, then as they ended
     gate         the fields of `Gate`
 
-The order is fixed and the history of changes is left out, so members that cut a snapshot at one log index make equal
-bytes, whatever each went through. Reading trusts nothing: it checks every field and then the state hash.
+The order is fixed and the change history is omitted, so all members produce identical snapshots at a given log index.
+The reader validates every field and then the state hash.
 """
 
 from __future__ import annotations
@@ -63,9 +63,9 @@ from coord.machine.transaction_table import ABORTED, COMMITTED, IN_DOUBT, INTENT
 
 MAGIC = b"coord state"
 FORMAT_VERSION = 4
-#: The formats of states that need no more.
+#: The older formats, which are still written for states that fit them.
 PLAIN_FORMAT, PROTOCOL_2_FORMAT = 2, 3
-#: Bytes in a chunk, about: small enough that encoding one does not hold up the host's other threads.
+#: The approximate size of a chunk. It is small enough that encoding one does not stall the application's threads.
 CHUNK_BYTES = 256 << 10
 #: The longest frame that is accepted: a chunk, and one more row with the largest value in it.
 _FRAME_BYTES_MAX = CHUNK_BYTES + (1 << 20) + (16 << 10)
@@ -75,11 +75,11 @@ _Row = tuple[Any, ...]
 
 
 def nothing() -> None:
-    """Do nothing: no other thread needs a pause."""
+    """Do nothing. This is the default for callers that do not need to yield the GIL."""
 
 
 class DamagedState(ValueError):
-    """These bytes are not a whole, undamaged snapshot of the replicated state; the text says why."""
+    """A snapshot of the replicated state is incomplete or corrupt. The message gives the reason."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -99,18 +99,18 @@ class State:
 
     @property
     def is_plain(self) -> bool:
-        """Whether format 2 holds all of it, apart from the gate."""
+        """Whether format 2 can represent this state, ignoring the gate."""
         return not (self.transactions or self.roster.epoch or self.locks.ttls.records) and self.move == NO_MOVE
 
     @property
     def format(self) -> int:
-        """The oldest format that holds all of it."""
+        """The oldest format that can represent this state."""
         if self.transactions.needs_version_3 or self.locks.gate != NO_GATE:
             return FORMAT_VERSION
         return PLAIN_FORMAT if self.is_plain else PROTOCOL_2_FORMAT
 
     def digest(self) -> int:
-        """The 64-bit hash of all of it."""
+        """Return the 64-bit state hash."""
         row: _Row = (
             self.index,
             self.time,
@@ -129,7 +129,7 @@ class State:
 
 
 class Cut:
-    """The state as it was at one index. Later commands do not change it; any one thread may encode it."""
+    """The state captured at one log index. Later commands do not affect it, and another thread can encode it."""
 
     def __init__(self, state: State) -> None:
         self.index = state.index
@@ -173,7 +173,7 @@ class Cut:
     def chunks(self, breathe: Callable[[], None] = nothing) -> Iterator[bytes]:
         """Yield the snapshot's bytes, in pieces of about CHUNK_BYTES. May be called more than once.
 
-        `breathe` is called every STRIDE rows: it may let other threads go on."""
+        `breathe` is called every STRIDE rows to yield the GIL."""
         yield MAGIC + bytes([self._format])
         packer = msgpack.Packer()
         packed: list[bytes] = []
@@ -199,7 +199,7 @@ class Cut:
         yield from self._ended
         for key in self._records:
             packed = self._records.get(key)
-            assert packed is not None, f"{key!r} is in the index and not in the table"
+            assert packed is not None, f"{key!r} is in the index but not in the table"
             yield key, *unpack(packed)[:6]
         yield from self._locks.rows()
         yield from self._more
@@ -220,12 +220,15 @@ def _transaction_rows(table: TransactionTable) -> Iterator[_Row]:
 
 
 def read_state(chunks: Iterable[bytes], breathe: Callable[[], None] = nothing) -> State:
-    """Read what `Cut.chunks` made, in pieces of any length; DamagedState for anything else. A large state takes long,
-    but any thread may read it, because nothing else is touched. `breathe` as in `Cut.chunks`."""
+    """Decode the output of `Cut.chunks`, split into pieces of any length. Raises DamagedState if it is invalid.
+
+    This is slow for a large state, but touches no shared data and can run on any thread. See `Cut.chunks` for
+    `breathe`.
+    """
     source = _Source(chunks)
     head = source.take(len(MAGIC) + 1)
     if head[:-1] != MAGIC:
-        raise DamagedState("it does not begin as one")
+        raise DamagedState("it has the wrong magic number")
     if head[-1] not in _READERS:
         readable = ", ".join(map(str, sorted(_READERS)))
         raise DamagedState(f"format version {head[-1]}; this release reads {readable}")
@@ -252,17 +255,17 @@ def _read(source: _Source, breathe: Callable[[], None], *, format: int) -> State
     state = State(index, time, in_force, limits_index, sessions, store, locks)
     for row in rows:
         if format == PLAIN_FORMAT:
-            raise DamagedState("it goes on after its end")
+            raise DamagedState("it has extra data after its end")
         _check(type(row) is tuple and len(row) > 0 and type(row[0]) is str and row[0] in _KINDS, "kind of row")
         _KINDS[row[0]](state, row[1:], rows)
-    _check(all(one.delays or one.holders or one.queue or one.pins for one in locks.records()), "lock that nobody needs")
+    _check(all(one.delays or one.holders or one.queue or one.pins for one in locks.records()), "lock: it is unused")
     if state.digest() != state_hash:
-        raise DamagedState(f"its contents hash to {state.digest():#x}, its header says {state_hash:#x}")
+        raise DamagedState(f"its contents hash to {state.digest():#x}, but its header has {state_hash:#x}")
     _check(format == state.format, "format version for these rows")
     return state
 
 
-#: For each format version that this software reads, the function that reads what follows the version.
+#: The reader for each supported format version. It reads everything after the version byte.
 _READERS: dict[int, Callable[[_Source, Callable[[], None]], State]] = {
     format: partial(_read, format=format) for format in (PLAIN_FORMAT, PROTOCOL_2_FORMAT, FORMAT_VERSION)
 }
@@ -274,7 +277,7 @@ def _frame(array_header: bytes, packed: list[bytes]) -> bytes:
 
 
 class _Source:
-    """Takes exact lengths from pieces of any length."""
+    """Reads exact numbers of bytes from an iterable of chunks."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = iter(chunks)
@@ -284,7 +287,7 @@ class _Source:
         while len(self._buffer) < size:
             chunk = next(self._chunks, None)
             if chunk is None:
-                raise DamagedState("it ends too early")
+                raise DamagedState("it is truncated")
             self._buffer += chunk
         taken = bytes(self._buffer[:size])
         del self._buffer[:size]
@@ -304,7 +307,7 @@ def _rows_of(source: _Source, breathe: Callable[[], None]) -> Iterator[Any]:
     while not source.at_end():
         (length,) = _LENGTH.unpack(source.take(_LENGTH.size))
         if length > _FRAME_BYTES_MAX:
-            raise DamagedState(f"a frame claims {length} bytes")
+            raise DamagedState(f"a frame is too long: {length} bytes")
         frame = source.take(length)
         try:
             rows = msgpack.unpackb(frame, use_list=False)
@@ -331,7 +334,7 @@ def _take(rows: Iterator[Any], count: int, length: int, what: str) -> Iterator[_
     for _ in range(count):
         row = next(rows, None)
         if type(row) is not tuple or len(row) != length:
-            raise DamagedState(f"bad {what}, or none")
+            raise DamagedState(f"bad or missing {what}")
         yield row
 
 
@@ -369,7 +372,7 @@ def _read_sessions(rows: Iterator[Any], index: int, live: int, replies: int, end
 def _read_records(
     rows: Iterator[Any], newest: int, sessions: dict[int, Session], count: int
 ) -> Iterator[tuple[str, Row]]:
-    """Yield each key and its row. The numbers of a row are checked at once: this is most of the time a start takes."""
+    """Yield each key and its row. A row's numbers are validated in one check, because this loop dominates startup."""
     previous = ""
     for key, value, revision, created, version, session, expires_at in _take(rows, count, 7, "record"):
         _check(
@@ -394,7 +397,7 @@ def _read_records(
 
 @dataclass(slots=True, eq=False, repr=False)
 class _Lock:
-    """A lock, while its parts are read."""
+    """A lock whose rows are still being read."""
 
     permits: int
     delays: dict[int, Delay]
@@ -435,14 +438,14 @@ def _read_delays(rows: Iterator[Any], count: int, locks: dict[str, _Lock], time:
 
 
 def _find_lock(locks: dict[str, _Lock], name: object, previous: str) -> _Lock:
-    """Return the lock that a row is about. It must not come before `previous`, the lock of the row before."""
+    """Return the lock that a row refers to. Its name must not sort before `previous`, the previous row's lock."""
     _check(type(name) is str and name in locks and previous <= name, "lock of a request or delay")
     assert isinstance(name, str)
     return locks[name]
 
 
 def _read_request(session: object, request: object, name: str, sessions: dict[int, Session]) -> Session:
-    """Note a request with its session, and return the session."""
+    """Register a request with its session, and return the session."""
     _check(_is_number(session, 1, commands.UNSIGNED_MAX) and session in sessions, "session of a request")
     assert isinstance(session, int)
     found = sessions[session]

@@ -1,7 +1,4 @@
-"""What the commands of two-phase commit do. A decision is made once: every later command is told it, and obeys.
-
-What must not live here: how records are kept (`coord.machine.transaction_table`), databases (`coord.transactions`).
-"""
+"""Applies the two-phase commit commands. A decision is final, and all later commands for the transaction return it."""
 
 from __future__ import annotations
 
@@ -36,7 +33,7 @@ _OUTCOMES_SINCE = commands.SINCE[commands.REPORT_BRANCH]
 
 
 class State(Protocol):
-    """What these commands use of the machine."""
+    """The parts of the machine that these commands use."""
 
     transactions: TransactionTable
     locks: LockTable
@@ -68,13 +65,13 @@ def apply(state: State, session: Session, index: int, command: Command) -> Reply
 
 
 def is_open(state: State, id: str) -> bool:
-    """Whether its coordinator may still be at work on it."""
+    """Return whether the transaction coordinator may still be working on transaction `id`."""
     opened, number = numbers_in(id)
     return state.session_opened_at(opened) is not None and not state.transactions.has_closed(opened, number)
 
 
 def decision_of(state: State, id: str) -> Decision:
-    """Its record, or one that says why there is none."""
+    """Return the transaction's record. If none is stored, return a synthetic record with the inferred state."""
     table = state.transactions
     if id in table.records:
         return table.records[id]
@@ -88,7 +85,8 @@ def decision_of(state: State, id: str) -> Decision:
 
 
 def session_ended(state: State, session: Session) -> None:
-    """Its undecided transactions can no longer commit. Its intents stay: a database may have committed them."""
+    """Close an ended session's transactions, so that undecided ones can no longer commit. Keep its intents, because a
+    database may have committed them."""
     state.transactions.closed.pop(session.opened, None)
     state.transactions.outcomes.session_ended(session.opened)
     _forget(state, state.transactions.of_session(session.opened))
@@ -112,11 +110,11 @@ def _commit(state: State, session: Session, index: int, command: Command) -> Rep
     pins = tuple(sorted({(hold.name, hold.slot, hold.shared) for hold in holds if hold is not None}))
     record = Decision(id, COMMITTED, session.owner, state.time, index, marker, branches, pins)
     if marker:
-        # A plain put leaves an ephemeral key to its session, which may end before the put is carried out.
+        # An ephemeral key keeps its session after a plain put, and that session may end before the put is applied.
         owned = {key for key, _, after in writes if after is not None and after[4]}
         operations = tuple((*one[:3], True, one[4]) if one[1] in owned else one for one in operations)
         compares = tuple(one for one in compares if one[0] != commands.COMPARE_HOLD)
-        # The intent only holds the key. Values could make its record longer than a row of a snapshot may be.
+        # The intent only needs to reserve the key. Compared values could make its record too long for a snapshot row.
         compares = tuple(
             commands.compare_exists(one[1]) if one[0] == commands.COMPARE_VALUE else one for one in compares
         )
@@ -181,7 +179,7 @@ def _report_branch(state: State, index: int, command: Command) -> Reply:
 
 
 def _keep(state: State, index: int, record: Decision) -> Reply:
-    """Store a record. Its locks pass on once the next holder finds everything that the transaction wrote."""
+    """Store a record. Unpin its locks once it has finished, so that the next holder sees all of its writes."""
     if record.pins and not record.unfinished:
         state.locks.unpin(record.id, record.pins, index, state.time)
         record = record._replace(pins=())
@@ -191,7 +189,7 @@ def _keep(state: State, index: int, record: Decision) -> Reply:
 
 
 def _forget(state: State, ids: Sequence[str]) -> None:
-    """Remove those of these records that nobody needs any more."""
+    """Remove the records in `ids` whose transactions are finished and closed."""
     table = state.transactions
     for id in ids:
         if not table.records[id].unfinished and not is_open(state, id):

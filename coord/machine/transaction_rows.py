@@ -1,4 +1,4 @@
-"""What is told of transactions, alike to a member's own callers and to clients. On the thread that applies."""
+"""Builds the transaction status rows that a member returns to local callers and clients. Runs on the apply thread."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 from coord.machine.state_machine import Machine
 from coord.machine.transaction_commands import decision_of, is_open
 
-#: Rows in a page; and keys and locks in a row. A page of the longest rows fits into a message.
+#: The maximum rows per page, and keys or locks per row. A page of the largest rows fits in one message.
 PAGE_ROWS, _NAMES_MAX = 20, 10
 
 #: (id, state, owner, nanoseconds since its record was made, whether it is open, marker, pending branches, keys, locks)
@@ -15,7 +15,7 @@ Row = tuple[Any, ...]
 
 
 def row_of(machine: Machine, id: str, now: int) -> Row:
-    """now: cluster time."""
+    """Return the status row of transaction `id` at cluster time `now`."""
     record = decision_of(machine, id)
     keys = sorted({one[1] for one in record.operations + record.compares})
     locks = sorted({pin[0] for pin in record.pins})
@@ -25,13 +25,13 @@ def row_of(machine: Machine, id: str, now: int) -> Row:
 
 
 def unfinished(machine: Machine, after: str, now: int) -> tuple[Row, ...]:
-    """A page of the unfinished transactions with ids above `after`, in order. A shorter one is the last."""
+    """Return a sorted page of the unfinished transactions with IDs above `after`. A short page is the last page."""
     ids = sorted(id for id, record in machine.transactions.records.items() if id > after and record.unfinished)
     return tuple(row_of(machine, id, now) for id in ids[:PAGE_ROWS])
 
 
 def stem_of(machine: Machine, session: int, group_number: int) -> str | None:
-    """What the ids of the transactions of `session` begin with. None: it is not open."""
+    """Return the prefix of the transaction IDs of `session`, or None if the session is not open."""
     found = machine.sessions.get(session)
     prefix = machine.transactions.id_prefix or group_number
     return f"{prefix:016x}-{found.opened}" if found is not None and prefix else None

@@ -1,11 +1,10 @@
-"""What the group remembers of two-phase commits: one record for each that is not over, and the keys that intents hold.
+"""The replicated state of two-phase commits: a record for each active transaction, and the keys that intents reserve.
 
-A transaction's id is `GROUP-OPENED-NUMBER`: the group's number, the log index that opened its coordinator's session,
-and a number within that session. It needs no entry to begin. It is *open*, and may still commit, until its coordinator
-closes the number or the session ends. A record is removed only when its transaction is closed and no branch waits for
-it. A commit is then remembered in `Outcomes`, because a database failover can make its branch prepared again.
-
-What must not live here: what the commands do (`coord.machine.transaction_commands`).
+A transaction's ID is `GROUP-OPENED-NUMBER`: the group's number, the log index that opened the transaction coordinator's
+session, and a number within that session. Starting a transaction needs no log entry. It is *open*, and may still
+commit, until its coordinator closes the number or the session ends. A record is removed only when its transaction is
+closed and has no pending branches. A commit is then recorded in `Outcomes`, because a database failover can return one
+of its branches to the prepared state.
 """
 
 from __future__ import annotations
@@ -19,17 +18,18 @@ from coord.machine.digests import MASK, transaction_digest
 from coord.machine.limits import RECORD_OVERHEAD_BYTES
 from coord.machine.outcomes import Outcomes
 
-#: States of a record. INTENT: a row in a database decides, and the group does not know it yet.
+#: States of a record. INTENT means that a database row decides the outcome, which the group does not know yet.
 INTENT, COMMITTED, ABORTED = "intent", "committed", "aborted"
-#: States of a transaction without a record: it is open; it is closed, and presumed to have aborted.
+#: States of a transaction without a record. UNDECIDED: it is open. FORGOTTEN: it is closed and presumed aborted.
 UNDECIDED, FORGOTTEN = "undecided", "no longer known"
-#: Its commit may have been evicted, or another group began it. It has a record while a reported branch is left.
+#: The commit may have been evicted, or another group started the transaction. A record exists while a reported branch
+#: remains.
 IN_DOUBT = "in doubt"
 RECORDS_MAX = 10_000
 
-#: (lock, slot, shared): of a hold that a transaction requires.
+#: The (lock, slot, shared) of a hold that a transaction requires.
 Pin = tuple[str, int, bool]
-#: (ceiling, exceptions): a session has closed all numbers up to the first, except those in the second.
+#: (ceiling, exceptions): a session has closed all transaction numbers up to `ceiling`, except those in `exceptions`.
 Closed = tuple[int, tuple[int, ...]]
 
 
@@ -38,18 +38,18 @@ class Decision(NamedTuple):
 
     id: str
     state: str
-    #: Of its coordinator's session; "": the record was made for a reported branch.
+    #: The owner of the transaction coordinator's session, or "" if the record was created for a reported branch.
     owner: str = ""
     #: Cluster time at which the record was made, nanoseconds.
     since: int = 0
-    #: Log index at which the map was written; 0: it was not.
+    #: The log index at which the config map was written, or 0.
     revision: int = 0
-    #: The branch whose row decides; "": the log decides.
+    #: The branch whose database row decides the outcome, or "" if the log decides it.
     marker: str = ""
-    #: The prepared branches that nobody has acknowledged.
+    #: The prepared branches that are not acknowledged yet.
     pending: tuple[str, ...] = ()
     pins: tuple[Pin, ...] = ()
-    #: Of an intent.
+    #: The compares and operations of an intent.
     compares: tuple[Command, ...] = ()
     operations: tuple[Command, ...] = ()
 
@@ -59,18 +59,18 @@ class Decision(NamedTuple):
 
 
 def numbers_in(id: str) -> tuple[int, int]:
-    """(log index that opened the session, number within the session) of a checked id."""
+    """Return (log index that opened the session, number within the session) for a validated transaction ID."""
     _, opened, number = id.split("-")
     return int(opened), int(number)
 
 
 def bytes_of(changes: Iterable[Command]) -> int:
-    """What these compares and operations count towards the limit on the state while an intent keeps them."""
+    """Return the bytes that an intent's compares and operations count towards the state size limit."""
     return sum(RECORD_OVERHEAD_BYTES + len(one[1]) + (len(one[2]) if one[0] == commands.PUT else 0) for one in changes)
 
 
 class TransactionTable:
-    """Invariant: no key is written by two intents, or written by one and compared by another."""
+    """The transaction records. If an intent writes a key, no other intent writes or compares that key."""
 
     def __init__(self) -> None:
         self.records: dict[str, Decision] = {}
@@ -79,10 +79,10 @@ class TransactionTable:
         self.outcomes = Outcomes()
         #: Replaces the group's number in new ids; 0: none.
         self.id_prefix = 0
-        #: What the intents keep; 0: no key is held.
+        #: The total size of all intents. 0 means that no key is reserved.
         self.intent_bytes = 0
         self._of_session: dict[int, set[str]] = {}
-        #: The intents that write a key; that compare a key; that require a prefix to stay empty.
+        #: The intents that write each key, that compare each key, and that require each prefix to stay empty.
         self._written: dict[str, set[str]] = {}
         self._compared: dict[str, set[str]] = {}
         self._empty: dict[str, set[str]] = {}
@@ -124,14 +124,14 @@ class TransactionTable:
         return held + [(self._written, one[1]) for one in record.operations]
 
     def unfinished(self) -> list[Decision]:
-        """Oldest first. Any thread may ask."""
+        """Return the unfinished transactions, oldest first. Thread-safe."""
         return sorted((one for one in list(self.records.values()) if one.unfinished), key=lambda one: one.since)
 
     def of_session(self, opened: int) -> list[str]:
         return sorted(self._of_session.get(opened, ()))
 
     def in_the_way(self, compares: Sequence[Command], written: Iterable[str]) -> tuple[str, str] | None:
-        """A key of a write that an intent holds, and that intent's id."""
+        """Return (key, intent ID) for an intent that conflicts with these compares or written keys, or None."""
         for key in written:
             ids = [*self._written.get(key, ()), *self._compared.get(key, ())]
             ids += [id for prefix, some in self._empty.items() if key.startswith(prefix) for id in some]
@@ -149,7 +149,7 @@ class TransactionTable:
         return number <= ceiling and number not in exceptions
 
     def close(self, opened: int, said: Closed) -> None:
-        """Close what a session says, too. A command that comes late opens nothing again."""
+        """Add `said` to the session's closed transactions. A late command never reopens a transaction."""
         (low, open_below), (high, exceptions) = sorted((said, self.closed.get(opened, (0, ()))))
         self.closed[opened] = high, tuple(number for number in exceptions if number > low or number in open_below)
 

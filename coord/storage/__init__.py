@@ -1,5 +1,4 @@
-"""Durable state of one member: the write-ahead log, snapshots, the data directory, and versions of them in memory.
+"""Durable state of one member: the write-ahead log, snapshots and the data directory, plus in-memory substitutes.
 
-`base` is the contract; `disk` and `volatile` fulfil it. What must not live here: anything about roles and quorums
-(`coord.raft`), or what an entry means (`coord.machine`).
+`base` defines the storage interface, and `disk` and `volatile` implement it.
 """

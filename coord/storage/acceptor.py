@@ -1,10 +1,9 @@
-"""The acceptor's share of a data directory: its writes in the log, and a snapshot of its own.
+"""The Paxos acceptor's data in a data directory: its writes in the log, and a separate snapshot.
 
-That snapshot is never sent to another member: a member that installed it would forget its own promises. Layout::
+The snapshot is never sent to another member, because a member that installed it would lose its own promises.
+`coord.paxos.engine` defines the contents of the pieces. Layout::
 
     magic 8 | format version 2 | number of the last write in it 8 | (length 4 | piece)... | crc32 4
-
-What must not live here: what the pieces mean (`coord.paxos.engine`).
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ _NUMBER = struct.Struct("<I")
 
 
 def save(files: Files, directory: str, number: int, pieces: Iterable[bytes]) -> None:
-    """Replace the snapshot in one step. OSError: the old one stays."""
+    """Replace the snapshot atomically. If writing fails, raises OSError and keeps the old snapshot."""
     temporary, offset, crc = f"{directory}/{NAME}.tmp", 0, 0
     handle = files.create(temporary, 0)
     try:
@@ -51,14 +50,17 @@ def save(files: Files, directory: str, number: int, pieces: Iterable[bytes]) -> 
 def load(
     files: Files, directory: str, writes: Sequence[tuple[int, bytes | Extent]]
 ) -> tuple[int, int, list[bytes | Extent]]:
-    """The numbers of the last write in the snapshot and of the last of all, and the pieces of the snapshot and of those
-    `writes` of the log that follow it. ValueError: something is damaged or missing."""
+    """Load the acceptor's snapshot and the `writes` from the log that follow it.
+
+    Returns the number of the last write in the snapshot, the number of the last write overall, and the pieces of both.
+    Raises ValueError if data is damaged or missing.
+    """
     covered, pieces = _read(files, f"{directory}/{NAME}") if NAME in files.names(directory) else (0, [])
     last = covered
     for number, piece in writes:
         if number > covered:
             if number != last + 1:
-                raise ValueError(f"{NAME}: its write {number} follows {last}; promises are missing")
+                raise ValueError(f"{NAME}: write {number} follows write {last}, so promises are missing")
             last = number
             pieces.append(piece)
     return covered, last, pieces

@@ -1,7 +1,6 @@
-"""The storage contract: what the driver may ask of a disk, or of its substitute in memory.
+"""The storage interface that the driver uses, implemented on disk and in memory.
 
-One stream holds term, vote and entries, so one sync covers them and they can never be reordered (trap 4).
-What must not live here: file formats (`wal`, `snapshots`), or anything about roles and quorums.
+Term, vote and entries share one stream, so one sync covers all three and they cannot be reordered (pitfall 4).
 """
 
 from __future__ import annotations
@@ -17,21 +16,21 @@ from coord.storage.extents import Extent
 
 @dataclass(slots=True)
 class Recovered:
-    """What a start found. A fresh directory gives the defaults."""
+    """The state read from storage at startup. A new directory yields the defaults."""
 
     hard_state: HardState = field(default_factory=HardState)
-    #: The newest whole snapshot, or None.
+    #: The newest intact snapshot, or None.
     snapshot: SnapshotMeta | None = None
     #: Consecutive; the first may begin at or before the snapshot's log index, but ends after it. The oldest batches
     #: of a long log are `StoredBatch`es, which are readable until the log is compacted.
     batches: list[Batch] = field(default_factory=list)
-    #: A commit index recorded before the stop; never beyond the last entry (trap 43).
+    #: A commit index recorded before the stop; never beyond the last entry (pitfall 43).
     commit: int = 0
-    #: Damage in the log at or below what was known durable; empty: none. This member may have forgotten what it
-    #: promised, so it must not vote (architecture 6). `failure` is then set and nothing is written: the disk stays as
-    #: it was found, until the member is replaced. No `batches` are given.
+    #: Describes corruption in the part of the log that was known to be durable; empty if there is none. The member may
+    #: have lost votes or acknowledged entries, so it must not vote. `failure` is then set, `batches` is empty, and the
+    #: disk is left unchanged until the member is replaced.
     damage: str = ""
-    #: Repairs that an operator should hear of: a torn tail was cut, a broken snapshot set aside.
+    #: Repairs to report to the operator, such as a truncated torn tail or a damaged snapshot that was set aside.
     notes: list[str] = field(default_factory=list)
     #: The pieces of the acceptor's snapshot, then its later writes.
     acceptor: list[bytes | Extent] = field(default_factory=list)
@@ -40,22 +39,25 @@ class Recovered:
 class Storage(Protocol):
     """Durable state of one member. All methods are called from one thread, except where noted.
 
-    Any failure to write or sync is final: `failure` is set, nothing is ever written again, and `durable` no longer
-    rises (trap 37). Writes never raise; `failure` tells.
+    A failed write or sync is permanent: `failure` is set, nothing more is written, and `durable` stops advancing
+    (pitfall 37). Writes never raise, so the caller must check `failure`.
     """
 
-    #: The error that ended this storage, or None.
+    #: The error that made this storage fail, or None.
     failure: OSError | None
     #: The number of the acceptor's last write that is on disk.
     acceptor_durable: int
 
     @property
     def full(self) -> bool:
-        """The disk has no room for more: what was written since becomes durable only when there is room. No failure."""
+        """Whether the disk is full. This is not a failure: pending writes become durable once space is available."""
         ...
 
     def recover(self) -> Recovered:
-        """Read everything back. Called first, and once. StorageError: unreadable; IdentityError: unknown format."""
+        """Read the stored state. Must be called once, before any other method.
+
+        Raises StorageError if the data is unreadable, and IdentityError if its format is unknown.
+        """
         ...
 
     def write(self, persist: Persist) -> None:
@@ -63,76 +65,81 @@ class Storage(Protocol):
         ...
 
     def sync(self) -> None:
-        """End of the driver's turn: make what `write` queued durable, here or by the sync thread."""
+        """Make the queued writes durable, inline or on the sync thread. Called at the end of each loop iteration."""
         ...
 
     def durable(self) -> int:
-        """The highest `Persist.seq` known to be on disk; everything below it is too."""
+        """Return the highest `Persist.seq` known to be on disk. All earlier writes are on disk too."""
         ...
 
     def on_progress(self, callback: Callable[[], None]) -> None:
-        """Call `callback`, from any thread, when `durable` or `failure` may have changed without a call of `sync`."""
+        """Register `callback` to be called, on any thread, when `durable` or `failure` may change outside `sync`."""
         ...
 
     def compact(self, index: int) -> None:
-        """Batches whose last index is at or below `index` may be dropped: a durable snapshot covers them."""
+        """Allow batches that end at or below `index` to be dropped, because a durable snapshot covers them."""
         ...
 
     def snapshot_writer(self, index: int, term: int) -> SnapshotSink:
-        """Begin a snapshot file under a temporary name; replaces an unfinished one."""
+        """Start a snapshot file under a temporary name, replacing any unfinished snapshot at the same index."""
         ...
 
     def resume_snapshot(self, meta: SnapshotMeta) -> tuple[SnapshotSink, int]:
-        """Continue a snapshot that is pulled from others. Returns its file, and how many of its bytes earlier attempts
-        have left there, even before a restart. The sha256 of the whole shows whether those are right."""
+        """Resume downloading a snapshot from other members.
+
+        Returns the file and the number of bytes that earlier attempts wrote, including attempts before a restart. The
+        SHA-256 of the complete snapshot verifies those bytes.
+        """
         ...
 
     def save_snapshot(self, meta: SnapshotMeta) -> None:
-        """Add `meta` to the finished file, rename it into place and make both durable; older snapshots beyond the last
-        two are deleted. After this `read_snapshot` finds it. May block; may run on another thread. Raises OSError; the
-        log is then unharmed, the snapshot not kept."""
+        """Append `meta` to the finished snapshot file, rename it into place, and make both changes durable.
+
+        Only the two newest snapshots are kept. May block, and may be called from another thread. On OSError the
+        snapshot is discarded and the log is unaffected.
+        """
         ...
 
     def read_snapshot(self, index: int, offset: int, size: int) -> bytes:
-        """Bytes of a kept snapshot; shorter only at its end. FileNotFoundError when it is gone."""
+        """Read up to `size` bytes of a stored snapshot; fewer only at its end. Raises FileNotFoundError if deleted."""
         ...
 
     def write_acceptor(self, number: int, data: bytes) -> None:
-        """As `write`, for the acceptor of the registers. Numbers go on from `acceptor_durable` as `recover` left it."""
+        """Queue a write for the registers' acceptor. Numbers continue from `acceptor_durable` after `recover`."""
         ...
 
     @property
     def acceptor_backlog(self) -> int:
-        """Bytes of the log that cannot go before `save_acceptor`."""
+        """Bytes of the log that cannot be deleted until `save_acceptor` is called."""
         ...
 
     def save_acceptor(self, number: int, pieces: Iterable[bytes]) -> None:
-        """Keep `pieces` in place of the writes up to `number`. Blocks; may run on another thread. Raises OSError."""
+        """Store `pieces` as a snapshot of the writes up to `number`. Blocks; may run on any thread. Raises OSError."""
         ...
 
     def close(self) -> None:
-        """Finish what was queued if the disk still works; release the directory. Returns within a few seconds."""
+        """Flush queued writes unless the disk has failed, then release the directory. Returns within a few seconds."""
         ...
 
 
 class SnapshotSink(Protocol):
     """An unfinished snapshot file."""
 
-    #: True: the room set aside for a full disk is not given up for it.
+    #: If True, the disk space reserve is not released to make this snapshot fit on a full disk.
     optional: bool
 
     def write_at(self, offset: int, data: bytes) -> None:
-        """May raise OSError (a full disk); the file is then abandoned, and the log is unharmed."""
+        """Write `data` at `offset`. On OSError, such as a full disk, the file is abandoned; the log is unaffected."""
         ...
 
     def finish(self) -> tuple[int, bytes]:
-        """Make it durable; return its size and sha256."""
+        """Make the file durable, and return its size and SHA-256."""
         ...
 
     def read_at(self, offset: int, size: int) -> bytes:
-        """Bytes of the finished file; shorter only at its end."""
+        """Read up to `size` bytes of the finished file; fewer only at its end."""
         ...
 
     def abandon(self) -> None:
-        """Delete it, and what earlier attempts left of it."""
+        """Delete the file and any parts left by earlier attempts."""
         ...

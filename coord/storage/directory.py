@@ -1,9 +1,8 @@
-"""A member's data directory: its lock, for one process at a time, and the identity it was formatted with.
+"""A member's data directory: the lock that limits it to one process, and the identity it was formatted with.
 
-What must not live here: the log and the snapshots that share the directory (`wal`, `snapshots`).
-
-A process takes the lock before it does anything else (trap 49). The identity says whose directory this is, so that no
-member starts on another's log, and a member with a wiped directory does not pass for the old one (traps 46, 50).
+A process takes the lock before it does anything else (pitfall 49). The identity records which member owns the
+directory. It prevents a member from starting on another member's log, and a member with a wiped directory from being
+mistaken for its predecessor (pitfalls 46 and 50).
 """
 
 from __future__ import annotations
@@ -35,29 +34,29 @@ MAGIC = b"coordmem"
 _HEADER = struct.Struct("<8sII")
 _IDENTITY_BYTES_MAX = 64 << 10
 _BOOT_BYTES_MAX = 100
-#: A random number that Linux draws each time it starts.
+#: A random number that Linux generates at each boot.
 _BOOT_ID = "/proc/sys/kernel/random/boot_id"
-#: A directory that new file systems have; a data directory with nothing else counts as empty.
+#: New file systems contain this directory. A data directory that contains nothing else counts as empty.
 _IGNORED = ("lost+found",)
 
 
 class DamagedIdentity(ValueError):
-    """This file is not a whole, undamaged identity."""
+    """The identity file is incomplete or corrupt."""
 
 
 @dataclass(slots=True, frozen=True)
 class StoredIdentity:
-    """Which member a data directory belongs to."""
+    """The identity of the member that owns a data directory."""
 
     group: str
     name: str
-    #: Random, minted when the directory was formatted; never 0.
+    #: A random number generated when the directory was formatted; never 0.
     incarnation: int
-    #: Of the members the group was founded with.
+    #: The fingerprint of the group's initial members.
     fingerprint: int
     #: The group's own random number; 0 until it is known.
     group_number: int = 0
-    #: Whether a log was begun. Without this a deleted log would look like a fresh directory, its votes forgotten.
+    #: Whether a log was created. Without this flag, a member whose log was deleted would look new and could vote twice.
     has_log: bool = False
 
     def encode(self) -> bytes:
@@ -67,8 +66,10 @@ class StoredIdentity:
 
 
 def read_identity(files: Files, directory: str) -> StoredIdentity | None:
-    """Return the identity, or None where there is none; DamagedIdentity if it cannot be trusted, IdentityError if it is
-    whole, and of a format this software does not read."""
+    """Return the directory's identity, or None if it has no identity file.
+
+    Raises DamagedIdentity if the file is corrupt, and IdentityError if it is intact but has an unsupported format.
+    """
     try:
         data = files.read(f"{directory}/{IDENTITY}", 0, _IDENTITY_BYTES_MAX)
     except FileNotFoundError:
@@ -84,7 +85,7 @@ def read_identity(files: Files, directory: str) -> StoredIdentity | None:
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise DamagedIdentity(f"it cannot be decoded: {error}") from error
     if type(version) is not int:
-        raise DamagedIdentity("it does not begin with the version of its format")
+        raise DamagedIdentity("it does not start with a format version")
     if version not in _READERS:
         raise unknown_format(f"{directory}/{IDENTITY}", version, _READERS)
     return _READERS[version](row)
@@ -92,20 +93,20 @@ def read_identity(files: Files, directory: str) -> StoredIdentity | None:
 
 def _read_1(row: list[Any]) -> StoredIdentity:
     if len(row) != 6:
-        raise DamagedIdentity(f"it holds {len(row)} values in place of 6")
+        raise DamagedIdentity(f"it has {len(row)} values instead of 6")
     group, name, incarnation, fingerprint, group_number, has_log = row
     kinds = [type(value) for value in (group, name, incarnation, fingerprint, group_number, has_log)]
     if kinds != [str, str, int, int, int, bool] or not incarnation:
-        raise DamagedIdentity("it holds values of wrong types")
+        raise DamagedIdentity("it has values of the wrong types")
     return StoredIdentity(group, name, incarnation, fingerprint, group_number, has_log)
 
 
-#: For each format version read here, the function that reads the rest. Magic, length, crc and version never change.
+#: The reader for each supported format version. The positions of the magic, length, CRC and version never change.
 _READERS: dict[int, Callable[[list[Any]], StoredIdentity]] = {FORMAT_VERSION: _read_1}
 
 
 def is_another(directory: str, incarnation: int | None) -> bool:
-    """Whether the data directory of that member is certainly not there any more. None stands for any member."""
+    """Return whether `directory` definitely no longer belongs to `incarnation`. None matches any incarnation."""
     try:
         found = read_identity(OsFiles(), directory)
     except (OSError, ValueError, IdentityError):
@@ -114,19 +115,19 @@ def is_another(directory: str, incarnation: int | None) -> bool:
 
 
 def belongs_to(directory: str, incarnation: int) -> bool:
-    """Whether this is the data directory of that member. False also if that cannot be read."""
+    """Return whether `directory` belongs to `incarnation`. Returns False if the identity cannot be read."""
     try:
         found = read_identity(OsFiles(), directory)
-    except (OSError, ValueError, IdentityError):  # a path may be none
+    except (OSError, ValueError, IdentityError):  # ValueError includes an invalid path
         return False
     return found is not None and found.incarnation == incarnation
 
 
 class DataDirectory:
-    """A data directory this process has locked. Made by `open_directory`."""
+    """A data directory that this process has locked. Created by `open_directory`."""
 
     def __init__(self, files: Files, path: str, lock: int | None, identity: StoredIdentity) -> None:
-        """lock: None if the directory is only read."""
+        """Wrap an open directory. `lock` is None if the directory is opened read-only."""
         self.files = files
         self.path = path
         self.identity = identity
@@ -141,8 +142,10 @@ class DataDirectory:
         return self.identity.group_number
 
     def set_group_number(self, number: int, fingerprint: int | None = None) -> None:
-        """Remember the group's number, and the fingerprint of the group that took this member in, durably. Blocks on
-        the disk; may raise OSError, and then nothing changed."""
+        """Durably store the group's number and, if given, the fingerprint of the group that admitted this member.
+
+        Blocks on disk I/O. If it raises OSError, `identity` is unchanged.
+        """
         founding = self.identity.fingerprint if fingerprint is None else fingerprint
         self._rewrite(replace(self.identity, group_number=number, fingerprint=founding))
 
@@ -150,13 +153,15 @@ class DataDirectory:
         self._rewrite(replace(self.identity, has_log=True))
 
     def reformat(self, incarnation: int, fingerprint: int) -> None:
-        """Give the directory, which must hold no data, to a new member of the same name. May raise OSError."""
+        """Reassign the directory, which must contain no data, to a new member of the same name. May raise OSError."""
         self._rewrite(StoredIdentity(self.identity.group, self.identity.name, incarnation, fingerprint))
 
     def note_boot(self, boot: bytes) -> bool:
-        """Note that the directory is used in the machine's boot `boot` (see `boot_id`); tell whether its last use was
-        in the same one. If so, the lock proves that the process that used it is dead; on another machine, to which the
-        directory was moved or copied, it proves nothing. Blocks on the disk; may raise OSError."""
+        """Record the current boot ID (see `boot_id`), and return whether the directory was last used in the same boot.
+
+        If it was, holding the lock proves that the previous process is dead. The lock proves nothing if the directory
+        was moved or copied from another machine. Blocks on disk I/O and may raise OSError.
+        """
         final = f"{self.path}/{BOOT}"
         try:
             before = self.files.read(final, 0, _BOOT_BYTES_MAX)
@@ -167,26 +172,26 @@ class DataDirectory:
         return bool(boot) and before == boot
 
     def write(self, name: str, data: bytes) -> None:
-        """Replace a small file in one step, durably. Blocks on the disk; may raise OSError."""
+        """Replace a small file atomically and durably. Blocks on disk I/O and may raise OSError."""
         _write_anew(self.files, self.path, name, data)
 
     def lost(self) -> bool:
-        """Whether the lock's file is certainly not at its path any more: the directory was deleted or moved, so another
-        process may take itself for this member."""
+        """Return whether the lock file is definitely no longer at its path. In that case the directory was deleted or
+        moved, and another process could start as this member."""
         return self._lock is not None and self.files.lost(self._lock, f"{self.path}/{LOCK}")
 
     def close(self) -> None:
-        """Release the directory. Nothing may write to it any more."""
+        """Release the directory's lock. The caller must not write to the directory afterwards."""
         if self._lock is not None:
             lock, self._lock = self._lock, None
             self.files.close(lock)
 
     def release_in_child(self) -> None:
-        """In a forked child: let go of the lock, which the parent goes on holding (trap 49)."""
+        """Close the lock file in a forked child. The parent keeps the lock (pitfall 49)."""
         self.close()
 
     def _rewrite(self, identity: StoredIdentity) -> None:
-        assert self._lock is not None, "the directory was given back"
+        assert self._lock is not None, "the directory is closed"
         if identity != self.identity:
             write_identity(self.files, self.path, identity)
             self.identity = identity
@@ -195,14 +200,14 @@ class DataDirectory:
 def open_directory(
     path: str, *, group: str, name: str, fingerprint: int, mint: Callable[[], int], files: Files | None = None
 ) -> DataDirectory:
-    """Lock the data directory at `path` for this process, and make sure that it is this member's.
+    """Lock the data directory at `path` for this process, and check that it belongs to this member.
 
-    An absent or empty one is formatted, with an incarnation from `mint` (64 random bits, never 0). Blocks on the disk.
+    A missing or empty directory is formatted with an incarnation from `mint` (64 random bits, never 0). Blocks on disk
+    I/O.
 
-    IdentityError: in use by another process, formatted for another group, member or founding membership, or by newer
-    software.
-    ConfigurationError: a file is in the way, it cannot be written, or it holds something else than a member's data.
-    StorageError: the identity is damaged, or gone while data is there.
+    Raises IdentityError if another process uses the directory, or if it was formatted for another group, member or
+    initial membership, or by a newer release. Raises ConfigurationError if the path is a file, is not writable, or
+    contains unrelated files. Raises StorageError if the identity file is damaged, or is missing although data exists.
     """
     disk: Files = OsFiles() if files is None else files
     path = path.rstrip("/") or "/"
@@ -227,15 +232,17 @@ def open_directory(
 
 
 def is_locked(path: str) -> bool:
-    """Tell whether a process has the lock on the data directory at `path`. A cheap check before costly work: the answer
-    may change at any moment."""
+    """Return whether any process holds the lock on the data directory at `path`.
+
+    Use this only as a cheap check before expensive work, because the result can change at any moment.
+    """
     files = Descriptors()
     try:
         descriptor = files.open(f"{path}/{LOCK}", os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
         return False
     try:
-        # A shared lock, so that processes that only look do not take each other for the owner.
+        # Use a shared lock, so that processes that are only checking do not mistake each other for the owner.
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         fcntl.flock(descriptor, fcntl.LOCK_UN)  # a child that C code has just forked shares the lock
     except OSError as error:
@@ -246,15 +253,15 @@ def is_locked(path: str) -> bool:
 
 
 def directory_lost(path: str) -> StorageError:
-    """What ends a member, or a process that shares it, when its directory is not there any more."""
+    """Return the error that stops a member, or a process that shares it, when its directory has disappeared."""
     return StorageError(
-        f"data_dir {path!r} was deleted, moved or replaced while it was in use; another process may be this member by "
-        "now, so it has stopped here; put the directory back, or start this process anew to begin with an empty one"
+        f"data_dir {path!r} was deleted, moved or replaced while it was in use. Another process may now be running as "
+        "this member, so it has stopped here. Put the directory back, or restart this process with an empty directory."
     )
 
 
 def boot_id() -> bytes:
-    """Return the random number that names the present boot of this machine; empty where the system has none."""
+    """Return the random ID of this machine's current boot, or empty bytes if the system provides none."""
     try:
         with open(_BOOT_ID, "rb") as file:
             return file.read(_BOOT_BYTES_MAX).strip()
@@ -268,8 +275,8 @@ def make(files: Files, path: str) -> None:
         files.names(path)
     except (FileExistsError, NotADirectoryError) as error:
         raise ConfigurationError(
-            f"data_dir {path!r} cannot be a directory: a file is in the way ({error}); nothing was changed; "
-            "remove the file or give another data_dir"
+            f"Cannot create data_dir {path!r} because a file is in the way ({error}). Nothing was changed. "
+            "Remove the file or use another data_dir."
         ) from error
     except OSError as error:
         raise _not_usable(path, error) from error
@@ -277,8 +284,8 @@ def make(files: Files, path: str) -> None:
 
 def _not_usable(path: str, error: OSError) -> ConfigurationError:
     return ConfigurationError(
-        f"data_dir {path!r} cannot be made, read or written ({error}); a member must be able to write there; "
-        "fix its owner, mode, mount or space, or how many files may be open, or give another data_dir"
+        f"Cannot create, read or write data_dir {path!r} ({error}). A member needs write access to it. Check its "
+        "owner, permissions, mount options and free space, and the open file limit, or use another data_dir."
     )
 
 
@@ -292,15 +299,15 @@ def _refuse_foreign(files: Files, path: str) -> None:
     data = [name for name in names if name.startswith((SEGMENT_PREFIX, SNAPSHOT_PREFIX))]
     if data:
         raise StorageError(
-            f"data_dir {path!r} holds {data[0]!r} and more of a member's data, but its identity file is gone, so "
-            "nobody can say whose it is; nothing was changed; restore the file, or empty the directory and let the "
-            "member join anew"
+            f"data_dir {path!r} contains a member's data, such as {data[0]!r}, but its identity file is missing, so "
+            "the member is unknown. Nothing was changed. Restore the file, or empty the directory to join as a new "
+            "member."
         )
     foreign = [name for name in names if name not in (LOCK, RESERVE) and not name.startswith(IDENTITY)]
     if foreign:
         raise ConfigurationError(
-            f"data_dir {path!r} is not empty and not a member's: it holds {foreign[0]!r}; nothing was changed; "
-            "give a directory of its own"
+            f"data_dir {path!r} is not empty and is not a member's data directory: it contains {foreign[0]!r}. "
+            "Nothing was changed. Use a dedicated directory."
         )
 
 
@@ -309,17 +316,17 @@ def take_lock(files: Files, path: str) -> int:
         return files.lock(f"{path}/{LOCK}", f"{os.getpid()}\n".encode())
     except BlockingIOError as error:
         holder = files.read(f"{path}/{LOCK}", 0, 32).decode("ascii", "replace").strip() or "unknown"
-        who = "this very process" if holder == str(os.getpid()) else "another process"
+        who = "this process" if holder == str(os.getpid()) else "another process"
         raise IdentityError(
-            f"data_dir {path!r} is in use by {who} (pid {holder}); one process at a time may be this member; "
-            "to share it among the processes of a host, start each with coord.open; another member needs a data_dir of "
-            "its own"
+            f"data_dir {path!r} is in use by {who} (pid {holder}). Only one process at a time can run this member. "
+            "To share the member among the processes on a host, call coord.open in each of them. A different member "
+            "needs its own data_dir."
         ) from error
     except OSError as error:
         if error.errno in (errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOSYS):
             raise ConfigurationError(
-                f"data_dir {path!r} is on a file system without file locks ({error}), so two processes could damage "
-                "it unnoticed; give a data_dir on a local file system"
+                f"data_dir {path!r} is on a file system without file locks ({error}), so two processes could corrupt "
+                "it without noticing. Use a data_dir on a local file system."
             ) from error
         raise _not_usable(path, error) from error
 
@@ -331,28 +338,28 @@ def _read_or_explain(files: Files, path: str) -> StoredIdentity | None:
         if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE, errno.EACCES):
             raise _not_usable(path, error) from error  # the file may be intact, so do not advise emptying the directory
         raise StorageError(
-            f"the identity file in data_dir {path!r} cannot be trusted: {error}; nothing was changed; restore it, or "
-            "empty the directory and let the member join anew"
+            f"The identity file in data_dir {path!r} is damaged or unreadable: {error}. Nothing was changed. Restore "
+            "the file, or empty the directory to join as a new member."
         ) from error
 
 
 def compare(path: str, found: StoredIdentity, group: str, name: str, fingerprint: int) -> None:
     if found.group != group:
         raise IdentityError(
-            f"data_dir {path!r} belongs to group {found.group!r}, not {group!r}; nothing was changed; "
-            "give this group's member a data_dir of its own"
+            f"data_dir {path!r} belongs to group {found.group!r}, not {group!r}. Nothing was changed. "
+            "Use a separate data_dir for each group."
         )
     if found.name != name:
         raise IdentityError(
-            f"data_dir {path!r} belongs to member {found.name!r}, not {name!r}; nothing was changed; "
-            "start it under its own name, or give this member a data_dir of its own"
+            f"data_dir {path!r} belongs to member {found.name!r}, not {name!r}. Nothing was changed. "
+            "Start the member under its original name, or use a separate data_dir."
         )
     if not found.group_number and found.fingerprint != fingerprint:
-        # Once there is a group, its log says who the members are, and `peers` only where to find them.
+        # Once the group exists, its log defines the membership, and `peers` only supplies addresses.
         raise IdentityError(
-            f"data_dir {path!r} was formatted for a group {group!r} founded with other members or addresses than those "
-            "given now; nothing was changed; give the same `peers` as at the first start, or `seeds` if it had those, "
-            "or empty the directory if this really is a new group"
+            f"data_dir {path!r} was formatted for a group {group!r} with different initial members or addresses. "
+            "Nothing was changed. Pass the same `peers` or `seeds` as at the first start, or empty the directory if "
+            "you intend to create a new group."
         )
 
 
@@ -361,7 +368,7 @@ def write_identity(files: Files, path: str, identity: StoredIdentity) -> None:
 
 
 def _write_anew(files: Files, path: str, name: str, data: bytes) -> None:
-    """Replace the file in one step; it is durable on return (trap 38)."""
+    """Replace the file atomically, and make the change durable before returning (pitfall 38)."""
     final = f"{path}/{name}"
     temporary = f"{final}.tmp"
     if f"{name}.tmp" in files.names(path):

@@ -1,9 +1,7 @@
-"""Storage on disk: data directory, write-ahead log and snapshots put together, and the thread that syncs.
+"""Disk storage: combines the data directory, the write-ahead log and the snapshots, and runs the sync thread.
 
-What must not live here: formats (`records`, `snapshots`), or how damage is judged (`recovery`).
-
-In mode "inline" nothing depends on a thread, clock or random source as long as the disk has room: `sync` does the work,
-in the caller, so that a simulation over `coord.storage.memory` repeats exactly.
+In "inline" mode, `sync` does its work on the calling thread. Unless the disk is full, nothing then depends on a thread,
+clock or random source, so a simulation on `coord.storage.memory` is deterministic.
 """
 
 from __future__ import annotations
@@ -29,31 +27,31 @@ from coord.storage.wal import NoRoom, Reserve, WriteAheadLog, end_of, is_full
 from coord.system.threads import awaited
 
 SEGMENT_BYTES = 16 << 20
-#: While the disk needs less than this for a write and its sync, the caller of `sync` does them. Handing them to the
-#: sync thread and being woken by it can take longer than the disk does, and the interpreter changes threads four times.
+#: The caller of `sync` writes and syncs inline as long as the disk takes less time than this. Handing the work to the
+#: sync thread and waiting for its wake-up can take longer than the I/O itself, and transfers the GIL four times.
 INLINE_SYNC_SECONDS = 1e-3
-#: The caller never syncs while the average is this many times as long.
+#: The caller never syncs inline while the average time exceeds `INLINE_SYNC_SECONDS` by this factor.
 _AVERAGE_FACTOR_MAX = 5
-#: How long the sync thread waits for more before it marks on disk that the last records are there. Whoever writes a few
-#: times a second needs no marks: each record says that of those before it.
+#: How long the sync thread stays idle before it writes a mark stating that the last records are durable. A log that is
+#: written several times a second needs no marks, because each record states which earlier records are durable.
 _IDLE_SECONDS = 0.5
-#: How long it waits on a full disk before it tries again.
+#: The sync thread's retry interval on a full disk.
 _RETRY_SECONDS = 0.2
 _CLOSE_SECONDS = 3.0
 _CUTS_KEPT = 8
 _TEMPORARY = ".tmp"
 _BROKEN = ".broken"
 
-#: What one sync makes durable.
+#: The writes that one sync makes durable.
 Group = list[Persist | AcceptorWrite]
 
 
 class DiskStorage:
-    """`coord.storage.base.Storage` on a data directory, which it also closes.
+    """Implements `coord.storage.base.Storage` on a data directory. Closing the storage closes the directory.
 
-    `fsync`: "inline" writes and syncs in the caller of `sync`; "thread" in a thread of its own; "auto" in the caller as
-    long as the disk is quick: the first sync that hangs holds the caller up, those after it do not. `segment_bytes`:
-    size of a log segment, and of the reserve. `mint`: 64 random bits, never 0.
+    `fsync` selects the thread that writes and syncs: "inline" uses the caller of `sync`, and "thread" uses a dedicated
+    thread. "auto" uses the caller as long as the disk is fast, so only the first slow sync blocks the caller.
+    `segment_bytes` is the size of a log segment and of the reserve. `mint` returns 64 random bits, never 0.
     """
 
     def __init__(
@@ -66,7 +64,7 @@ class DiskStorage:
         reserve_bytes: int | None = None,
         reads_only: bool = False,
     ) -> None:
-        """reads_only: `recover` and `read_snapshot` are all that is called, and nothing on disk changes."""
+        """Create the storage. With `reads_only`, call only `recover` and `read_snapshot`; the disk is not modified."""
         assert fsync in ("auto", "inline", "thread")
         assert segment_bytes > 0
         self.failure: OSError | None = None
@@ -81,7 +79,7 @@ class DiskStorage:
         self._stream = StreamEnd()
         self._durable = self.acceptor_durable = 0
         self._queue: Group = []
-        #: What the disk had no room for, oldest first. The sync thread tries it again now and then.
+        #: Writes that did not fit on the disk, oldest first. The sync thread retries them periodically.
         self._backlog: Group = []
         self._progress: Callable[[], None] = _nothing
         #: Called with the seconds that each write and its sync took, one call at a time.
@@ -90,23 +88,23 @@ class DiskStorage:
         self._thread: threading.Thread | None = None
         #: Held by the thread that uses the log or the backlog.
         self._writing = threading.Lock()
-        #: How many items the thread was given, and how many it has done: equal when it has nothing to do.
+        #: The number of items submitted to the sync thread and completed by it. They are equal when it is idle.
         self._given = self._done = 0
-        #: The thread will check by itself whether there is something left to do.
+        #: Whether the sync thread will wake up on its own to check for remaining work.
         self._looks = False
-        #: `_durable` when the thread last looked. If it has risen since, callers write, and the thread adds no mark.
+        #: `_durable` at the sync thread's last check. If it has advanced, callers are writing and no mark is needed.
         self._seen = 0
-        #: Seconds that a write and its sync take, the last ones counting most.
+        #: Moving average of the seconds that a write and its sync take.
         self._usual = 0.0
         #: The shortest of the recent times. On a busy host the others include waiting for a CPU or the GIL, and the
         #: sync thread would only add to that.
         self._fastest = 0.0
         self._written_at = 0.0
         self._releasing = threading.Lock()
-        # `close` gave up waiting for the thread, which then has to let go of the directory itself.
+        # Set if `close` timed out waiting for the sync thread, which must then release the directory itself.
         self._left_to_thread = False
-        # To the thread: Persists to write, an index to compact up to, or None to end. It stays short, because the core
-        # lets only so much be in flight.
+        # The sync thread's queue: Persists to write, an index to compact up to, or None to stop. It stays short because
+        # the Raft core limits the data in flight.
         self._inbox: SimpleQueue[Group | int | None] = SimpleQueue()
 
     # -- Starting -----------------------------------------------------------------------------------------------------
@@ -119,14 +117,14 @@ class DiskStorage:
         except OSError as error:
             self.failure = error
             raise StorageError(
-                f"the log in {self._path!r} cannot be read back, or not be continued: {error}; what is on disk is as "
-                "it was; look at the disk and its free space, then start again"
+                f"Cannot read or continue the log in {self._path!r}: {error}. The stored data is unchanged. Check the "
+                "disk and its free space, then restart the member."
             ) from error
         if recovered.damage:
             self.failure = StorageError(
-                f"the data in {self._path!r} is damaged: {recovered.damage}; this member may have forgotten what it "
-                "promised, so it writes nothing and votes no more; nothing was changed on disk; replace the member: "
-                "move the directory away and let it join anew"
+                f"The data in {self._path!r} is damaged: {recovered.damage}. This member may have lost votes or "
+                "acknowledged entries, so it no longer writes or votes. Nothing was changed on disk. To replace the "
+                "member, move the directory away and let it join as a new member."
             )
         return recovered
 
@@ -136,19 +134,19 @@ class DiskStorage:
         position, damage = self._fit_together(reading, snapshot)
         replay, first_needed = reading.replay, 1 if snapshot is None else snapshot.index + 1
         if damage:
-            # What is left of the log need not continue the snapshot: a lost record may have dropped those entries.
+            # The remaining log may not match the snapshot, because a lost record may have truncated those entries.
             return Recovered(replay.hard_state, snapshot, commit=first_needed - 1, damage=damage)
         notes = [f"snapshot {name} is unreadable and was set aside: {reason}" for name, reason in broken.items()]
         if not self._reads_only:
-            # Names that a killed process gave to files are visible here and may yet be lost. A snapshot must not
-            # replace the log before its own name is on disk.
+            # File names that a killed process created are visible, but may not be durable yet. A snapshot must not
+            # replace the log before the snapshot's name is on disk.
             self._files.sync_directory(self._path)
             self._remove_unfinished()
             self._reserve.take()
             for name in broken:
                 self._snapshots.set_aside(name)
             if reading.cut is not None:
-                notes.append(f"torn tail cut from the log: {reading.cut}; {self._keep_cut(reading.cut)}")
+                notes.append(f"removed a torn tail from the log: {reading.cut}; {self._keep_cut(reading.cut)}")
             self._log.start(reading, position)
             self._directory.set_has_log()
         batches = [] if position else [batch for batch in replay.batches if batch.last >= first_needed]
@@ -161,35 +159,36 @@ class DiskStorage:
         return Recovered(replay.hard_state, snapshot, batches, commit, notes=notes, acceptor=pieces)
 
     def _fit_together(self, reading: LogReading, snapshot: SnapshotMeta | None) -> tuple[tuple[int, int] | None, str]:
-        """Return the position to begin the log anew at, if the snapshot replaces it, and what is damaged."""
+        """Check the log against the snapshot. Return the position at which to restart the log (None unless the snapshot
+        replaces it), and a description of any damage."""
         if reading.damage:
             return None, reading.damage
         index, term = (0, 0) if snapshot is None else (snapshot.index, snapshot.term)
         if not reading.segments:
             if self._directory.identity.has_log or snapshot is not None:
-                return None, "the log is gone: no segment is left"
+                return None, "the log is gone: all segment files are missing"
             return None, ""
         begin, begin_term = reading.replay.base
         if begin > index:
-            return None, f"the log begins after entry {begin}, but the newest whole snapshot is of {index}"
+            return None, f"the log begins after entry {begin}, but the newest intact snapshot ends at entry {index}"
         if begin == index and begin_term != term:
-            return None, f"the log begins after entry {index} of term {begin_term}, the snapshot says term {term}"
+            return None, f"the log begins after entry {index} of term {begin_term}, but the snapshot has term {term}"
         if snapshot is not None and reading.replay.term_at(index) != term:
-            # The log ends before the snapshot, or has other entries there: the snapshot was pulled from a peer, or
-            # taken before this member had its entries on disk. What it covers is committed; nothing else in the log is.
+            # The log ends before the snapshot or conflicts with it. The snapshot was downloaded from a peer, or taken
+            # before its entries were on this disk. Its entries are committed, and no other entry in the log is.
             return (index, term), ""
         return None, ""
 
     def _remove_unfinished(self) -> None:
-        """Delete files under temporary names: nothing in them was promised. Snapshots that were being pulled stay, so
-        that the pull can be continued."""
+        """Delete temporary files, which contain no acknowledged data. Keep partly downloaded snapshots, so that the
+        download can resume."""
         for name in self._files.names(self._path):
             if name.endswith(_TEMPORARY):
                 self._files.unlink(f"{self._path}/{name}")
         self._snapshots.find_parts()
 
     def _keep_cut(self, cut: Cut) -> str:
-        """Keep a copy of a torn tail, so that it can be examined; only the newest few copies stay."""
+        """Save a copy of a torn tail for inspection. Only the newest few copies are kept."""
         copy = f"{cut.name}-{cut.offset}{_BROKEN}"
         copies = [name for name in self._files.names(self._path) if name.startswith("wal-") and name.endswith(_BROKEN)]
         surplus = set(copies[: max(0, len(copies) - _CUTS_KEPT + 1)])
@@ -202,7 +201,7 @@ class DiskStorage:
         except OSError as error:
             if not is_full(error):
                 raise
-            return "no room to keep a copy"
+            return "there is no disk space for a copy"
         finally:
             self._files.close(handle)
         return f"a copy is in {copy}"
@@ -234,7 +233,7 @@ class DiskStorage:
             self._writing.release()
 
     def _is_mine(self) -> bool:
-        """Tell whether the caller of `sync` writes: never while the thread still has earlier records to write."""
+        """Return whether the caller of `sync` should write inline. It never does while the sync thread has a queue."""
         if self._thread is None:
             return True
         if self._given != self._done or self._backlog or self.fsync != "auto":
@@ -249,8 +248,8 @@ class DiskStorage:
         self._inbox.put(item)
 
     def _leave_the_rest(self) -> None:
-        """Leave to the thread what the caller need not wait for: trying again what there was no room for, preparing the
-        next segment, marking what is on disk."""
+        """Hand background work to the sync thread: retrying writes on a full disk, preallocating the next segment, and
+        writing durability marks."""
         if self._thread is None:
             if self.full:
                 self.fsync = "thread"
@@ -271,7 +270,7 @@ class DiskStorage:
 
     @property
     def full(self) -> bool:
-        """The disk is too full for another log segment. Nothing written since is durable until there is room."""
+        """Whether the disk is too full for another log segment. New writes are not durable until space is freed."""
         return bool(self._backlog)
 
     def durable(self) -> int:
@@ -283,7 +282,7 @@ class DiskStorage:
     def compact(self, index: int) -> None:
         if self.failure is not None or self._closed:
             return
-        # Never beyond the older snapshot: if the newer one is unreadable, that and the log still have everything.
+        # Never compact beyond the older snapshot, so that it and the log can replace an unreadable newer snapshot.
         index = min(index, self._snapshots.log_needed_after)
         self._stream.compact(index)
         if self._thread is not None:
@@ -295,30 +294,30 @@ class DiskStorage:
             self._fail(error)
 
     def _write_group(self, group: Group) -> None:
-        """Group commit: one write and one sync for all of `group`, then it is durable."""
+        """Make all of `group` durable with one write and one sync (group commit)."""
         group, waiting = self._backlog + group, []
         append = self._log.append
         for at, persist in enumerate(group):
             try:
                 append(persist)
             except NoRoom:
-                # A full disk has not failed: what it has synced is there. The rest waits, and none of it was promised.
+                # A full disk is not a failure: synced data is intact. The remaining writes wait, unacknowledged.
                 group, waiting = group[:at], group[at:]
                 break
         self._log.commit()
-        # Only now, so that `full`, which other threads read, stays true while there is still no room.
+        # Assign last, so that other threads see `full` as true for as long as the disk is full.
         self._backlog = waiting
         if self.failure is None and group:
             self._durable = group[-1].seq
             self.acceptor_durable = self._log.last_write
 
     def _fail(self, error: OSError) -> None:
-        """End this storage for good (trap 37): after a failed sync the kernel may call lost pages clean, so a second
-        sync would only seem to work."""
+        """Mark this storage as permanently failed (pitfall 37). After a failed sync the kernel may mark the lost pages
+        as clean, so a retry would report success without writing them."""
         if self.failure is None:
             self.failure = StorageError(
-                f"the disk under {self._path!r} failed: {error}; what was acknowledged is on it, nothing more is "
-                "written; this member stops; look at the disk and its free space, then start it again"
+                f"The disk under {self._path!r} failed: {error}. Acknowledged writes were already stored. This member "
+                "writes nothing more and stops. Check the disk and its free space, then restart the member."
             )
             self.failure.errno = error.errno
             self.failure.__cause__ = error
@@ -326,7 +325,7 @@ class DiskStorage:
     # -- The sync thread ----------------------------------------------------------------------------------------------
 
     def _start_thread(self) -> None:
-        """If the system has no thread to give, callers go on writing by themselves, and the next one tries again."""
+        """Start the sync thread. If that fails, callers keep writing inline, and the next sync tries again."""
         self._looks = True
         thread = threading.Thread(target=self._run, name="coord-sync", daemon=True)
         with suppress(RuntimeError):
@@ -343,7 +342,7 @@ class DiskStorage:
                 self._release()
 
     def _work(self) -> bool:
-        """Wait for something to do, and do it; return False when the thread must end."""
+        """Wait for work and process it. Return False when the thread must exit."""
         try:
             return self._turn()
         except OSError as error:
@@ -351,13 +350,13 @@ class DiskStorage:
             self._progress()
             return False
         except BaseException as error:
-            # A bug; the driver must hear of it all the same, or it would wait for ever.
+            # This is a bug, but the driver must still be notified or it would wait forever.
             self._fail(OSError(f"internal error in the sync thread: {error!r}"))
             self._progress()
             raise
 
     def _turn(self) -> bool:
-        """Do everything that is queued by now; return False when told to end."""
+        """Process all queued items. Return False if the thread was asked to stop or the storage has failed."""
         try:
             items = [self._inbox.get(timeout=self._patience())]
         except Empty:
@@ -386,13 +385,13 @@ class DiskStorage:
             self._log.prepare()
 
     def _patience(self) -> float | None:
-        """How long to wait for something to do before `_idle`; None: for ever."""
+        """Return the seconds to wait for work before calling `_idle`, or None to wait indefinitely."""
         if self.full:
             return _RETRY_SECONDS
         return _IDLE_SECONDS if self._looks else None
 
     def _idle(self) -> None:
-        """Nothing came for a while: try again what there was no room for, or mark what is on disk."""
+        """Use idle time to retry writes that did not fit on the disk, or to write a durability mark."""
         if self.full:
             self._write_group([])
             self._progress()
@@ -423,13 +422,13 @@ class DiskStorage:
         self._log.saved_write = number
 
     def _while_open(self, pieces: Iterable[bytes]) -> Iterable[bytes]:
-        """After `close` the directory may be another process's, whose newer snapshot must not be replaced."""
+        """Yield `pieces`, but fail after `close`: another process may then own the directory and a newer snapshot."""
         for piece in pieces:
             yield piece
             if self._closed:
                 raise OSError(errno.EBADF, "the storage was closed")
 
-    # -- Ending -------------------------------------------------------------------------------------------------------
+    # -- Closing ------------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
         if self._closed:
@@ -452,24 +451,24 @@ class DiskStorage:
         with self._releasing:
             steps = [self._log.release, self._snapshots.abandon_all, self._directory.close]
             for step in [self._log.close, *steps] if self.failure is None else steps:
-                # Whatever one of them comes upon: nothing may stay open, least of all the lock.
+                # Run every step even if an earlier one fails, so that all files and the lock are released.
                 try:
                     step()
                 except OSError as error:
                     self._fail(error)
 
     def release_in_child(self) -> None:
-        """In a forked child: close the files and the lock, write nothing, and stay closed from then on (trap 49)."""
+        """Permanently close the files and the lock in a forked child, without writing anything (pitfall 49)."""
         self._closed = True
         self._log.release()
         self._snapshots.release_in_child()
         self._directory.release_in_child()
 
-    # -- Figures ------------------------------------------------------------------------------------------------------
+    # -- Metrics ------------------------------------------------------------------------------------------------------
 
     @property
     def log_bytes(self) -> int:
-        """Bytes of disk the log's segments take."""
+        """The disk space that the log's segments use, in bytes."""
         return self._log.size
 
     @property
@@ -478,13 +477,13 @@ class DiskStorage:
 
     @property
     def reserve_held(self) -> bool:
-        """False: the disk is, or has been, too full to keep room aside; free some."""
+        """Whether the disk space reserve is allocated. If not, the disk is or was nearly full and needs free space."""
         return self._reserve.held
 
 
 def _nothing() -> None:
-    """Do nothing: nobody has asked to hear of progress."""
+    """Do nothing. This is the default progress callback."""
 
 
 def _ignore(seconds: float) -> None:
-    """Do nothing: nobody has asked for the times."""
+    """Do nothing. This is the default timing callback."""

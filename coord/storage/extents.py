@@ -1,7 +1,4 @@
-"""References to parts of the log that recovery has verified but left on disk.
-
-What must not live here: which parts these are (`recovery`).
-"""
+"""References to parts of the log that recovery has verified but left on disk."""
 
 from __future__ import annotations
 

@@ -1,11 +1,10 @@
-"""The storage's way to the operating system's files: the protocol `Files`, and `OsFiles` for the real disk.
+"""The storage layer's file system interface: the `Files` protocol, and `OsFiles` for a real disk.
 
-Everything the storage does to a disk goes through these fourteen calls, so that a simulated disk
-(`coord.storage.memory`) can take its place in every test. What must not live here: file formats, or policy about
-errors; every call raises plain OSError.
+All disk access goes through this protocol, so that tests can substitute a simulated disk (`coord.storage.memory`).
+Calls raise plain OSError and leave error handling to the caller.
 
-There is no way to open an old file for writing: what was once written is only ever read, renamed or removed.
-No mmap: a full disk would then be a signal that ends the host process, not an error.
+An existing file cannot be reopened for writing. It can only be read, renamed or removed. mmap is not used, because a
+full disk would then kill the application's process with a signal instead of raising an error.
 """
 
 from __future__ import annotations
@@ -23,9 +22,9 @@ from coord.system.ownership import keep_owner
 
 #: The most buffers one pwritev takes (IOV_MAX on Linux).
 _BUFFERS_MAX = 1024
-#: Up to here copying the buffers together is cheaper than describing them to the kernel one by one.
+#: Up to this size, joining the buffers is cheaper than passing them to the kernel separately.
 _JOIN_BYTES_MAX = 64 << 10
-#: Written at a time to set room aside.
+#: The size of each write when space is preallocated by writing zeros.
 _ZEROS_BYTES = 1 << 20
 #: Small appends initialize a preallocated file in chunks of this size. For larger ones, too few fit in a chunk to gain.
 _CHUNK_BYTES, _PADDED_BYTES_MAX = 128 << 10, 32 << 10
@@ -36,58 +35,58 @@ _LOCK = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
 
 
 class Files(Protocol):
-    """A disk. Handles are small integers; offsets and sizes are bytes. Every call may raise OSError."""
+    """A file system. Handles are small integers, and offsets and sizes are in bytes. Calls may raise OSError."""
 
     def make_directory(self, path: str) -> None:
-        """Make `path` and its missing parents, private to this user and durable. Nothing if it is there already."""
+        """Durably create `path` and its missing parents, accessible only to this user. Do nothing if it exists."""
         ...
 
     def names(self, path: str) -> list[str]:
-        """What the directory holds, sorted."""
+        """Return the sorted names of the directory's entries."""
         ...
 
     def size(self, path: str) -> int: ...
 
     def read(self, path: str, offset: int, size: int) -> bytes:
-        """Up to `size` bytes from `offset`; fewer only at the end of the file."""
+        """Read up to `size` bytes at `offset`; fewer only at the end of the file."""
         ...
 
     def lock(self, path: str, content: bytes) -> int:
-        """Take the file's lock, making the file if need be, and put `content` into it; `close` releases the lock.
-        BlockingIOError: it is taken."""
+        """Lock the file, creating it if necessary, and write `content` to it. `close` releases the lock.
+        Raises BlockingIOError if the file is already locked."""
         ...
 
     def lost(self, handle: int, path: str) -> bool:
-        """Whether `path` certainly leads no longer to the file that is open as `handle`. Never raises."""
+        """Return whether `path` definitely no longer refers to the file that is open as `handle`. Never raises."""
         ...
 
     def create(self, path: str, size: int) -> int:
-        """Make a new file of `size` zero bytes with room for them set aside. FileExistsError if it is there."""
+        """Create a file with `size` preallocated zero bytes. Raises FileExistsError if it already exists."""
         ...
 
     def write(self, handle: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
-        """Write all of `buffers`, one after the other, from `offset` on. On an error any part may have been written."""
+        """Write `buffers` consecutively, starting at `offset`. After an error, any part may have been written."""
         ...
 
     def write_synced(self, handle: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
-        """As `write`, and what is written is durable. What was written before and not synced may not be.
-        For appending only: nothing may have been written beyond `offset` yet."""
+        """Write `buffers` and make them durable. Earlier unsynced writes do not necessarily become durable.
+        Use this only to append: nothing may have been written beyond `offset` yet."""
         ...
 
     def sync(self, handle: int) -> None:
-        """Make the file's bytes and size durable; not its name, see `sync_directory`."""
+        """Make the file's contents and size durable. Use `sync_directory` to make its name durable."""
         ...
 
     def close(self, handle: int) -> None: ...
 
     def rename(self, old: str, new: str) -> None:
-        """Replaces `new` in one step."""
+        """Rename `old` to `new`, atomically replacing any existing file."""
         ...
 
     def unlink(self, path: str) -> None: ...
 
     def sync_directory(self, path: str) -> None:
-        """Make what was created, renamed and unlinked in the directory durable (trap 38)."""
+        """Make the creations, renames and deletions in the directory durable (pitfall 38)."""
         ...
 
 
@@ -98,7 +97,7 @@ class OsFiles:
         self._descriptors = Descriptors()
         # Which handles are locks, and which process took them; see `close`.
         self._lock_owners: dict[int, int] = {}
-        #: Kept for the moment at which this process may open no more: the log needs one to go on. Only with a lock.
+        #: A spare file descriptor that lets the log continue at the open file limit. Kept only while a lock is held.
         self._spare = -1
         self._spare_lock = threading.Lock()
 
@@ -115,7 +114,7 @@ class OsFiles:
             return self._descriptors.open(path, flags, mode)
 
     def _keep_spare(self) -> None:
-        """Called after another descriptor was closed."""
+        """Reopen the spare file descriptor after another one was closed."""
         with self._spare_lock:
             if self._spare < 0:
                 with contextlib.suppress(OSError):
@@ -201,7 +200,7 @@ class OsFiles:
             offset += sum(map(len, some))
 
     def write_synced(self, handle: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
-        # One call into the kernel, and not two: after each, this thread has to get the interpreter back.
+        # Use one system call instead of two, because the thread must reacquire the GIL after each.
         data = b"".join(buffers) if sum(map(len, buffers)) <= _JOIN_BYTES_MAX else b""
         if data and _writes_through(handle, offset, data + _padding(handle, offset, offset + len(data))):
             return
@@ -212,8 +211,8 @@ class OsFiles:
         _sync_data(handle)
 
     def close(self, handle: int) -> None:
-        # A forked child shares the lock of the file that its parent opened. So the owner unlocks explicitly, or a child
-        # that lives on would keep the directory locked; and a child only closes (trap 49).
+        # A forked child shares its parent's file lock. The owner therefore unlocks explicitly, so that a surviving
+        # child does not keep the directory locked. A child only closes the file (pitfall 49).
         owner = self._lock_owners.pop(handle, None)
         if owner == os.getpid():
             fcntl.flock(handle, fcntl.LOCK_UN)
@@ -243,13 +242,13 @@ class OsFiles:
 
 
 def _write_all(descriptor: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
-    """A write may be cut short by a signal or a nearly full disk; go on until it is whole or fails."""
+    """Write all of `buffers`, continuing after short writes caused by a signal or a nearly full disk."""
     while buffers:
         written = os.pwritev(descriptor, buffers, offset)
         if written == sum(map(len, buffers)):
             return
         if written == 0:
-            raise OSError(errno.EIO, "the disk takes no more bytes and gives no reason")
+            raise OSError(errno.EIO, "the disk accepted 0 bytes without reporting an error")
         offset += written
         buffers = [memoryview(b"".join(buffers))[written:]]
 
@@ -266,8 +265,8 @@ def _padding(descriptor: int, start: int, end: int) -> bytes:
 
 
 def _writes_through(descriptor: int, offset: int, data: bytes) -> bool:
-    """Write with RWF_DSYNC, which does for these bytes what fdatasync does for all. False: this system or file system
-    has no such call, or it was cut short."""
+    """Write with RWF_DSYNC, which acts like fdatasync for these bytes only. Return False if the system or file system
+    does not support the flag, or after a short write."""
     if not _DSYNC:
         return False
     try:
@@ -279,12 +278,12 @@ def _writes_through(descriptor: int, offset: int, data: bytes) -> bool:
 
 
 def _allocate(descriptor: int, size: int) -> None:
-    """Set room aside, so that a later sync has no size to flush and a full disk shows now."""
+    """Preallocate space, so that later syncs need not update the file size and a full disk is detected early."""
     try:
         os.posix_fallocate(descriptor, 0, size)
     except (AttributeError, OSError) as error:
-        # Some file systems cannot, and macOS has no such call. A file with holes would make a full disk show only when
-        # a record is written, and after that failure the log could not go on.
+        # Some file systems do not support this call, and macOS lacks it. With a sparse file, a full disk would only be
+        # detected when a record is written, and the log cannot continue after a failed write.
         if isinstance(error, OSError) and error.errno not in (errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS):
             raise
         zeros = bytes(min(size, _ZEROS_BYTES))
@@ -303,7 +302,7 @@ def _sync_data(descriptor: int) -> None:
 
 
 def _sync_drive(descriptor: int) -> bool:
-    """On macOS fsync alone leaves the bytes in the drive's own cache. False: this system is another one."""
+    """Flush the drive's cache on macOS, where fsync alone does not. Return False on other systems."""
     if not hasattr(fcntl, "F_FULLFSYNC"):
         return False
     fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)

@@ -1,10 +1,8 @@
-"""Locks that processes keep in a data directory for as long as they live, so that others know whose work is over.
+"""Liveness locks: file locks that a process holds in a data directory, so that others can detect when it has died.
 
-The lock on the directory itself does not tell: a process may give the directory away, and go on with what it began. Nor
-does a process id: a process that calls exec begins a new life with the same one, and a container that starts again has
-another numbering. The kernel frees these locks at the end of each life, and never before.
-
-What must not live here: what follows from a death (`coord.member.clients.dead_owners`).
+The directory's own lock is not enough, because a process can release the directory and still finish work that it
+started. A process ID is not enough either: exec keeps the ID, and a restarted container numbers its processes
+differently. The kernel releases these locks when the process exits or calls exec, and never earlier.
 """
 
 from __future__ import annotations
@@ -17,9 +15,9 @@ from contextlib import suppress
 from coord.system.descriptors import Descriptors
 from coord.system.ownership import keep_owner
 
-#: What the names of their files begin with.
+#: The prefix of the lock files' names.
 PREFIX = "alive-"
-#: What the names of a member's own locks begin with. All other locks belong to workers.
+#: The prefix of the locks of processes that run the member. All other locks belong to workers.
 _MEMBER = "member-"
 #: The newest protocol version of the release whose workers leave their file empty.
 _VERSION_IF_EMPTY = 2
@@ -27,16 +25,18 @@ _FLAGS = os.O_CLOEXEC | os.O_NOFOLLOW
 
 
 class LifeLock:
-    """Taken at once, and kept until `release` or the end of this process's life. Without room for it, nothing is taken,
-    and nobody knows for sure when this life is over."""
+    """A liveness lock, acquired on construction and held until `release`, exit or exec.
+
+    If the file cannot be created, no lock is held, and other processes cannot be sure when this one has died.
+    """
 
     def __init__(self, directory: str, name: str, version: int | None = None) -> None:
-        """name: unique to this process lifetime. version: the newest protocol version that a worker supports."""
+        """Acquire the lock. `name` is unique to this process lifetime; `version` is a worker's newest protocol."""
         self._pid = os.getpid()
         self._path = f"{directory}/{PREFIX}{name}"
         self._files, self._descriptor = Descriptors(), -1
         try:
-            # Whoever looks for it before it is locked may remove it: then this life is one that nobody knows of.
+            # Another process may remove the file before it is locked. This process's liveness is then unknown.
             self._descriptor = self._files.open(self._path, os.O_RDWR | os.O_CREAT | _FLAGS, 0o600)
             keep_owner(self._path, self._descriptor)
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -48,7 +48,7 @@ class LifeLock:
                 os.pwrite(self._descriptor, b"%d\n" % version, 0)
 
     def release(self) -> None:
-        """Nothing that this life began is left. Idempotent."""
+        """Release the lock, once all work that this process started has finished. Idempotent."""
         if self._descriptor >= 0 and os.getpid() == self._pid:
             _remove(self._path)
         self._unlock()
@@ -59,14 +59,14 @@ class LifeLock:
 
 
 def is_over(directory: str, name: str) -> bool:
-    """Whether the life of that name is certainly over. Its file is removed then."""
+    """Return whether the process that held the lock `name` is definitely dead. If so, remove the lock file."""
     path, files = f"{directory}/{PREFIX}{name}", Descriptors()
     try:
         descriptor = files.open(path, os.O_RDONLY | _FLAGS)
     except OSError:
         return False
     try:
-        # A shared one, so that others who ask at the same time do not take this process for the life.
+        # Use a shared lock, so that concurrent checks do not mistake each other for the owner.
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except OSError:
         return False
@@ -78,8 +78,8 @@ def is_over(directory: str, name: str) -> bool:
 
 
 def begin_member(directory: str) -> tuple[LifeLock, bool]:
-    """Take the lock of a process that begins to run the member. Also returns whether an earlier one lives on, and may
-    still do what it had begun."""
+    """Acquire the liveness lock for a process that starts running the member. Also return whether a process that ran
+    the member earlier is still alive, and so may still be finishing its work."""
     lives_on = [name for name in _names(directory) if name.startswith(_MEMBER) and not is_over(directory, name)]
     return LifeLock(directory, f"{_MEMBER}{random.SystemRandom().getrandbits(64):016x}"), bool(lives_on)
 
@@ -108,7 +108,7 @@ def versions_below(directory: str, limit: int) -> set[int]:
 
 
 def sweep(directory: str) -> None:
-    """Remove the files of all lives that are over."""
+    """Remove the lock files of all dead processes."""
     for name in _names(directory):
         is_over(directory, name)
 
@@ -122,7 +122,7 @@ def _names(directory: str) -> list[str]:
 
 
 def _close(files: Descriptors, descriptor: int) -> None:
-    with suppress(OSError):  # it is closed all the same
+    with suppress(OSError):  # the file descriptor is closed even after an error
         files.close(descriptor)
 
 

@@ -1,12 +1,12 @@
-"""A disk in memory that forgets as a real one may: what was not synced can be lost, torn or reordered by a crash.
+"""A simulated in-memory disk on which a crash can lose, tear or reorder unsynced writes, as on a real disk.
 
-It fulfils `coord.storage.files.Files`, draws nothing at random itself and reads no clock, so that a simulation or the
-exhaustive crash-point runner decides everything. What must not live here: knowledge of any file format.
+It implements `coord.storage.files.Files`. It uses no random source or clock of its own, so the simulation or the
+exhaustive crash-point runner controls every outcome.
 
-The model. A write changes what readers see at once and joins a list of changes not yet on disk. `sync` makes the
-changes of one file's bytes and size durable, `sync_directory` those of one directory's names. A crash keeps some of
-the rest. A sync that fails drops the changes of that file from the list while readers still see them: that is what
-Linux does, and why a sync must never be tried again (trap 37).
+A write is immediately visible to readers and is added to a list of pending changes. `sync` makes one file's contents
+and size durable, and `sync_directory` does the same for one directory's names. A crash keeps only some of the pending
+changes. A failed sync discards the file's pending changes although readers still see them. Linux behaves this way,
+which is why a sync must never be retried (pitfall 37).
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Chooser(Protocol):
 
 
 class _File:
-    """Bytes as readers see them and as they are on disk. Sizes are kept apart: bytes never written are zero."""
+    """A file's visible and durable contents. Sizes are stored separately, and unwritten bytes read as zero."""
 
     __slots__ = ("data", "durable_data", "durable_size", "size")
 
@@ -60,7 +60,7 @@ class _File:
         self.durable_size = 0
 
     def copy_durable(self) -> _File:
-        """A file with these bytes on disk, which readers do not see yet."""
+        """Return a file with the same durable contents and no visible contents yet."""
         copied = _File()
         copied.durable_data += self.durable_data
         copied.durable_size = self.durable_size
@@ -89,7 +89,7 @@ class _Resize:
 
 
 class _Extend:
-    """What is left of a write that made the file longer, when only the new size reached the disk and not the bytes."""
+    """The remains of a write that extended a file, if the new size reached the disk but the data did not."""
 
     __slots__ = ("file", "size")
 
@@ -101,7 +101,7 @@ class _Extend:
 
 
 class NameChange:
-    """Any change of a directory's names, as one step: created, renamed and unlinked alike."""
+    """An atomic change to a directory's entries: a creation, rename or deletion."""
 
     __slots__ = ("directory", "entries")
 
@@ -117,15 +117,15 @@ class NameChange:
 
 
 _Change = _Write | _Resize | NameChange
-#: What a crash may leave of a change.
+#: The part of a change that can survive a crash.
 _Kept = _Change | _Extend
 
 
 class MemoryDisk:
-    """A disk. See the module for what it forgets."""
+    """An in-memory disk. The module docstring describes its crash model."""
 
     def __init__(self, capacity: int | None = None) -> None:
-        #: Bytes the disk holds; beyond it `create` and `write` raise ENOSPC. None: no bound.
+        #: The disk's size in bytes, beyond which `create` and `write` raise ENOSPC. None means unlimited.
         self.capacity = capacity
         #: Called with the kind of each operation before it is done.
         self.before: Callable[[str], None] | None = None
@@ -263,7 +263,7 @@ class MemoryDisk:
                 rest.append(change)
         self._pending = rest
 
-    # -- What a test or a simulation does to it -----------------------------------------------------------------------
+    # -- Fault injection ----------------------------------------------------------------------------------------------
 
     def fail(self, kind: str, nth: int, error: int = errno.EIO) -> None:
         """Make the `nth` call of `kind` from now on (1: the next) raise OSError(`error`)."""
@@ -272,14 +272,14 @@ class MemoryDisk:
         self._failures[kind, self.calls[kind] + nth] = error
 
     def flip(self, path: str, offset: int, mask: int = 0x01) -> None:
-        """Rot: change bits of one byte, for readers and on disk alike."""
+        """Simulate bit rot by flipping bits of one byte, in both the visible and the durable contents."""
         file = self._file(path)
         byte = (file.data[offset] if offset < len(file.data) else 0) ^ mask
         _put(file.data, offset, bytes((byte,)))
         _put(file.durable_data, offset, bytes((byte,)))
 
     def restart(self) -> None:
-        """The process died and the machine lives: nothing is lost, handles and locks are gone."""
+        """Simulate a process crash without a reboot. Handles and locks are released, and no data is lost."""
         self._handles.clear()
         self._locks.clear()
         self._failures.clear()
@@ -287,12 +287,15 @@ class MemoryDisk:
 
     @property
     def unsynced(self) -> int:
-        """How many changes a crash now may lose."""
+        """The number of changes that a crash could lose at this point."""
         return len(self._pending)
 
     def crash(self, chooser: Chooser, *, subset: bool = False) -> MemoryDisk:
-        """The disk as a power cut now may leave it: a prefix of the unsynced changes, or with `subset` any of them,
-        and perhaps part of one more write: a prefix of its bytes, or some of its sectors."""
+        """Return one possible state of the disk after a power failure.
+
+        With `subset`, any subset of the unsynced changes survives. Otherwise a prefix of them survives, possibly
+        followed by a torn write: a prefix of its bytes, or some of its sectors.
+        """
         pending = self._pending
         if subset:
             kept = [change for change in pending if chooser.randrange(2)]
@@ -306,9 +309,11 @@ class MemoryDisk:
         return self._survivor(kept)
 
     def crash_states(self) -> Iterator[MemoryDisk]:
-        """Every disk the exhaustive runner looks at: each prefix of the unsynced changes; each with one left out;
-        each prefix with a torn write after it, or that write without its first sector; names without bytes and
-        bytes without names."""
+        """Yield the post-crash states that the exhaustive runner checks.
+
+        These are each prefix of the unsynced changes, all changes with one omitted, each prefix followed by a torn
+        write or by a write without its first sector, only the directory changes, and only the data changes.
+        """
         pending = self._pending
         for count in range(len(pending) + 1):
             yield self._survivor(pending[:count])
@@ -327,11 +332,12 @@ class MemoryDisk:
         yield self._survivor([change for change in pending if not isinstance(change, NameChange)])
 
     def crash_subsets(self, *, whole_up_to: int = 10, torn_step: int = _TORN_STEP) -> Iterator[MemoryDisk]:
-        """Every disk a power cut now may leave, as far as that can be enumerated; some of them more than once.
+        """Yield as many possible post-crash states as can be enumerated. Some states are yielded more than once.
 
-        All subsets of the unsynced changes while there are at most `whole_up_to`; of more, each prefix, all but one or
-        two, and each single one. Then each write torn, once with only the changes before it, and once with all others:
-        cut every `torn_step` bytes and at sector edges, with some of its sectors missing, and with only its new size.
+        With at most `whole_up_to` unsynced changes, yields every subset. With more, yields each prefix, each single
+        change, and each subset that omits one or two changes. Then tears each write, once with only the earlier changes
+        and once with all others. A torn write is truncated (every `torn_step` bytes and at sector boundaries), lacks
+        some sectors, or leaves only its new file size.
         """
         pending = self._pending
         for kept in _subsets(pending, whole_up_to):
@@ -345,14 +351,14 @@ class MemoryDisk:
                     yield self._survivor([*pending[:at], *torn, *pending[at + 1 :]])
 
     def cut(self, path: str, size: int) -> None:
-        """Rot: the file ends after `size` bytes, for readers and on disk alike."""
+        """Simulate corruption by truncating both the visible and the durable contents to `size` bytes."""
         file = self._file(path)
         del file.data[size:], file.durable_data[size:]
         file.size = min(file.size, size)
         file.durable_size = min(file.durable_size, size)
 
     def fingerprint(self) -> bytes:
-        """Equal for two disks with the same names, sizes and bytes, as readers see them."""
+        """Return a hash of the visible file names, sizes and contents."""
         digest = hashlib.blake2b(digest_size=16)
         for directory, names in sorted(self._names.items()):
             for name, file in sorted(names.items()):
@@ -428,7 +434,7 @@ class MemoryDisk:
         self._pending.append(change)
 
     def _survivor(self, kept: Sequence[_Kept]) -> MemoryDisk:
-        """A new disk that holds what is durable here and `kept`, all of it durable."""
+        """Return a new disk with this disk's durable contents plus the `kept` changes, all of them durable."""
         names = {directory: dict(entries) for directory, entries in self._durable_names.items()}
         for change in kept:
             if isinstance(change, NameChange):
@@ -461,7 +467,7 @@ def _put(target: bytearray, offset: int, data: bytes) -> None:
 
 
 def _torn(write: _Write, chooser: Chooser) -> list[_Change]:
-    """Part of a write: a prefix, or any of its sectors, so that a later one may be there and an earlier one missing."""
+    """Return part of a write: a prefix, or a random subset of its sectors, which may leave gaps."""
     if chooser.randrange(2):
         return [_Write(write.file, write.offset, write.data[: chooser.randrange(len(write.data) + 1)])]
     kept: list[_Change] = []
@@ -490,7 +496,7 @@ def _subsets(pending: Sequence[_Change], whole_up_to: int) -> Iterator[list[_Cha
 
 
 def _every_tear(write: _Write, step: int) -> Iterator[list[_Kept]]:
-    """What one write may leave, between nothing and all of it."""
+    """Yield the partial results that an interrupted write can leave."""
     file, start, data = write.file, write.offset, write.data
     end = start + len(data)
     edges = list(range(start - start % SECTOR_BYTES + SECTOR_BYTES, end, SECTOR_BYTES))

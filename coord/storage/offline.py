@@ -1,9 +1,7 @@
-"""Work on data directories in which no member runs: make one from a given state, read one, replace its state, copy it.
+"""Offline operations on a data directory: create it from a given state, read it, replace its state, or copy it.
 
-Each change happens at a single moment, with one rename. Wherever it is interrupted, the directory is as it was before,
-or as it is to be: never a mix, and never something that a member would start on by mistake.
-
-What must not live here: what the state means, what a new group is (`coord.backup`), or questions to the user.
+Each change takes effect atomically, with one rename. After an interruption the directory has either its old state or
+its new state, so a member never starts on a partial result.
 """
 
 from __future__ import annotations
@@ -31,9 +29,9 @@ from coord.storage.files import Files, OsFiles
 from coord.storage.recovery import is_segment_name
 from coord.storage.snapshots import is_snapshot_name
 
-#: Marks a directory that is being made. No member starts there, because the identity is written last.
+#: Marks a directory that is being created. No member starts there, because the identity is written last.
 MARKER = "unfinished"
-#: What a new file system brings with it.
+#: Entries that a new file system already contains.
 _IGNORED = ("lost+found",)
 _READ_BYTES = 1 << 20
 
@@ -50,14 +48,16 @@ def make_directory(
     files: Files | None = None,
     segment_bytes: int = SEGMENT_BYTES,
 ) -> None:
-    """Make the data directory of a member with the snapshot `meta`, its `content`, and after it the log entries
-    `batches`, none of them marked as committed. It must be absent or empty, or left unfinished by an earlier call.
-    Blocks on the disk.
+    """Create a member's data directory from the snapshot `meta`, its `content`, and the log entries `batches`.
 
-    ConfigurationError: the directory holds something, cannot be written, or `content` is not what `meta` says;
-    IdentityError: in use; StorageError: the disk failed. What is left has no identity, so no member starts on it.
+    The entries follow the snapshot and are not marked as committed. The directory must be missing, empty, or left
+    unfinished by an earlier call. Blocks on disk I/O.
+
+    Raises ConfigurationError if the directory is not empty or not writable, or if `content` does not match `meta`.
+    Raises IdentityError if the directory is in use, and StorageError if the disk fails. An unfinished directory has no
+    identity file, so no member starts on it.
     """
-    assert not identity.has_log, "it has none yet"
+    assert not identity.has_log, "a new directory has no log yet"
     disk: Files = OsFiles() if files is None else files
     path = path.rstrip("/") or "/"
     directories.make(disk, path)
@@ -70,7 +70,7 @@ def make_directory(
         after = Persist(1, hard_state, meta, None, list(batches), commit=meta.index)
         _fill(unborn, meta, content, after, mint, segment_bytes)
         assert unborn.identity.has_log
-        # The one moment of the change: until now no member would have started here.
+        # This is the commit point. No member can start in the directory before the identity is written.
         unborn.be_born()
         disk.unlink(f"{path}/{MARKER}")
         disk.sync_directory(path)
@@ -78,14 +78,14 @@ def make_directory(
         if isinstance(error, CoordError):
             raise
         raise StorageError(
-            f"data_dir {path!r} could not be made: {error}; look at the disk and its free space, and try again"
+            f"Cannot create data_dir {path!r}: {error}. Check the disk and its free space, then try again."
         ) from error
     finally:
         unborn.let_go()
 
 
 class _Unborn(DataDirectory):
-    """A locked directory whose identity is not yet on disk, so that no member starts on what else is there."""
+    """A locked directory whose identity is not on disk yet, so that no member can start on its incomplete data."""
 
     def be_born(self) -> None:
         directories.write_identity(self.files, self.path, self.identity)
@@ -104,17 +104,18 @@ def _refuse_occupied(files: Files, path: str) -> None:
     names = [name for name in files.names(path) if name not in (*_IGNORED, LOCK, RESERVE)]
     if IDENTITY in names:
         raise ConfigurationError(
-            f"data_dir {path!r} holds a member's data; nothing was changed; give an absent or empty directory, or move "
-            "this one away first"
+            f"data_dir {path!r} already contains a member's data. Nothing was changed. Use a new or empty directory, "
+            "or move this one away first."
         )
     if names and MARKER not in names and any(not name.startswith(IDENTITY) for name in names):
         raise ConfigurationError(
-            f"data_dir {path!r} is not empty: it holds {names[0]!r}; nothing was changed; give an absent or empty one"
+            f"data_dir {path!r} is not empty: it contains {names[0]!r}. Nothing was changed. "
+            "Use a new or empty directory."
         )
 
 
 def _sweep(files: Files, path: str) -> None:
-    """Mark the directory as being made, and remove what an earlier attempt left."""
+    """Mark the directory as unfinished, and remove the files left by an earlier attempt."""
     names = files.names(path)
     if MARKER not in names:
         files.close(files.create(f"{path}/{MARKER}", 0))
@@ -153,8 +154,8 @@ def _save(storage: DiskStorage, meta: SnapshotMeta, content: Iterable[bytes]) ->
             offset += len(piece)
         if sink.finish() != (meta.size, meta.sha256):
             raise ConfigurationError(
-                f"the state to put into the directory is not the one described: {offset} bytes in place of {meta.size},"
-                " or other ones; nothing was kept of it"
+                f"The snapshot does not match its recorded size or checksum (got {offset} bytes, expected {meta.size})."
+                " It was discarded."
             )
         storage.save_snapshot(meta)
     except BaseException:
@@ -168,7 +169,7 @@ def _write(storage: DiskStorage, persist: Persist) -> None:
     if storage.failure is not None:
         raise storage.failure
     if storage.durable() < persist.seq:
-        raise StorageError("the disk is too full for the log; free some space and try again")
+        raise StorageError("The disk is too full for the log. Free some space and try again.")
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -176,27 +177,29 @@ def _write(storage: DiskStorage, persist: Persist) -> None:
 
 
 class Stopped:
-    """The data directory of a stopped member, read back as the member's next start would do it. Made by
-    `open_stopped` or `read_stopped`; its user closes it."""
+    """The data directory of a stopped member, loaded as the member would load it at startup.
+
+    Created by `open_stopped` or `read_stopped`. The caller must close it.
+    """
 
     def __init__(self, directory: DataDirectory, open_storage: Callable[[bool], DiskStorage]) -> None:
-        """open_storage: opens the storage of the directory, to read only if it is told True. StorageError."""
+        """Load the directory. `open_storage(reads_only)` opens its storage. Raises StorageError."""
         self._open = open_storage
         self._storage = open_storage(True)
         recovered = self._storage.recover()
         if recovered.damage:
             raise StorageError(
-                f"the data in {directory.path!r} is damaged: {recovered.damage}; nothing was changed; look for another "
-                "member's, or a saved snapshot"
+                f"The data in {directory.path!r} is damaged: {recovered.damage}. Nothing was changed. Use another "
+                "member's data directory or a backup."
             )
         self.identity = directory.identity
         self.path = directory.path
         self.hard_state = recovered.hard_state
-        #: The newest whole one, or None.
+        #: The newest intact snapshot, or None.
         self.snapshot = recovered.snapshot
-        #: The log after the snapshot; the first batch may begin before.
+        #: The log after the snapshot. The first batch may overlap the snapshot.
         self.batches = recovered.batches
-        #: The member knew that entries up to this log index are committed; perhaps more are.
+        #: The member's last recorded commit index. Later entries may also be committed.
         self.commit = recovered.commit
         self.has_registers = bool(recovered.acceptor)
         self._directory = directory
@@ -223,7 +226,7 @@ class Stopped:
         return self.last_index if is_only_voter else self.commit
 
     def content(self) -> Iterator[bytes]:
-        """Yield the bytes of its snapshot."""
+        """Yield the snapshot's contents in chunks."""
         assert self.snapshot is not None
         offset = 0
         while offset < self.snapshot.size:
@@ -234,43 +237,45 @@ class Stopped:
             offset += len(piece)
 
     def copy_to(self, path: str) -> None:
-        """Copy snapshots, log and identity to `path`, which must be absent or empty. The identity comes last, so no
-        member starts on an unfinished copy. ConfigurationError, StorageError."""
+        """Copy the snapshots, log and identity to `path`, which must be missing or empty. The identity is copied last,
+        so no member starts on an unfinished copy. Raises ConfigurationError or StorageError."""
         _copy(self._directory.files, self.path, path)
 
     def take_over(self, meta: SnapshotMeta, content: Iterable[bytes]) -> None:
-        """Replace all that the member has by a snapshot of a later log index, with its own membership. StorageError:
-        the disk failed; the directory then has either its old state or the new one. Until this call, nothing in the
-        directory has changed."""
+        """Replace all of the member's data with a snapshot that has a later log index and its own membership.
+
+        This is the only method that modifies the directory. Raises StorageError if the disk fails, in which case the
+        directory has either its old state or the new state.
+        """
         assert meta.index > self.last_index
-        assert meta.term <= self.hard_state.term, "the term of what a member has may not be above its own"
+        assert meta.term <= self.hard_state.term, "the snapshot's term must not exceed the member's term"
         try:
-            # Read so far, and from now on written.
+            # The storage was read-only until now.
             self._storage = self._open(False)
             self._storage.recover()
-            # The one moment of the change is the rename in `_save`. The next start would take a snapshot ahead of the
-            # log for one that was pulled from a leader, and begin the log anew after it; doing so now is only tidy.
+            # The rename in `_save` is the commit point. Resetting the log is optional: the next start would treat a
+            # snapshot that is ahead of the log as downloaded from a leader, and would reset the log itself.
             _save(self._storage, meta, content)
             _write(self._storage, Persist(1, None, meta, None, [], commit=meta.index))
-            # Also only tidy: the first leader of this membership would store the number in its own directory.
+            # This is optional too: the first leader of this membership would store the number in its own directory.
             self._directory.set_group_number(meta.membership.group_number)
         except OSError as error:
             if isinstance(error, CoordError):
                 raise
-            raise StorageError(f"data_dir {self.path!r} could not be written: {error}; try again") from error
+            raise StorageError(f"Cannot write to data_dir {self.path!r}: {error}. Try again.") from error
 
     def close(self) -> None:
-        """Let go of the directory. Idempotent."""
+        """Release the directory. Idempotent."""
         self._storage.close()
 
 
 def open_stopped(
     path: str, *, mint: Callable[[], int], files: Files | None = None, segment_bytes: int = SEGMENT_BYTES
 ) -> Stopped:
-    """Lock the data directory of a member that has stopped, and read it back.
+    """Lock and load the data directory of a stopped member.
 
-    ConfigurationError: there is no member's data. IdentityError: a process runs the member. StorageError: the data is
-    damaged, or cannot be read; then nothing was changed.
+    Raises ConfigurationError if it contains no member's data, IdentityError if the member is running, and StorageError
+    if the data is damaged or unreadable. The data is not modified.
     """
     disk: Files = OsFiles() if files is None else files
     path = path.rstrip("/") or "/"
@@ -309,24 +314,24 @@ def _identity_of(files: Files, path: str) -> StoredIdentity:
     except OSError as error:
         if isinstance(error, CoordError):
             raise
-        raise ConfigurationError(f"data_dir {path!r} cannot be read: {error}; give a member's") from error
+        raise ConfigurationError(f"data_dir {path!r} cannot be read: {error}. Pass a member's data_dir.") from error
     except ValueError as error:
         if isinstance(error, CoordError):
             raise
-        raise StorageError(f"the identity file in data_dir {path!r} cannot be trusted: {error}") from error
+        raise StorageError(f"The identity file in data_dir {path!r} is damaged or unreadable: {error}.") from error
     if identity is None:
-        raise ConfigurationError(f"data_dir {path!r} holds no member's data; nothing was changed; give a member's")
+        raise ConfigurationError(f"data_dir {path!r} contains no member's data. Nothing was changed. Check the path.")
     return identity
 
 
 def _copy(files: Files, source: str, target: str) -> None:
-    """Copy snapshots, log and identity: not the lock, not the note of the machine's last boot, nothing unfinished."""
+    """Copy the snapshots, log and identity. Skip the lock, the boot ID file and unfinished files."""
     target = target.rstrip("/") or "/"
     directories.make(files, target)
     occupied = [name for name in files.names(target) if name not in (*_IGNORED, LOCK)]
     if occupied:
         raise ConfigurationError(
-            f"the copy cannot be made in {target!r}: it holds {occupied[0]!r}; nothing was changed"
+            f"Cannot copy to {target!r} because it already contains {occupied[0]!r}. Nothing was changed."
         )
     names = [
         name for name in files.names(source) if is_segment_name(name) or is_snapshot_name(name) or name == acceptor.NAME
@@ -338,8 +343,8 @@ def _copy(files: Files, source: str, target: str) -> None:
         directories.write_identity(files, target, _identity_of(files, source))
     except OSError as error:
         raise StorageError(
-            f"{source!r} could not be copied to {target!r}: {error}; nothing else was changed; remove what is there, "
-            "and free some space or give another place"
+            f"Cannot copy {source!r} to {target!r}: {error}. Nothing else was changed. Remove the partial copy, "
+            "then free some space or choose another destination."
         ) from error
 
 

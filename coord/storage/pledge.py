@@ -1,4 +1,4 @@
-"""The file in which a seed keeps what it has promised about the founding of its group: magic, crc, the pledge."""
+"""The file that stores a seed's bootstrap record (`Pledge`). Layout: magic, CRC, record."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _HEADER_BYTES = len(_MAGIC) + 4
 
 
 def load_pledge(directory: DataDirectory) -> Pledge:
-    """An empty one if there is no file. StorageError if it cannot be trusted."""
+    """Return the bootstrap record, or an empty one if there is no file. Raises StorageError if it is damaged."""
     try:
         data = directory.files.read(f"{directory.path}/{PLEDGE}", 0, _HEADER_BYTES + PLEDGE_BYTES_MAX)
         if data != _framed(data[_HEADER_BYTES:]):
@@ -24,15 +24,15 @@ def load_pledge(directory: DataDirectory) -> Pledge:
         return Pledge()
     except (OSError, ValueError) as error:
         if directory.group_number:
-            return Pledge()  # the founding is decided, so no promise counts any more
+            return Pledge()  # the group is already bootstrapped, so the record no longer matters
         raise StorageError(
-            f"the file {PLEDGE!r} in data_dir {directory.path!r} cannot be trusted: {error}; nothing was changed; "
-            "empty the directory, which holds no data yet"
+            f"The file {PLEDGE!r} in data_dir {directory.path!r} is damaged or unreadable: {error}. Nothing was "
+            "changed. The directory contains no data yet, so empty it and start again."
         ) from error
 
 
 def keep_pledge(directory: DataDirectory, pledge: Pledge) -> None:
-    """Durable on return. Blocks on the disk; may raise OSError."""
+    """Store the bootstrap record durably. Blocks on disk I/O and may raise OSError."""
     directory.write(PLEDGE, _framed(pledge.encode()))
 
 

@@ -1,30 +1,31 @@
 """The format of the write-ahead log: segment headers, and the records inside a segment.
 
-One record is one `Persist`: term, vote, truncation and batches become durable together or not at all (traps 3 to 5).
-What must not live here: files, recovery's decisions (`recovery`), or the writer (`wal`).
+Each `Persist` is one record, so term, vote, truncation and batches become durable atomically (pitfalls 3 to 5).
 
 Segment header, little endian::
 
     magic 8 | format version 2 | algorithm 1 | zero 1 | seed 4 | number 8 | first sequence 8 | through 8 | crc32 4
 
-Magic, version and crc stay in these places of the header in every future version.
+The magic, version and CRC keep these positions in all future versions.
 
-`seed` is random for each segment, begins every record and starts every checksum, so that a record of another segment
-or from a recycled block cannot pass (trap 41). `through`: the records up to this sequence were on disk before the
-segment got its name.
+Each segment has a random `seed`, which starts every record and initializes every checksum. A record from another
+segment or from a recycled block therefore fails validation (pitfall 41). `through` is the last sequence number that was
+on disk before the segment was renamed into place.
 
 Record::
 
     seed 4 | crc32 4 | previous crc 4 | body length 4 | kind 1 | parts 1 | zero 2 | batches 4 | sequence 8 | durable 8
     | commit 8 | body
 
-The crc covers everything after itself. `durable` is the sequence up to which records were on disk when this one was
-written: it tells a torn tail from corruption (trap 40). The body holds the parts that `parts` names, in this order::
+The CRC covers everything after it. `durable` is the last sequence number that was on disk when this record was written.
+Recovery uses it to distinguish a torn tail from corruption (pitfall 40). The body contains the parts flagged in
+`parts`, in this order::
 
     HARD_STATE: term 8 | vote length 2 | vote        POSITION: index 8 | term 8        TRUNCATE: index 8
-    then the batches, each as `coord.raft.batch` made it
+    then the batches, each encoded by `coord.raft.batch`
 
-The body of an ACCEPTOR record is a number 8 and bytes. From the first one on, segments have format version 2.
+The body of an ACCEPTOR record is an 8-byte number followed by data. From the first such record on, segments use format
+version 2.
 """
 
 from __future__ import annotations
@@ -40,18 +41,18 @@ from coord.raft.messages import HardState, Persist
 
 MAGIC = b"coordwal"
 FORMAT_VERSION = 2
-#: Of a log that never had an ACCEPTOR record.
+#: The format version of a log that has never contained an ACCEPTOR record.
 PLAIN_FORMAT = 1
 CRC32 = 1
 
-#: Kinds of records. PERSIST: what the core asked for. CHECKPOINT: begins every segment; the hard state, and the log's
-#: last index and term, as they stood before it, so that all older segments can be dropped. MARK: nothing but `durable`.
-#: ACCEPTOR: promises and values of registers.
+#: Record kinds. PERSIST stores a write from the Raft core. CHECKPOINT starts every segment and repeats the hard state
+#: and the last index and term, so that older segments can be dropped. MARK only carries `durable`. ACCEPTOR stores the
+#: promises and values of registers.
 PERSIST, CHECKPOINT, MARK, ACCEPTOR = 1, 2, 3, 4
 KIND_NAMES = {PERSIST: "persist", CHECKPOINT: "checkpoint", MARK: "mark", ACCEPTOR: "acceptor"}
 
-#: Parts of a body. POSITION: in a CHECKPOINT the end of the log so far; in a PERSIST, forget the log and begin anew
-#: after this index and term, those of a snapshot.
+#: Parts of a body. In a CHECKPOINT, POSITION is the current end of the log. In a PERSIST, it is the index and term of
+#: a snapshot, and means that the log is discarded and restarts after that snapshot.
 HARD_STATE, POSITION, TRUNCATE = 1, 2, 4
 
 _SEGMENT = struct.Struct("<8sHBBIQQQ")
@@ -64,16 +65,16 @@ _INDEX = struct.Struct("<Q")
 SEGMENT_HEADER_BYTES = _SEGMENT.size + _CRC.size
 RECORD_HEADER_BYTES = _SEED_AND_CRC.size + _REST.size
 
-#: Terms, indexes, times and numbers of records stay below this, so that one more than any of them can still be written.
+#: Terms, indexes, times and sequence numbers stay below this limit, so that incrementing them cannot overflow.
 NUMBER_LIMIT = 3 << 62
 
 Buffer = bytes | memoryview
 
 
 class AcceptorWrite(NamedTuple):
-    """Goes through the log beside the Persists."""
+    """A write by the acceptor, which shares the log with the `Persist` records."""
 
-    #: Of the last Persist before it.
+    #: The sequence number of the last preceding Persist.
     seq: int
     number: int
     data: bytes
@@ -83,17 +84,16 @@ class AcceptorWrite(NamedTuple):
 
 
 class DamagedRecord(ValueError):
-    """These bytes are not a whole, undamaged record or segment header."""
+    """A record or segment header is incomplete or corrupt."""
 
 
 def unknown_format(file: str, version: int, readable: Collection[int]) -> IdentityError:
-    """The error for an undamaged file whose format version this software does not read. Nothing is lost: a release that
-    knows the version can read it."""
+    """Return the error for an intact file with an unsupported format version. Another release can still read it."""
     known = ", ".join(map(str, sorted(readable)))
     age = "newer" if version > max(readable) else "older"
     return IdentityError(
-        f"{file} was written by {age} software: its format version is {version}, and this software reads {known}; "
-        f"nothing was changed, and nothing is damaged; install a release that reads version {version}"
+        f"{file} was written by {age} software. Its format version is {version}, and this release supports {known}. "
+        f"Nothing was changed, and nothing is damaged. Install a release that reads version {version}."
     )
 
 
@@ -115,12 +115,12 @@ class SegmentHeader:
 
 
 def read_segment_header(data: bytes) -> SegmentHeader:
-    """Read a segment's header. DamagedRecord: it is none; IdentityError: it is whole, of a version not read here."""
+    """Parse a segment header. Raises DamagedRecord if it is invalid, or IdentityError if its version is unsupported."""
     if len(data) < SEGMENT_HEADER_BYTES:
         raise DamagedRecord(f"the segment ends after {len(data)} bytes, inside its header")
     magic, version, _, _, _, number, _, _ = _SEGMENT.unpack_from(data)
     if magic != MAGIC:
-        raise DamagedRecord("the segment does not begin as one")
+        raise DamagedRecord("the segment has the wrong magic number")
     if _CRC.unpack_from(data, _SEGMENT.size)[0] != zlib.crc32(data[: _SEGMENT.size]):
         raise DamagedRecord("the segment header's checksum does not match")
     if version not in _HEADER_READERS:
@@ -137,11 +137,13 @@ def _read_header_1(data: bytes) -> SegmentHeader:
         or not 0 < first_sequence <= through < NUMBER_LIMIT
         or number >= NUMBER_LIMIT
     ):
-        raise DamagedRecord(f"the segment header says nonsense: checksum {algorithm}, seed {seed}, {first_sequence}")
+        raise DamagedRecord(
+            f"the segment header is invalid: checksum algorithm {algorithm}, seed {seed}, first record {first_sequence}"
+        )
     return SegmentHeader(number, seed, first_sequence, through, version)
 
 
-#: For each format version read here, what reads its header. If its records differ too, the header must say so.
+#: The header reader for each supported format version. The header must also indicate any change to the record format.
 _HEADER_READERS: dict[int, Callable[[bytes], SegmentHeader]] = {
     PLAIN_FORMAT: _read_header_1,
     FORMAT_VERSION: _read_header_1,
@@ -149,7 +151,7 @@ _HEADER_READERS: dict[int, Callable[[bytes], SegmentHeader]] = {
 
 
 class Record:
-    """One record as read. `data[start:end]` is the whole of it, `data[body:end]` its body."""
+    """A record read from a segment. It occupies `data[start:end]`."""
 
     __slots__ = ("batch_count", "commit", "crc", "data", "durable", "end", "kind", "parts", "sequence", "start")
 
@@ -166,7 +168,7 @@ class Record:
 
 
 class Contents:
-    """What a record says."""
+    """The decoded body of a record."""
 
     __slots__ = ("acceptor", "batches", "hard_state", "position", "truncate_from")
 
@@ -180,20 +182,20 @@ class Contents:
 
 
 def read_record(data: bytes, start: int, seed: int, previous: int | None) -> Record:
-    """Return the record at `start`, its checksum and its place in the chain verified; DamagedRecord if there is none.
+    """Return the record at `start`, after verifying its checksum and its link to the previous record.
 
-    `previous` is the crc of the record before it; None: not known, any will do. Nothing is allocated for a length
-    before it is known to lie inside the segment (trap 42).
+    `previous` is the CRC of the previous record, or None to skip that check. Raises DamagedRecord if there is no valid
+    record. The length is checked against the segment's size before anything is allocated (pitfall 42).
     """
     if len(data) - start < RECORD_HEADER_BYTES:
-        raise DamagedRecord("no room for another record")
+        raise DamagedRecord("the rest of the segment is too short for a record")
     found_seed, crc = _SEED_AND_CRC.unpack_from(data, start)
     if found_seed != seed:
         raise DamagedRecord("no record begins here")
     header = _REST.unpack_from(data, start + _SEED_AND_CRC.size)
     end = start + RECORD_HEADER_BYTES + header[1]
     if end > len(data):
-        raise DamagedRecord(f"a record claims {header[1]} bytes, beyond the end of its segment")
+        raise DamagedRecord(f"a record with a length of {header[1]} bytes extends beyond the end of its segment")
     if zlib.crc32(memoryview(data)[start + _SEED_AND_CRC.size : end], seed) != crc:
         raise DamagedRecord("a record's checksum does not match")
     if previous is not None and header[0] != previous:
@@ -202,7 +204,7 @@ def read_record(data: bytes, start: int, seed: int, previous: int | None) -> Rec
 
 
 def read_contents(record: Record) -> Contents:
-    """Decode the body; ValueError (such as DamagedBatch) if an undamaged record makes no sense: then a bug wrote it."""
+    """Decode the record's body. Raises ValueError (such as DamagedBatch) if it is malformed, which indicates a bug."""
     contents = Contents()
     data, offset, parts = record.data, record.start + RECORD_HEADER_BYTES, record.parts
     try:
@@ -240,15 +242,15 @@ def _check_numbers(contents: Contents) -> None:
     for batch in contents.batches:
         numbers += (batch.last, batch.term, batch.time)
     if max(numbers) >= NUMBER_LIMIT:
-        raise DamagedRecord(f"a record with a number out of range: {max(numbers)}")
+        raise DamagedRecord(f"a record contains a number that is out of range: {max(numbers)}")
 
 
 _ZEROS = bytes(32 << 10)
 
 
 def end_of_content(data: bytes, start: int) -> int:
-    """Return an offset, `start` or later, after which there are only zeros. Most of a log file is room for later
-    records, and this skips it much faster than `rstrip` does."""
+    """Return an offset, at least `start`, after which `data` contains only zeros. Most of a log file is preallocated
+    space, and this skips it much faster than `rstrip` does."""
     end = len(data)
     while data.endswith(_ZEROS, start, end):
         end -= len(_ZEROS)
@@ -256,7 +258,7 @@ def end_of_content(data: bytes, start: int) -> int:
 
 
 def find_records(data: bytes, start: int, seed: int) -> Iterator[Record]:
-    """Yield every whole record that begins anywhere from `start` on: there may be some behind damaged bytes."""
+    """Yield every intact record from offset `start` on, including records that follow damaged bytes."""
     needle, end = _CRC.pack(seed), end_of_content(data, start) + _CRC.size
     at = data.find(needle, start, end)
     while at >= 0:
@@ -278,7 +280,7 @@ def encode_record(
     numbers: tuple[int, int, int],
     body: Sequence[Buffer],
 ) -> tuple[bytes, int]:
-    """Return the header of a record with this body, and its crc. `numbers`: sequence, durable, commit."""
+    """Return the header and CRC of a record with this body. `numbers` is (sequence, durable, commit)."""
     length = 0
     for piece in body:
         length += len(piece)
@@ -290,7 +292,7 @@ def encode_record(
 
 
 def encode_persist(persist: Persist) -> tuple[int, list[Buffer]]:
-    """Return the parts and the body of `persist`; the batches' bytes as they are."""
+    """Return the part flags and the body buffers of `persist`. The batches' bytes are not copied."""
     reset = persist.reset
     if reset is None and persist.hard_state is None and persist.truncate_from is None and len(persist.batches) == 1:
         return 0, [persist.batches[0].data]

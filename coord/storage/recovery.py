@@ -1,12 +1,11 @@
-"""Reading the write-ahead log back: the state its records describe, and what to make of damage. Changes nothing.
+"""Reads the write-ahead log, rebuilds the state that it describes, and classifies damage. Never writes.
 
-Shared by recovery and by `coord wal verify`, so that both see the same. What must not live here: writing (`wal`), or
-snapshots (`snapshots`; `disk` puts the two together).
+Startup and `coord wal verify` both use this module, so they always agree.
 
-Damage is judged by what was known to be on disk (trap 40). Nothing was promised about a record beyond that mark: it
-is a torn tail, and is cut. A record at or below it may carry a vote or an acknowledged entry: that is corruption, and
-it is reported, never cut. One case cannot be told apart: damage to the very last records before a crash, when no later
-record could say yet that they were on disk. They read as torn.
+Damage is classified by the last record known to be durable (pitfall 40). A damaged record after that point was never
+acknowledged, so it is a torn tail and is truncated. A damaged record at or before that point may contain a vote or an
+acknowledged entry, so it is reported as corruption and never truncated. One case is ambiguous: if the last records
+before a crash are corrupted, no later record states that they were durable, and they are treated as a torn tail.
 """
 
 from __future__ import annotations
@@ -45,8 +44,8 @@ SEGMENT_PREFIX = "wal-"
 #: disk, so that a log of any length can be read.
 LOADED_BYTES = 48 << 20
 
-#: How a record with one entry and nothing else begins: its own header (`coord.storage.records`), that of the batch
-#: (`coord.raft.batch`), and the length of the entry. In each header, 8 bytes say what it is.
+#: The start of a record that contains only one entry: the record header (`coord.storage.records`), the batch header
+#: (`coord.raft.batch`), and the entry's length. In each header, 8 bytes identify the kind and count.
 _ONE_ENTRY = struct.Struct("<IIII8sQQQ" + "II8sQQQ" + "I")
 _ONE_BATCH = struct.pack("<BBHI", PERSIST, 0, 0, 1)
 _ONE_COMMAND = struct.pack("<B3xI", COMMANDS, 1)
@@ -64,7 +63,7 @@ def is_segment_name(name: str) -> bool:
 
 
 class Violation(ValueError):
-    """A whole record that cannot follow what came before it: a bug wrote it, or records are missing."""
+    """An intact record is inconsistent with the preceding records. Either a bug wrote it, or records are missing."""
 
 
 class Replay:
@@ -72,9 +71,9 @@ class Replay:
 
     def __init__(self) -> None:
         self.hard_state = HardState()
-        #: Index and term just before the first batch. Term 0: not known, or nothing is there.
+        #: The index and term just before the first batch. Term 0 means unknown, or that there is no such entry.
         self.base = (0, 0)
-        #: Consecutive; terms never fall.
+        #: Consecutive batches with non-decreasing terms.
         self.batches: list[Batch] = []
         self.commit = 0
         self._started = False
@@ -85,34 +84,35 @@ class Replay:
         return (self.batches[-1].last, self.batches[-1].term) if self.batches else self.base
 
     def term_at(self, index: int) -> int | None:
-        """The term of entry `index`, or None where the log does not know."""
+        """Return the term of entry `index`, or None if the log does not contain it."""
         if index == self.base[0]:
             return self.base[1]
         at = bisect_right(self.batches, index, key=lambda batch: batch.first) - 1
         return self.batches[at].term if at >= 0 and index <= self.batches[at].last else None
 
     def apply(self, record: Record, contents: Contents) -> None:
-        """Take one more record; Violation if it cannot be the next."""
+        """Apply the next record. Raises Violation if it is inconsistent with the previous records."""
         if record.kind == CHECKPOINT:
             self._apply_checkpoint(contents)
         else:
             self._apply_persist(contents)
-        # Trap 43: entries and commit index are in one stream, so no commit index is on disk before its entries. If one
-        # is, a bug wrote it. It is ignored, because entries appended later would count as committed, too.
+        # Pitfall 43: entries and the commit index share one stream, so only a bug can store a commit index before its
+        # entries. Ignore such an index, or entries appended later would count as committed too.
         if record.commit <= self.last[0]:
             self.commit = max(self.commit, record.commit)
 
     def _apply_checkpoint(self, contents: Contents) -> None:
         hard_state, position = contents.hard_state, contents.position
         if hard_state is None or position is None:
-            raise Violation("a checkpoint without a hard state or a position")
+            raise Violation("a checkpoint has no hard state or no position")
         if not self._started:
             self._started, self.hard_state, self.base = True, hard_state, position
         elif not self.batches and position[0] == self.base[0] and not self.base[1] and hard_state == self.hard_state:
             self.base = position
         elif (hard_state, position) != (self.hard_state, self.last):
             raise Violation(
-                f"a segment that continues {hard_state} at {position} follows {self.hard_state} at {self.last}"
+                f"a segment starts with {hard_state} at {position}, but the previous segment ends with "
+                f"{self.hard_state} at {self.last}"
             )
 
     def _apply_persist(self, contents: Contents) -> None:
@@ -126,27 +126,27 @@ class Replay:
             if batch.first != index + 1 or batch.term < term:
                 raise Violation(f"{batch} follows index {index} of term {term}")
             if batch.kind == MEMBERSHIP:
-                membership_in(batch)  # ValueError: no member could start on it
+                membership_in(batch)  # raises ValueError for a membership that no member could start with
             self.batches.append(batch)
         if contents.hard_state is not None:
             before, after = self.hard_state, contents.hard_state
-            # Trap 3: within one term a vote, once given, stays.
+            # Pitfall 3: a vote never changes within a term.
             if after.term < before.term or (after.term == before.term and before.vote not in ("", after.vote)):
                 raise Violation(f"{after} follows {before}")
             self.hard_state = after
 
     def _truncate(self, index: int) -> None:
         if index < 1:
-            raise Violation(f"entries from {index} on are dropped; the first is 1")
+            raise Violation(f"a record truncates the log at index {index}, but indexes start at 1")
         if index <= self.base[0]:
-            # The entries were in a segment that is gone. They were truncated, and a snapshot covers the ones that took
-            # their place: `DiskStorage` checks that it reaches this far.
+            # The truncated entries were in a deleted segment, and a snapshot covers their replacements. `DiskStorage`
+            # checks that the snapshot reaches this index.
             self.base = (index - 1, 0)
             self.batches.clear()
         while self.batches and self.batches[-1].first >= index:
             self.batches.pop()
         if self.last[0] >= index:
-            raise Violation(f"entries from {index} on are dropped, which would cut {self.batches[-1]}")
+            raise Violation(f"a record truncates the log at index {index}, which would cut {self.batches[-1]} in two")
 
 
 @dataclass(slots=True)
@@ -157,9 +157,9 @@ class SegmentFile:
     number: int
     first_sequence: int
     size: int
-    #: The highest index of a batch in it that may still be in the log; 0 when none is.
+    #: The highest index in this segment that may still be part of the log, or 0.
     last_index: int = 0
-    #: The number of the last write of the acceptor in it; 0 when there is none.
+    #: The number of the acceptor's last write in this segment, or 0.
     last_write: int = 0
 
 
@@ -178,7 +178,7 @@ class Cut:
 
 @dataclass(slots=True, eq=False, repr=False)
 class LogReading:
-    """What a reading of the log found."""
+    """The result of reading the log."""
 
     replay: Replay = field(default_factory=Replay)
     #: In order; the last is where writing stopped.
@@ -191,17 +191,18 @@ class LogReading:
     #: Records up to this sequence are known to have been on disk.
     durable: int = 0
     cut: Cut | None = None
-    #: Where and what; empty when all is well.
+    #: The location and description of any corruption; empty if the log is intact.
     damage: str = ""
     #: The format version of the last segment.
     version: int = PLAIN_FORMAT
-    #: The acceptor's writes in the log, and what `acceptor.load` makes of them and its snapshot.
+    #: The acceptor's writes in the log, and the result of `acceptor.load` for them and the acceptor's snapshot.
     writes: list[tuple[int, bytes | Extent]] = field(default_factory=list)
     acceptor: tuple[int, int, list[bytes | Extent]] = field(default_factory=lambda: (0, 0, []))
 
 
 def read_log(files: Files, directory: str) -> LogReading:
-    """Read every segment in `directory`. Raises OSError, or IdentityError for an unknown format; never for damage."""
+    """Read every segment in `directory`. Damage is reported in the result. Raises OSError if a read fails, and
+    IdentityError for an unknown format."""
     reading = LogReading()
     headers, header_damage = _read_headers(files, directory)
     first_loaded = _first_loaded(files, directory, headers)
@@ -212,8 +213,8 @@ def read_log(files: Files, directory: str) -> LogReading:
             continue
         if reading.segments and header.first_sequence != reading.next_sequence:
             reading.damage = (
-                f"{name}: begins with record {header.first_sequence}, but {reading.next_sequence} should follow "
-                f"{reading.segments[-1].name}; records are missing"
+                f"{name}: starts with record {header.first_sequence}, but record {reading.next_sequence} was expected "
+                f"after {reading.segments[-1].name}, so records are missing"
             )
             break
         _read_segment(files, directory, name, header, limit, reading, load=at >= first_loaded)
@@ -226,7 +227,7 @@ def read_log(files: Files, directory: str) -> LogReading:
 
 
 def _first_loaded(files: Files, directory: str, headers: list[tuple[str, SegmentHeader]]) -> int:
-    """Return the position of the oldest segment to load. The last segment is always loaded: a start replaces it."""
+    """Return the position of the oldest segment to load. The last segment is always loaded, as startup rewrites it."""
     at, size = len(headers), 0
     while at and size < LOADED_BYTES:
         at -= 1
@@ -241,7 +242,7 @@ def _read_acceptor(files: Files, directory: str, reading: LogReading) -> str:
         reading.acceptor = acceptor.load(files, directory, reading.writes)
     except ValueError as error:
         return str(error)
-    return "" if reading.acceptor[1] else f"{acceptor.NAME}: the snapshot of the registers is gone"
+    return "" if reading.acceptor[1] else f"{acceptor.NAME}: the snapshot of the registers is missing"
 
 
 def _read_headers(files: Files, directory: str) -> tuple[list[tuple[str, SegmentHeader]], str]:
@@ -280,14 +281,14 @@ def _read_segment(
         try:
             record = read_record(data, offset, header.seed, previous)
             if record.sequence != sequence:
-                raise DamagedRecord(f"a record is numbered {record.sequence} in place of {sequence}")
+                raise DamagedRecord(f"a record is numbered {record.sequence} instead of {sequence}")
         except DamagedRecord as error:
             _judge(reading, segment, data, offset, header.seed, sequence, limit, str(error))
             break
         try:
             contents = read_contents(record)
             if (record.kind == CHECKPOINT) != (sequence == header.first_sequence):
-                raise Violation("a checkpoint out of place")
+                raise Violation("a checkpoint is missing or out of place")
             if not load:
                 contents.batches = _stored(files, path, record, contents.batches)
             reading.replay.apply(record, contents)
@@ -318,10 +319,10 @@ def _stored(files: Files, path: str, record: Record, batches: list[Batch]) -> li
 def _read_single_entries(
     reading: LogReading, data: bytes, offset: int, seed: int, previous: int, sequence: int, limit: int | None
 ) -> int:
-    """The short path: take all records from `offset` on that hold one entry and nothing else, and return how many.
+    """Read consecutive single-entry records starting at `offset`, and return their number.
 
-    With few callers, most records are like that, and a long log has many. This does what `read_record`, `read_contents`
-    and `Replay.apply` do with one of them, in half the time. Whatever they would refuse is left to them.
+    With few concurrent callers, most records contain a single entry. This fast path does the work of `read_record`,
+    `read_contents` and `Replay.apply` in half the time. It stops at any record that they would reject.
     """
     replay, segment, tail, view = reading.replay, reading.segments[-1], reading.tail, memoryview(data)
     batches, (last, last_term), taken = replay.batches, replay.last, 0
@@ -359,7 +360,7 @@ def _read_single_entries(
         offset, previous, sequence = end, crc, sequence + 1
     if taken:
         if limit is not None:
-            tail.append(Record(data, *found))  # of other segments than the last, only the end is of use
+            tail.append(Record(data, *found))  # for earlier segments, only the last record is needed
         segment.last_index = max(segment.last_index, last)
     return taken
 
@@ -374,14 +375,14 @@ def _judge(
     limit: int | None,
     reason: str,
 ) -> None:
-    """Decide what a record that is not whole, `sequence`, means: the end of the log, a torn tail, or corruption."""
+    """Classify the invalid record `sequence` as the end of the log, a torn tail, or corruption."""
     durable = reading.durable if limit is None else limit - 1
     for later in find_records(data, offset, seed):
         durable = max(durable, later.durable)
     if durable >= sequence:
         reading.damage = (
-            f"{segment.name}, byte {offset}: {reason}, yet record {sequence} was on disk: "
-            f"the records up to {durable} were known to be"
+            f"{segment.name}, byte {offset}: {reason}, but record {sequence} was on disk: "
+            f"all records up to {durable} had been synced"
         )
         return
     rest = data[offset : end_of_content(data, offset)].rstrip(b"\0")

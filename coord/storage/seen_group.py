@@ -1,4 +1,4 @@
-"""The file that records that a host without a place in an elastic group has seen the group.
+"""The file that records that a host has seen an elastic group of which it is not a member.
 
 Such a host must not help to bootstrap another group. The file keeps that knowledge when the member moves to another
 process of the host, and when a removed member starts again without its data.

@@ -1,18 +1,16 @@
-"""Snapshot files: written under a temporary name, described by their own footer, verified before they are used.
-
-What must not live here: what the bytes mean (`coord.machine`), or when to take a snapshot.
+"""Snapshot files. Each is written under a temporary name, has its metadata in a footer, and is verified before use.
 
 Layout, little endian::
 
     magic 8 | format version 2 | zero 6 | content | meta (msgpack) | meta length 4 | crc32 of meta 4 | magic 8
 
-State and log index are in one file, so they can never disagree (trap 44). The two newest snapshots are kept: if the
-newest is unreadable, the older one and the log still have everything. An unreadable one is set aside, never deleted.
+The state and its log index are in one file, so they cannot disagree (pitfall 44). The two newest snapshots are kept, so
+that the older one and the log can replace an unreadable newer one. An unreadable snapshot is renamed, never deleted.
 
-A snapshot that is being pulled from other members has its bytes at the same places in a file named
-``snapshot-<index>.<sha256>.<size>.<start>.part``. The name says which snapshot it is, and from which byte on the file
-has it. Nothing else is stored about it, so nothing can disagree. After a restart the pull continues in another such
-file, since none is ever opened again for writing; in the end the last one takes in the bytes of the others.
+A snapshot being downloaded from other members is written, at the same offsets, to a file named
+``snapshot-<index>.<sha256>.<size>.<start>.part``. The name identifies the snapshot and the first byte that the file
+contains, so no separate metadata can get out of step. Files are never reopened for writing, so after a restart the
+download continues in a new part file. When the download finishes, the earlier parts are copied into the last one.
 """
 
 from __future__ import annotations
@@ -40,20 +38,21 @@ END_MAGIC = b"coordend"
 FORMAT_VERSION = 1
 PREFIX = "snapshot-"
 KEPT = 2
-#: One cut here and one pulled from a peer.
+#: One snapshot taken locally and one downloaded from a peer.
 UNFINISHED_MAX = 2
 META_BYTES_MAX = 16 << 20
 _PART = ".part"
 _HEADER = struct.Struct("<8sH6x")
 _TRAILER = struct.Struct("<II8s")
 _READ_BYTES = 1 << 20
-#: A snapshot that is written here is synced each time after so many bytes: the next sync of the log may have to wait
-#: for all bytes that the system still keeps back, whichever file they belong to.
+#: A locally taken snapshot is synced at this interval, because the log's next sync may have to wait for all dirty
+#: pages,
+#: including those of other files.
 _SYNCED_BYTES = 1 << 20
 
 
 class _Part(NamedTuple):
-    """Part of a snapshot that was being pulled: the bytes from `start` to the end of the file."""
+    """Part of a partly downloaded snapshot: the bytes from `start` to the end of the file."""
 
     snapshot: int
     sha256: str
@@ -76,7 +75,7 @@ def _read_part(name: str) -> _Part | None:
 
 
 class DamagedSnapshot(ValueError):
-    """This file is not a whole, undamaged snapshot."""
+    """A snapshot file is incomplete or corrupt."""
 
 
 def snapshot_name(index: int) -> str:
@@ -96,14 +95,14 @@ def encode_meta(meta: SnapshotMeta) -> bytes:
 
 
 def decode_meta(encoded: bytes, name: str = "a snapshot") -> SnapshotMeta:
-    """Read what `encode_meta` made; DamagedSnapshot for anything else. IdentityError, with `name` in its text, if it is
-    of a format version that this software does not read."""
+    """Decode the output of `encode_meta`. Raises DamagedSnapshot if it is invalid, and an IdentityError that mentions
+    `name` if its format version is unsupported."""
     try:
         version, *row = msgpack.unpackb(encoded)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise DamagedSnapshot(f"its description cannot be read: {error}") from error
+        raise DamagedSnapshot(f"its metadata cannot be read: {error}") from error
     if type(version) is not int:
-        raise DamagedSnapshot("its description does not begin with the version of its format")
+        raise DamagedSnapshot("its metadata does not start with a format version")
     if version not in _READERS:
         raise unknown_format(name, version, _READERS)
     return _READERS[version](row)
@@ -114,48 +113,48 @@ def _read_1(row: list[Any]) -> SnapshotMeta:
         index, term, time, membership, membership_index, size, sha256, state_hash = row
         numbers = (index, term, time, membership_index, size, state_hash)
         if not all(type(number) is int and number >= 0 for number in numbers) or type(sha256) is not bytes:
-            raise DamagedSnapshot("its description holds values of wrong types")
+            raise DamagedSnapshot("its metadata has values of the wrong types")
         if max(index, term, time, membership_index, size) >= NUMBER_LIMIT or membership_index > index:
-            raise DamagedSnapshot("its description holds a number out of range")
+            raise DamagedSnapshot("its metadata has a number that is out of range")
         members = read_membership(membership)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise DamagedSnapshot(f"its description cannot be read: {error}") from error
+        raise DamagedSnapshot(f"its metadata cannot be read: {error}") from error
     return SnapshotMeta(index, term, time, members, membership_index, size, sha256, state_hash)
 
 
-#: For each format version read here, what reads the rest of a description. Header and trailer never change.
+#: The metadata reader for each supported format version. The header and trailer never change.
 _READERS: dict[int, Callable[[list[Any]], SnapshotMeta]] = {FORMAT_VERSION: _read_1}
 
 
 def read_meta(files: Files, path: str) -> SnapshotMeta:
-    """Read a snapshot's description; DamagedSnapshot if it does not check out, IdentityError if it is whole, and of a
-    format version that this software does not read. The content is not looked at."""
+    """Read a snapshot's metadata without verifying its content. Raises DamagedSnapshot if the metadata is invalid, and
+    IdentityError if it is intact but has an unsupported format version."""
     total = files.size(path)
     if total < _HEADER.size + _TRAILER.size:
         raise DamagedSnapshot(f"it ends after {total} bytes")
     header = files.read(path, 0, _HEADER.size)
     if not header.startswith(MAGIC):
-        raise DamagedSnapshot("it does not begin as a snapshot")
+        raise DamagedSnapshot("its header has the wrong magic number")
     length, crc, magic = _TRAILER.unpack(files.read(path, total - _TRAILER.size, _TRAILER.size))
     room = total - _HEADER.size - _TRAILER.size
     if magic != END_MAGIC or length > min(room, META_BYTES_MAX):
-        raise DamagedSnapshot("it does not end as a snapshot")
+        raise DamagedSnapshot("its trailer is invalid")
     encoded = files.read(path, total - _TRAILER.size - length, length)
     if zlib.crc32(encoded) != crc:
-        raise DamagedSnapshot("its description's checksum does not match")
-    # The description's version counts, because it is under a checksum, and the header's is not.
+        raise DamagedSnapshot("its metadata checksum does not match")
+    # Trust the version in the metadata, because a checksum covers it and none covers the header.
     meta = decode_meta(encoded, path)
     if header != _HEADER.pack(MAGIC, FORMAT_VERSION):
-        raise DamagedSnapshot("its header is not that of its format version")
+        raise DamagedSnapshot("its header does not match its format version")
     if meta.size != room - length:
-        raise DamagedSnapshot(f"it holds {room - length} bytes in place of {meta.size}")
+        raise DamagedSnapshot(f"it contains {room - length} bytes instead of {meta.size}")
     return meta
 
 
 def verify_content(files: Files, path: str, meta: SnapshotMeta) -> None:
-    """Raise DamagedSnapshot unless the content has the sha256 that its description gives."""
+    """Raise DamagedSnapshot unless the content matches the SHA-256 in `meta`."""
     if _hash(files, path, meta.size) != meta.sha256:
-        raise DamagedSnapshot("its content does not have the sha256 it was written with")
+        raise DamagedSnapshot("its content does not match its sha256 checksum")
 
 
 def _hash(files: Files, path: str, size: int) -> bytes:
@@ -178,8 +177,8 @@ class SnapshotFile:
         pulled: tuple[int, bytes] | None = None,
         earlier: Sequence[tuple[str, int, int]] = (),
     ) -> None:
-        """`pulled`: size and sha256 of the whole snapshot, if it comes from others; `earlier`: path, start and end of
-        the parts that other files have."""
+        """Create the file. For a download, `pulled` is the size and SHA-256 of the complete snapshot, and `earlier`
+        lists the path, start and end of each part downloaded before."""
         self.index = index
         self.term = term
         self.pulled = pulled
@@ -189,7 +188,7 @@ class SnapshotFile:
         self._reserve = reserve
         self._path = path
         self._lock = threading.Lock()
-        #: Bytes held, if they came in order.
+        #: The number of bytes written, assuming that they arrived in order.
         self.size = earlier[-1][2] if earlier else 0
         # Content up to here went through `_digest`, in order; -1 once bytes came out of order.
         self._hashed = -1 if earlier else 0
@@ -216,7 +215,7 @@ class SnapshotFile:
                 self._hashed = -1
             self.size = max(self.size, offset + len(data))
             self._unsynced += len(data)
-            # What is pulled from others is written by the thread that must not wait.
+            # Downloads are written by the event loop's thread, which must not block on a sync.
             if self._unsynced >= _SYNCED_BYTES and self.pulled is None:
                 self._unsynced = 0
                 self._files.sync(handle)
@@ -241,7 +240,7 @@ class SnapshotFile:
 
     @property
     def usable(self) -> bool:
-        """Tell whether it can still be written to."""
+        """Whether the file can still be written to."""
         return self._handle is not None and self._finished is None
 
     def read_at(self, offset: int, size: int) -> bytes:
@@ -261,7 +260,7 @@ class SnapshotFile:
                     return  # mostly because the disk fails; the next start deletes what is left behind
 
     def leave(self) -> None:
-        """Close it, and keep what was pulled for another time."""
+        """Close the file. Keep a partial download so that it can resume, and delete anything else."""
         with self._lock:
             if self._handle is None:
                 return
@@ -272,19 +271,19 @@ class SnapshotFile:
         self.abandon()
 
     def drop_earlier(self) -> None:
-        """Delete the files of earlier attempts: what they have was taken in, or is of no use."""
+        """Delete the part files of earlier attempts, which have been merged or are no longer needed."""
         earlier, self._earlier = self._earlier, ()
         for path, _, _ in earlier:
             self._files.unlink(path)
 
     def describe(self, meta: SnapshotMeta) -> str:
-        """Add the footer, make the file whole and durable; return its path, still a temporary one."""
+        """Append the footer, sync and close the file, and return its temporary path."""
         with self._lock:
             handle = self._open_handle()
             if (meta.size, meta.sha256) != self._finished:
                 raise StorageError(
-                    f"snapshot {meta.index} was to have {meta.size} bytes and sha256 {meta.sha256.hex()}, but what was "
-                    f"written is {self._finished}; nothing was kept; take or pull it again"
+                    f"Snapshot {meta.index} should have {meta.size} bytes and sha256 {meta.sha256.hex()}, but the file "
+                    f"has {self._finished}. It was discarded. Take or download the snapshot again."
                 )
             encoded = encode_meta(meta)
             footer = encoded + _TRAILER.pack(len(encoded), zlib.crc32(encoded), END_MAGIC)
@@ -295,7 +294,7 @@ class SnapshotFile:
             return self._path
 
     def release_in_child(self) -> None:
-        """In a forked child: close the file, which the parent still uses. Takes no lock: its holder may not be here."""
+        """Close the file in a forked child. Takes no lock, because the thread holding it may not exist in the child."""
         handle, self._handle = self._handle, None
         if handle is not None:
             self._files.close(handle)
@@ -303,14 +302,14 @@ class SnapshotFile:
     def _open_handle(self) -> int:
         if self._handle is None:
             raise StorageError(
-                f"unfinished snapshot {self.index} was abandoned, most likely for a newer one; nothing was kept of it; "
-                "begin again if it is still wanted"
+                f"Unfinished snapshot {self.index} was abandoned and deleted, probably because a newer one replaced "
+                "it. Start it again if it is still needed."
             )
         return self._handle
 
     def _write(self, handle: int, offset: int, data: bytes) -> None:
-        """On a full disk, give up the reserve and try again, unless it is `optional`: a snapshot is what lets the log
-        shrink."""
+        """Write `data`. On a full disk, release the reserve and retry, unless the snapshot is `optional`. The log can
+        only be compacted after a snapshot."""
         try:
             self._files.write(handle, offset, [data])
         except OSError as error:
@@ -332,12 +331,12 @@ class SnapshotStore:
         #: By index, oldest first; at most `KEPT`. Replaced as a whole, so it can be read without a lock.
         self._kept: dict[int, SnapshotMeta] = {}
         self._unfinished: dict[int, SnapshotFile] = {}
-        #: Parts of one snapshot that an earlier process pulled, with their ends; each continues the one before.
+        #: The consecutive parts of one snapshot that an earlier process downloaded, each with its end offset.
         self._parts: list[tuple[_Part, int]] = []
         self._begun = 0
 
     def load(self) -> tuple[SnapshotMeta | None, dict[str, str]]:
-        """Read what is there; return the newest whole snapshot, and why others cannot be read. Changes nothing."""
+        """Return the newest intact snapshot, and the error for each unreadable snapshot. Modifies no files."""
         broken: dict[str, str] = {}
         found: dict[int, SnapshotMeta] = {}
         newest: SnapshotMeta | None = None
@@ -346,7 +345,7 @@ class SnapshotStore:
             try:
                 meta = read_meta(self._files, path)
                 if snapshot_name(meta.index) != name:
-                    raise DamagedSnapshot(f"it is of index {meta.index}")
+                    raise DamagedSnapshot(f"its metadata has index {meta.index}, which does not match its name")
                 if newest is None:
                     verify_content(self._files, path, meta)
                     newest = meta
@@ -358,7 +357,7 @@ class SnapshotStore:
         return newest, broken
 
     def set_aside(self, name: str) -> None:
-        """Give an unreadable file another name, so that it is out of the way and can still be examined."""
+        """Rename an unreadable snapshot, so that it is ignored but can still be inspected."""
         self._files.rename(f"{self._directory}/{name}", f"{self._directory}/{name}.broken")
         self._files.sync_directory(self._directory)
 
@@ -372,7 +371,7 @@ class SnapshotStore:
             return begun
 
     def resume(self, meta: SnapshotMeta) -> tuple[SnapshotFile, int]:
-        """Continue a snapshot that others have; return its file, and how many bytes are there from earlier attempts."""
+        """Resume a snapshot download. Return its file and the number of bytes that earlier attempts wrote."""
         pulled = (meta.size, meta.sha256)
         with self._lock:
             begun = self._unfinished.get(meta.index)
@@ -391,7 +390,7 @@ class SnapshotStore:
             return begun, held
 
     def find_parts(self) -> None:
-        """After `load`: find the parts that an earlier process pulled, and delete those that are of no use any more."""
+        """Find the parts that an earlier process downloaded, and delete obsolete ones. Call `load` first."""
         found = [part for name in self._files.names(self._directory) if (part := _read_part(name)) is not None]
         newest = max(self._kept, default=0)
         best = max((part[:3] for part in found if part.snapshot > newest), default=None)
@@ -423,8 +422,8 @@ class SnapshotStore:
                 snapshot = self._unfinished.pop(meta.index, None)
             if snapshot is None or snapshot.term != meta.term:
                 raise StorageError(
-                    f"there is no finished snapshot of index {meta.index}, term {meta.term}; it may have been replaced "
-                    "by a newer one; nothing was changed"
+                    f"There is no finished snapshot with index {meta.index} and term {meta.term}. A newer one may have "
+                    "replaced it. Nothing was changed."
                 )
             try:
                 temporary = snapshot.describe(meta)
@@ -435,9 +434,9 @@ class SnapshotStore:
             self._files.sync_directory(self._directory)
             kept = dict(sorted({**self._kept, meta.index: meta}.items()))
             surplus = [kept.pop(index) for index in list(kept)[:-KEPT]]
-            # Out of the table first, so that nobody reads a file that is about to be deleted.
+            # Update the table first, so that no thread reads a file that is about to be deleted.
             self._kept = kept
-            # The new one is kept by now: an error while old files are deleted must not make the caller think otherwise.
+            # The new snapshot is already saved, so a failure to delete old files must not be reported as a failed save.
             with contextlib.suppress(OSError):
                 snapshot.drop_earlier()
                 if self._parts and self._parts[0][0].snapshot <= meta.index:
@@ -450,13 +449,13 @@ class SnapshotStore:
     def read(self, index: int, offset: int, size: int) -> bytes:
         meta = self._kept.get(index)
         if meta is None:
-            raise FileNotFoundError(errno.ENOENT, "this snapshot is not kept, or no longer", snapshot_name(index))
+            raise FileNotFoundError(errno.ENOENT, "this snapshot does not exist or was deleted", snapshot_name(index))
         size = max(0, min(size, meta.size - offset))
         return self._files.read(f"{self._directory}/{snapshot_name(index)}", _HEADER.size + offset, size)
 
     @property
     def log_needed_after(self) -> int:
-        """The log must keep every entry above this index, that of the older of two snapshots; 0 while there is one."""
+        """The index of the older of the two snapshots, or 0 if there are fewer. The log must keep all later entries."""
         kept = self._kept
         return next(iter(kept)) if len(kept) >= KEPT else 0
 

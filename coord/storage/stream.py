@@ -1,7 +1,7 @@
-"""The end of the stream of `Persist`s: where the log ends, and the hard state.
+"""Tracks the last log position and the hard state as `Persist`s are written.
 
-Each storage follows its stream with a `StreamEnd`: to check the caller before anything is written, and to know what the
-next segment has to say first. What must not live here: files, or judging bytes read back (`recovery`).
+Each storage uses a `StreamEnd` to validate writes before they reach the disk, and to build the checkpoint that starts
+the next segment.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from coord.raft.messages import HardState, Persist
 
 
 class StreamEnd:
-    """Its assertions catch programming errors, which on disk would read as corruption at the next start."""
+    """The state after the last write. Its assertions catch bugs that would look like corruption at the next start."""
 
     def __init__(self) -> None:
         self.seq = 0
@@ -18,7 +18,7 @@ class StreamEnd:
         self.hard_state = HardState()
         #: The highest commit index seen.
         self.commit = 0
-        # (index before the run, term) of each run of one term. Invariant: indexes and terms rise.
+        # (index before the run, term) for each run of entries with the same term. Indexes and terms are increasing.
         self._runs: list[tuple[int, int]] = [(0, 0)]
 
     @property
@@ -45,7 +45,7 @@ class StreamEnd:
             self._runs.pop()
 
     def compact(self, index: int) -> None:
-        """Nothing at or below `index` will be truncated any more."""
+        """Discard the term history up to `index`. Those entries will never be truncated."""
         while len(self._runs) > 1 and self._runs[1][0] <= index:
             del self._runs[0]
 
@@ -58,14 +58,14 @@ class StreamEnd:
             self.truncate(persist.truncate_from)
         for batch in persist.batches:
             self.extend(batch.first, batch.last, batch.term)
-        # Never beyond what the stream has by then (trap 43).
+        # The commit index must not exceed the last entry in the stream (pitfall 43).
         commit = persist.commit if persist.commit < self.last_index else self.last_index
         if commit > self.commit:
             self.commit = commit
         after = persist.hard_state
         if after is not None:
             before = self.hard_state
-            # Trap 3: a vote is never taken back within its term.
+            # Pitfall 3: a vote never changes within a term.
             kept = after.term > before.term or (after.term == before.term and before.vote in ("", after.vote))
             assert kept, f"{after} after {before}"
             self.hard_state = after

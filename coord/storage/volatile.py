@@ -1,6 +1,6 @@
-"""Storage for a member without a data directory: durable at once, gone with the process.
+"""In-memory storage for a member without a data directory. Writes complete immediately and are lost on exit.
 
-The group replaces such a member when it comes back without its log (architecture 6). What must not live here: files.
+If such a member restarts without its log, the group replaces it with a new member.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _SNAPSHOTS_KEPT = 2
 
 
 class VolatileStorage:
-    """`coord.storage.base.Storage` with nothing behind it. The core keeps the log; only snapshots are kept here."""
+    """Implements `coord.storage.base.Storage` without a disk. It stores only snapshots; the Raft core has the log."""
 
     def __init__(self) -> None:
         self.failure: OSError | None = None
@@ -41,19 +41,19 @@ class VolatileStorage:
         self.acceptor_durable = number
 
     def save_acceptor(self, number: int, pieces: Iterable[bytes]) -> None:
-        """There is no log to shorten."""
+        """Do nothing, because there is no log to compact."""
 
     def sync(self) -> None:
-        """Nothing to do: `write` did everything."""
+        """Do nothing, because `write` completes immediately."""
 
     def durable(self) -> int:
         return self._durable
 
     def on_progress(self, callback: Callable[[], None]) -> None:
-        """Never called: everything happens in `write`."""
+        """Ignore `callback`, because all progress happens in `write`."""
 
     def compact(self, index: int) -> None:
-        """Nothing to drop: the log is the core's alone."""
+        """Do nothing, because only the Raft core stores the log."""
 
     def snapshot_writer(self, index: int, term: int) -> VolatileSnapshot:
         with self._lock:
@@ -76,8 +76,8 @@ class VolatileStorage:
             snapshot = self._unfinished.pop(meta.index, None)
             if snapshot is None or snapshot.finish() != (meta.size, meta.sha256):
                 raise StorageError(
-                    f"there is no finished snapshot of index {meta.index} with {meta.size} bytes and this sha256; "
-                    "nothing was changed; take or pull it again"
+                    f"There is no finished snapshot with index {meta.index}, {meta.size} bytes and this sha256. "
+                    "Nothing was changed. Take or download the snapshot again."
                 )
             kept = {**self._snapshots, meta.index: bytes(snapshot.data)}
             self._snapshots = dict(sorted(kept.items())[-_SNAPSHOTS_KEPT:])
@@ -85,14 +85,14 @@ class VolatileStorage:
     def read_snapshot(self, index: int, offset: int, size: int) -> bytes:
         content = self._snapshots.get(index)
         if content is None:
-            raise FileNotFoundError(errno.ENOENT, "this snapshot is not kept, or no longer", f"snapshot {index}")
+            raise FileNotFoundError(errno.ENOENT, "this snapshot does not exist or was deleted", f"snapshot {index}")
         return content[offset : offset + size]
 
     def close(self) -> None:
         self._unfinished.clear()
 
     def release_in_child(self) -> None:
-        """Nothing to let go of."""
+        """Do nothing, because this storage has no open files."""
 
 
 class VolatileSnapshot:
@@ -101,7 +101,7 @@ class VolatileSnapshot:
     def __init__(self) -> None:
         self.optional = False
         self.data = bytearray()
-        #: Size and sha256 of the whole snapshot, if it is pulled from others; None when it is made here.
+        #: The size and SHA-256 of the complete snapshot if it is being downloaded, or None if it is taken locally.
         self.pulled: tuple[int, bytes] | None = None
 
     def write_at(self, offset: int, data: bytes) -> None:

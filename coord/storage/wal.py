@@ -1,13 +1,12 @@
 """The writer of the write-ahead log: appends records, rolls segments, drops old ones.
 
-What must not live here: threads (`disk`), reading back (`recovery`), or the record format (`records`). Every call may
-raise OSError, after which the log must never be written again (trap 37); `disk` sees to that.
+Any call may raise OSError, after which the log must never be written again (pitfall 37). `disk` enforces this.
 
-Two rules make every crash point safe. A segment is written under a temporary name, synced, and only then named, so a
-named segment always has its header, its checkpoint and its first records. And an old segment is never written again: a
-start rewrites the last segment into a new one and deletes the old, so bytes left behind by a crash never share a file
-with new ones (trap 41). What a killed process had written but not synced is thereby written and synced anew, and not
-trusted because the page cache still shows it.
+Two rules make the log safe against a crash at any point. First, a segment is written under a temporary name, synced,
+and only then renamed, so a named segment always has its header, checkpoint and first records. Second, an old segment is
+never written again. At startup the last segment is copied to a new one and deleted, so bytes left by a crash never
+share a file with new records (pitfall 41). The copy also syncs any data that a killed process left only in the page
+cache.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ _SEED_MASK = 0xFFFFFFFF
 
 
 class Reserve:
-    """Room set aside for the day the disk is full, given up once so that a snapshot or one more segment still fits.
+    """Preallocated disk space that is released when the disk fills up, so that a snapshot or one more segment fits.
 
     Thread-safe: the log and a snapshot may both need it.
     """
@@ -56,11 +55,11 @@ class Reserve:
         self._path = f"{directory}/reserve"
         self._size = size
         self._lock = threading.Lock()
-        #: False: the disk is, or has been, too full to set the room aside.
+        #: False if the disk is or was too full to allocate the reserve.
         self.held = False
 
     def take(self) -> None:
-        """Set the room aside, if it is not yet. A disk that is too full is no error: `held` stays False."""
+        """Allocate the reserve if necessary. On a full disk, `held` stays False and no error is raised."""
         with self._lock:
             if self.held or not self._size:
                 return
@@ -78,7 +77,7 @@ class Reserve:
                 self.held = True
 
     def give_up(self) -> bool:
-        """Free the room; tell whether there was any."""
+        """Release the reserve, and return whether it was allocated."""
         with self._lock:
             if not self.held:
                 return False
@@ -89,16 +88,16 @@ class Reserve:
 
 
 class NoRoom(Exception):
-    """The disk is too full for another segment. Nothing was changed, and the log is as good as before."""
+    """The disk is too full for another segment. Nothing was changed, and the log is still usable."""
 
 
 def is_full(error: OSError) -> bool:
-    """Whether the disk has no room for more, or this process may open no more files. Both pass."""
+    """Return whether `error` means a full disk or too many open files. Both conditions can be temporary."""
     return error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE)
 
 
 class WriteAheadLog:
-    """Appends to a log that `start` has opened. One thread at a time.
+    """Appends to a log that `start` has opened. Not thread-safe.
 
     Invariant: `_segments` lists the named segments and, last, the one being written.
     """
@@ -125,23 +124,23 @@ class WriteAheadLog:
         self._buffered_from = 0
         # A mark was written since the last sync of the segment.
         self._mark_unsynced = False
-        # Sequences: of the last record, of the last known on disk, and the highest `durable` any record states.
+        # Sequence numbers: the last record, the last durable record, and the highest `durable` value in any record.
         self._sequence = 0
         self._durable = 0
         self._stated = 0
-        # The state as of `_sequence`: what a checkpoint says.
+        # The state as of `_sequence`, which the next checkpoint will record.
         self._end = StreamEnd()
         self._version = PLAIN_FORMAT
-        #: Numbers of the acceptor's last write, and of the last one that its snapshot has. Any thread raises the
-        #: second.
+        #: The numbers of the acceptor's last write and of the last write in its snapshot. Any thread may advance
+        #: `saved_write`.
         self.last_write = self.saved_write = 0
 
     # -- Starting -----------------------------------------------------------------------------------------------------
 
     def start(self, reading: LogReading, position: tuple[int, int] | None) -> None:
-        """Continue the log that `reading` found whole; with `position`, forget its entries and begin anew after it.
+        """Open the intact log in `reading` for appending. With `position`, discard its entries and restart after it.
 
-        The last segment is rewritten under a new number and with the same sequences, then deleted.
+        The last segment is copied to a new segment with the same sequence numbers, then deleted.
         """
         assert not reading.damage
         assert self._handle is None
@@ -174,9 +173,9 @@ class WriteAheadLog:
     # -- Writing ------------------------------------------------------------------------------------------------------
 
     def append(self, persist: Persist | AcceptorWrite) -> None:
-        """Encode one more record; `commit` makes it durable. A new segment may begin, which syncs the old one first.
+        """Buffer one record until `commit`. If this starts a new segment, the old segment is synced first.
 
-        NoRoom: the record was not taken; the ones before it still wait for `commit`."""
+        Raises NoRoom if the record does not fit on the disk. Earlier records remain buffered."""
         if isinstance(persist, AcceptorWrite):
             self._append_write(persist)
             return
@@ -207,11 +206,11 @@ class WriteAheadLog:
 
     @property
     def acceptor_backlog(self) -> int:
-        """Bytes of the full segments that must stay until the acceptor has another snapshot. Any thread may ask."""
+        """Bytes of full segments that must be kept until the acceptor's next snapshot. Thread-safe."""
         return sum(one.size for one in dropwhile(lambda one: one.last_write <= self.saved_write, self._segments[:-1]))
 
     def commit(self) -> None:
-        """Make everything appended durable: one write and one sync, and for a new segment its name."""
+        """Make all appended records durable with one write and one sync. Rename a new segment into place."""
         if not self._buffers:
             return
         assert self._handle is not None
@@ -236,7 +235,7 @@ class WriteAheadLog:
         self._buffered_from = self._offset
 
     def mark(self) -> None:
-        """When idle: write, without a sync, that everything so far is on disk, so that later damage shows as such."""
+        """Write an unsynced mark stating that all records are durable, so that later corruption can be detected."""
         if not self.unmarked:
             return
         assert self._handle is not None
@@ -249,18 +248,18 @@ class WriteAheadLog:
 
     @property
     def unmarked(self) -> bool:
-        """No record says yet that the last ones are on disk, and there is room to say it."""
+        """Whether the last records still need a durability mark, and the segment has room for one."""
         return self._stated < self._durable and self._offset + RECORD_HEADER_BYTES <= self._segments[-1].size
 
     def compact(self, index: int, *, waiting: bool) -> None:
-        """Drop whole segments, oldest first, while no batch above `index` is in them; never the one being written.
+        """Delete the oldest segments that contain no batch above `index`. The current segment is always kept.
 
-        `waiting`: some records are still to be written. They were made before `index` was known to be safe, and may
-        truncate entries below it.
+        `waiting` means that some records are still queued. They were created before `index` was known to be safe, and
+        may truncate entries below it.
 
-        Each deletion is durable before the next one, so a crash always leaves an unbroken run of segments.
+        Each deletion is durable before the next one, so a crash always leaves a contiguous run of segments.
         """
-        assert not self._buffers, "what drops a segment must be on disk first"
+        assert not self._buffers, "buffered records must be on disk before a segment is deleted"
         while len(self._segments) > 1 and self._segments[0].last_index <= index:
             if self._segments[0].last_write > self.saved_write:
                 break
@@ -273,14 +272,14 @@ class WriteAheadLog:
 
     @property
     def wants_room(self) -> bool:
-        """The segment is half full, and the next one is not made yet."""
+        """Whether the current segment is half full and the next one has not been preallocated."""
         return not self._prepared and self._offset * 2 >= self._segments[-1].size
 
     def prepare(self) -> None:
-        """Once the segment is half full, set room for the next aside, so that rolling does not wait for it."""
+        """Preallocate the next segment once the current one is half full, so that rolling over does not wait."""
         if not self.wants_room:
             return
-        # Tried once for each segment: if the disk is full, `_roll` tries again, and may give up the reserve.
+        # Try only once per segment. If the disk is full, `_roll` tries again and may release the reserve.
         self._prepared = True
         try:
             self._next_segment = self._files.create(self._temporary(self._segments[-1].number + 1), self._segment_bytes)
@@ -289,7 +288,7 @@ class WriteAheadLog:
                 raise
 
     def close(self) -> None:
-        """Make everything durable, and say so on disk."""
+        """Make all records durable, write a durability mark, and close the files."""
         self.commit()
         self.mark()
         if self._handle is not None:
@@ -305,7 +304,7 @@ class WriteAheadLog:
 
     @property
     def size(self) -> int:
-        """Bytes of disk the segments take."""
+        """The disk space that the segments use, in bytes."""
         return sum(segment.size for segment in self._segments)
 
     @property
@@ -326,13 +325,13 @@ class WriteAheadLog:
             self._offset += len(piece)
 
     def _forget_indexes(self) -> None:
-        """The log began anew: no batch so far is in it."""
+        """Record that the log was reset, so that the existing segments no longer contain any of its entries."""
         for segment in self._segments:
             segment.last_index = 0
 
     def _roll(self, needed: int) -> None:
-        """Go on in a new segment with room for `needed` bytes. The old one is durable before that."""
-        # Before anything else: on a full disk the old segment must stay as it is.
+        """Sync the current segment and start a new one with room for `needed` bytes."""
+        # Allocate first, so that a full disk leaves the current segment untouched.
         try:
             size = self._set_room_aside(self._segments[-1].number + 1, needed)
         except OSError as error:
@@ -342,8 +341,8 @@ class WriteAheadLog:
         self.commit()
         assert self._handle is not None
         if self._mark_unsynced:
-            # A mark promises nothing, so it was written without a sync. But the next segment counts on every record
-            # before it, and a missing one would read as corruption.
+            # The mark was written without a sync because nothing depended on it. The next segment depends on every
+            # earlier record, however, and a missing one would look like corruption.
             self._files.sync(self._handle)
             self._mark_unsynced = False
         self._files.close(self._handle)
@@ -351,7 +350,7 @@ class WriteAheadLog:
         self._begin_segment(self._segments[-1].number + 1, size, checkpoint=True)
 
     def _set_room_aside(self, number: int, needed: int) -> int:
-        """Make the next segment, unless one is ready that is large enough; return its size. Changes nothing else."""
+        """Preallocate the next segment unless a large enough one is ready, and return its size."""
         _, state = encode_parts(self._end.hard_state, self._end.position, None)
         size = max(self._segment_bytes, SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES + len(state) + needed)
         if self._next_segment is not None and size > self._segment_bytes:
@@ -370,14 +369,14 @@ class WriteAheadLog:
         self._segments.append(SegmentFile(segment_name(number), number, self._sequence + 1, size))
         self._seed = self._previous = (self._mint() & _SEED_MASK) or 1
         self._named = False
-        # `commit` encodes the header last: it says which records were on disk before the segment got its name.
+        # `commit` encodes the header last, because it states which records were durable before the rename.
         self._buffers = [bytes(SEGMENT_HEADER_BYTES)]
         self._buffered_from, self._offset = 0, SEGMENT_HEADER_BYTES
         if checkpoint:
             self._add(CHECKPOINT, parts, 0, self._end.commit, [state])
 
     def _create(self, number: int, size: int) -> int:
-        """Make a segment under its temporary name; on a full disk, give up the reserve and try again."""
+        """Create a segment under its temporary name. On a full disk, release the reserve and retry."""
         path = self._temporary(number)
         try:
             return self._files.create(path, size)
@@ -391,7 +390,7 @@ class WriteAheadLog:
 
 
 def end_of(replay: Replay) -> StreamEnd:
-    """The end of the stream that `recovery` has read."""
+    """Return a `StreamEnd` for the log that `recovery` has read."""
     end = StreamEnd()
     end.hard_state, end.commit = replay.hard_state, replay.commit
     end.reset(replay.base)

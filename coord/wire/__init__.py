@@ -1,1 +1,1 @@
-"""Bytes on the wire, and the messages that they stand for."""
+"""The wire protocol: message types and their encodings."""

@@ -1,19 +1,16 @@
-"""Encodes, decodes and checks the messages between clients and their home, as `coord.wire.peer_codec` for members.
+"""Encodes, decodes and validates the messages between a client and its attached member.
 
-The header is that of all frames (`coord.wire.frame`), with kinds from 32 up:
+Frames have the common header (`coord.wire.frame`), with kinds from 32 up:
 
-- From a client: the sender's name is the client's owner string, its incarnation a random number. Fingerprint and group
-  number are 0 in Hello, and those of the Welcome in everything else. The recipient is the home's name, or "" for any
-  member at the address.
-- From a home: the sender is the member, the recipient the client's name and incarnation. The term is always 0.
+- From a client: the sender's name is the client's owner string, and its incarnation is a random number. The fingerprint
+  and group number are 0 in Hello, and copied from Welcome in all other messages. The recipient is the attached member's
+  name, or "" for any member at the address.
+- From a member: the sender is the member, and the recipient is the client's name and incarnation. The term is always 0.
 
-The body is one msgpack array of the message's fields: strings, bytes, whole numbers, bools, None and arrays of these.
-No maps, and no array longer than ROWS_MAX. A client's message has at most MESSAGE_BYTES_MAX bytes, unless it carries
-commands or the value of a register. Decoding makes only the objects that a message of its kind has, so few bytes cannot
-become many objects.
-
-What must not live here: what the messages mean (`coord.wire.client_messages`), who may send them
-(`coord.member.clients.service`).
+The body is one msgpack array of the message's fields: strings, bytes, integers, bools, None and arrays of these. Maps
+and arrays longer than ROWS_MAX are not allowed. A client's message has at most MESSAGE_BYTES_MAX bytes, unless it
+carries commands or the value of a register. Decoding creates only the objects that the message's kind allows, so a
+small frame cannot expand into many objects.
 """
 
 from __future__ import annotations
@@ -103,38 +100,38 @@ from coord.wire.version import OLDEST
 _FIRST_KIND, _LAST_KIND = 32, 95
 UNSIGNED_MAX = (1 << 64) - 1
 SIGNED_MAX = NUMBER_LIMIT - 1
-#: A member's address, as users write them.
+#: The maximum length of a member's address.
 ADDRESS_BYTES_MAX = 300
 QUESTION_BYTES_MAX = 32
-#: The most arguments of a question. Each may be as long as the longest key, which is longer than any address.
+#: The maximum number of arguments of a query. Each can be as long as a key, which is enough for any address.
 ARGUMENTS_MAX = 16
 ARGUMENT_BYTES_MAX = KEY_BYTES_MAX
 SETTINGS_MAX = 64
 #: How deep the arrays of an answer may be nested.
 _DEPTH_MAX = 4
-#: The longest frame of a client without commands: those are as long as the group's settings allow.
+#: The maximum size of a client's frame without commands. The group's settings limit frames with commands.
 MESSAGE_BYTES_MAX = 64 << 10
-#: The longest body without a long array: a question with all the arguments it may have, and some room.
+#: The maximum size of a body without a long array: a query with the largest arguments, plus a margin.
 _PLAIN_BYTES_MAX = ARGUMENTS_MAX * ARGUMENT_BYTES_MAX + 1024
-#: So short a body takes less than a megabyte for a moment, however its arrays are nested.
+#: A body of this size briefly needs less than a megabyte to decode, however its arrays are nested.
 _HARMLESS_BYTES = 256
 
 
 class Envelope(NamedTuple):
-    """What `decode_from_client` or `decode_from_home` found."""
+    """A decoded message and its sender."""
 
     sender: Identity
     message: Any
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Fields. Each reader returns the field as the message has it, or raises ValueError.
+# Fields. Each reader returns the validated field, or raises ValueError.
 
 _Read = Callable[[Any], Any]
 
 
 def _shown(field: Any) -> str:
-    """For an error's text, which is logged: a stranger's field may have megabytes, and `repr` makes four times that."""
+    """Abbreviate `field` for a log message. An unknown peer can send megabytes, which `repr` would quadruple."""
     if type(field) in (str, bytes):
         return repr(field[:40])
     return "an array" if type(field) is tuple else repr(field)
@@ -143,7 +140,7 @@ def _shown(field: Any) -> str:
 def _number(high: int = SIGNED_MAX, low: int = 0) -> _Read:
     def read(field: Any) -> Any:
         if type(field) is not int or not low <= field <= high:
-            raise ValueError(f"{_shown(field)} is no number from {low} to {high}")
+            raise ValueError(f"{_shown(field)} is not an integer from {low} to {high}")
         return field
 
     return read
@@ -152,7 +149,7 @@ def _number(high: int = SIGNED_MAX, low: int = 0) -> _Read:
 def _text(most: int, least: int = 1) -> _Read:
     def read(field: Any) -> Any:
         if type(field) is not str or not least <= len(field) <= most or len(field.encode()) > most:
-            raise ValueError(f"{_shown(field)} is no text of {least} to {most} bytes")
+            raise ValueError(f"{_shown(field)} is not a string of {least} to {most} bytes")
         return field
 
     return read
@@ -161,7 +158,7 @@ def _text(most: int, least: int = 1) -> _Read:
 def _bytes(most: int = FRAME_BYTES_MAX) -> _Read:
     def read(field: Any) -> Any:
         if type(field) is not bytes or len(field) > most:
-            raise ValueError(f"{type(field).__name__} instead of up to {most} bytes")
+            raise ValueError(f"expected a bytes value of at most {most} bytes, got {type(field).__name__}")
         return field
 
     return read
@@ -169,14 +166,14 @@ def _bytes(most: int = FRAME_BYTES_MAX) -> _Read:
 
 def _flag(field: Any) -> Any:
     if type(field) is not bool:
-        raise ValueError(f"{_shown(field)} is no flag")
+        raise ValueError(f"{_shown(field)} is not a bool")
     return field
 
 
 def _one_of(*words: str) -> _Read:
     def read(field: Any) -> Any:
         if type(field) is not str or field not in words:
-            raise ValueError(f"{_shown(field)} is none of {words}")
+            raise ValueError(f"{_shown(field)} is not one of {words}")
         return field
 
     return read
@@ -189,7 +186,7 @@ def _optional(read: _Read) -> _Read:
 def _row(*readers: _Read) -> _Read:
     def read(field: Any) -> Any:
         if type(field) is not tuple or len(field) != len(readers):
-            raise ValueError(f"{_shown(field)} has not {len(readers)} fields")
+            raise ValueError(f"{_shown(field)} does not have {len(readers)} fields")
         return tuple([reader(part) for reader, part in zip(readers, field, strict=True)])
 
     return read
@@ -198,7 +195,7 @@ def _row(*readers: _Read) -> _Read:
 def _list(reader: _Read, most: int = ROWS_MAX) -> _Read:
     def read(field: Any) -> Any:
         if type(field) is not tuple or len(field) > most:
-            raise ValueError(f"{_shown(field)} is no list of up to {most}")
+            raise ValueError(f"{_shown(field)} is not a list of at most {most} items")
         return [reader(part) for part in field]
 
     return read
@@ -206,7 +203,7 @@ def _list(reader: _Read, most: int = ROWS_MAX) -> _Read:
 
 def _reply(field: Any) -> Any:
     if not is_reply(field):
-        raise ValueError(f"{_shown(field)} is no reply")
+        raise ValueError(f"{_shown(field)} is not a valid reply")
     return field
 
 
@@ -215,7 +212,7 @@ def _argument(field: Any) -> Any:
         return field
     if type(field) in (str, bytes) and len(field if type(field) is bytes else field.encode()) <= ARGUMENT_BYTES_MAX:
         return field
-    raise ValueError(f"{_shown(field)} is no argument of a question")
+    raise ValueError(f"{_shown(field)} is not a valid query argument")
 
 
 def _arguments(field: Any) -> Any:
@@ -227,12 +224,12 @@ def _long_arguments(field: Any) -> Any:
 
 
 def _plain(field: Any, depth: int = 0) -> Any:
-    """What an answer may hold."""
+    """Validate the value of an `Answer`: plain values, in arrays nested at most `_DEPTH_MAX` deep."""
     if type(field) is tuple and depth < _DEPTH_MAX:
         for part in field:
             _plain(part, depth + 1)
     elif type(field) not in (int, str, bytes, bool, type(None)):
-        raise ValueError(f"a {type(field).__name__}, {depth} deep in an answer")
+        raise ValueError(f"an answer contains an unexpected {type(field).__name__} at depth {depth}")
     return field
 
 
@@ -240,7 +237,7 @@ def _settings(field: Any) -> Any:
     rows = _list(_row(_text(64), _number()), SETTINGS_MAX)(field)
     settings = dict(rows)
     if len(settings) != len(rows):
-        raise ValueError("a setting twice")
+        raise ValueError("a setting appears twice")
     return settings
 
 
@@ -279,11 +276,11 @@ def _kind(number: int, message: type[Any], *readers: _Read) -> _Kind:
     def values(value: Any) -> tuple[Any, ...]:
         return tuple([getattr(value, name) for name in names])
 
-    # attrgetter gives a tuple only for two names and more.
+    # attrgetter returns a tuple only for two or more names.
     return _Kind(number, message, attrgetter(*names) if len(names) > 1 else values, readers)
 
 
-#: Numbers are for ever: a new message takes a new one.
+#: Kind numbers are permanent. A new message must use a new number.
 _FROM_CLIENT: dict[int, _Kind] = {
     kind.number: kind
     for kind in (
@@ -349,17 +346,17 @@ _LONG = (_KIND_OF[Submit].number, _KIND_OF[Attach].number)
 
 
 def kind_number(frame: bytes) -> int:
-    """The number of the message's kind, as the frame says, without any check; -1 if the frame is too short to say."""
+    """Return the kind number in the frame's header without validating it, or -1 if the frame is too short."""
     return frame[KIND_AT] if len(frame) > KIND_AT else -1
 
 
 def is_client_kind(number: int) -> bool:
-    """Whether this module decodes messages of that kind."""
+    """Return whether this module decodes messages of kind `number`."""
     return _FIRST_KIND <= number <= _LAST_KIND
 
 
 def is_sender(name: str) -> bool:
-    """Whether `name` may be the sender of such a frame: a member's name, or a client's with "~" and the instance."""
+    """Return whether `name` is a valid sender: a member's name, or a client's name with "~" and its instance."""
     return name.isascii() and name.isprintable() and " " not in name and 0 < len(name) <= NAME_BYTES_MAX
 
 
@@ -371,8 +368,10 @@ def encode(
     recipient_incarnation: int = ANY,
     version: int = OLDEST,
 ) -> bytes:
-    """Return the frame that carries `message`. `recipient`: a name, or "" for any member at the address. A field that
-    `decode` would refuse is a bug of the caller, and does not always raise an exception."""
+    """Encode `message` as a frame. `recipient` is a name, or "" for any member at the address.
+
+    The caller must pass valid fields. A field that the decoder would reject does not always raise an exception here.
+    """
     kind = _KIND_OF[type(message)]
     values = kind.values(message)
     if type(message) is Welcome:
@@ -383,16 +382,18 @@ def encode(
 
 
 def decode_from_client(frame: bytes, receiver: Identity) -> Envelope:
-    """Decode a client's frame to the member `receiver`. BadFrame for anything that is not whole, in range, and meant
-    for it, and never another error, whatever the bytes. Only a Hello may leave the fingerprint 0."""
+    """Decode a client's frame for the member `receiver`. Only a Hello may have a fingerprint of 0.
+
+    Raises BadFrame, and never another error, if the frame is damaged, invalid or addressed to another recipient.
+    """
     if len(frame) > MESSAGE_BYTES_MAX and kind_number(frame) not in (SUBMIT_KIND, _LONG_ASK_KIND):
-        raise BadFrame("length", f"{len(frame)} bytes without a command")
+        raise BadFrame("length", f"{len(frame)} bytes is too long for a frame without commands")
     return _decode(frame, receiver, from_home=False)
 
 
 def decode_from_home(frame: bytes, receiver: Identity) -> Envelope:
-    """Decode a home's frame to the client `receiver`, likewise. While `receiver.fingerprint` is 0, before the first
-    Welcome, frames of any group are accepted."""
+    """Decode a member's frame for the client `receiver`, with the same errors as `decode_from_client`. Before the first
+    Welcome, `receiver.fingerprint` is 0 and frames of any group are accepted."""
     return _decode(frame, receiver, from_home=True)
 
 
@@ -407,7 +408,7 @@ def _decode(frame: bytes, receiver: Identity, *, from_home: bool) -> Envelope:
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise BadFrame("field", f"the body is not msgpack: {error}") from error
     if type(values) is not tuple or len(values) != len(kind.readers):
-        raise BadFrame("field", f"not the {len(kind.readers)} fields of message {kind.number}")
+        raise BadFrame("field", f"message {kind.number} must have {len(kind.readers)} fields")
     try:
         message = kind.build(*[read(value) for read, value in zip(kind.readers, values, strict=True)])
     except ValueError as error:
@@ -421,16 +422,18 @@ def _check_header(header: Header, receiver: Identity, from_home: bool) -> _Kind:
     version, number, sender, recipient, recipient_incarnation, term, _ = header
     kind = (_FROM_HOME if from_home else _FROM_CLIENT).get(number)
     if kind is None:
-        raise BadFrame("kind", f"no message {number} goes this way")
+        raise BadFrame("kind", f"message kind {number} is not valid in this direction")
     if not is_sender(sender.name) or sender.incarnation == ANY:
-        raise BadFrame("sender", f"{sender.name!r}, incarnation {sender.incarnation}")
+        raise BadFrame("sender", f"invalid name {sender.name!r} or incarnation {sender.incarnation}")
     introduces = (number == HELLO_KIND and not sender.fingerprint) or number == _DECLINED_KIND
     if not introduces and receiver.fingerprint and not same_cluster(sender, receiver):
         raise BadFrame("cluster", f"({sender}) does not belong to the group of ({receiver})")
     if recipient not in ("", receiver.name) or recipient_incarnation not in (ANY, receiver.incarnation):
-        raise BadFrame("recipient", f"for {recipient!r}, incarnation {recipient_incarnation:016x}; this is {receiver}")
+        raise BadFrame(
+            "recipient", f"addressed to {recipient!r}, incarnation {recipient_incarnation:016x}, but this is {receiver}"
+        )
     if sender.speaks < version or term:
-        raise BadFrame("field", f"term {term}, version {version} from one who speaks up to {sender.speaks}")
+        raise BadFrame("field", f"invalid term {term} or version {version}; the sender supports up to {sender.speaks}")
     return kind
 
 
@@ -442,23 +445,23 @@ def _unpack(body: memoryview, kind: _Kind) -> Any:
             return _unpack_long(body, len(kind.readers))
         longest = ROWS_MAX
     elif len(body) > _PLAIN_BYTES_MAX + MESSAGE_BYTES_MAX * (kind.number in (_LONG_ASK_KIND, SIDE_SUBMIT_KIND)):
-        raise ValueError(f"{len(body)} bytes, more than a message of its kind has")
+        raise ValueError(f"{len(body)} bytes is too long for this kind of message")
     else:
         longest = ARGUMENTS_MAX
     return msgpack.unpackb(body, use_list=False, max_array_len=longest, max_map_len=0, max_ext_len=0)
 
 
 def _unpack_long(body: memoryview, count: int) -> Any:
-    """Unpack `count` fields, of which the last is a list; there is no other array."""
+    """Unpack `count` fields. The last must be a list, and no other array is allowed."""
     unpacker = msgpack.Unpacker(read_size=1, max_buffer_size=len(body), max_array_len=0, max_map_len=0, max_ext_len=0)
     unpacker.feed(body)
     if unpacker.read_array_header() != count:
-        raise ValueError(f"not {count} fields")
+        raise ValueError(f"expected {count} fields")
     values = [unpacker.unpack() for _ in range(count - 1)]
     rows = unpacker.read_array_header()
     if rows > ROWS_MAX:
-        raise ValueError(f"a list of {rows}")
+        raise ValueError(f"a list of {rows} items is too long")
     values.append(tuple([unpacker.unpack() for _ in range(rows)]))
     if unpacker.tell() != len(body):
-        raise ValueError("more than that")
+        raise ValueError("extra data after the last field")
     return tuple(values)

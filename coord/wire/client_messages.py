@@ -1,26 +1,23 @@
-"""The messages between clients and the member they are attached to, their *home*: plain typed values, nothing else.
+"""The message types between a client and the member that it is attached to. They are plain data classes.
 
-The transport, and each side, may lose, repeat or reorder any of these messages, and both sides must cope with that:
+Any message can be lost, duplicated or reordered, and both sides must tolerate that:
 
-- A connection begins with Hello, answered by Welcome. If anything else comes over a connection that the home does not
-  know, it answers Busy("frame", 0, "hello"): the client must say Hello, then everything again.
-- Commands: Submit and Taken work as Propose and ProposeResponse do between a follower and its leader: in order, without
-  a gap, sent again until taken. Replies come by themselves once the home has applied the command. If one does not come,
-  the client asks for it by Attach, as for anything else that it may have missed; repeating that does no harm.
-- News of locks: LockNews comes by itself. `after` in the next one, and `Renewed.news`, show whether some was lost; then
-  Attach brings the present state.
-- Questions: an Ask that is not answered is asked again, under the same number.
-- Side calls: SideSubmit and SideAsk come over a second connection, which needs no Hello, and are answered over it.
-  After Busy, or without an answer, the client sends the same by Submit or Ask.
-- Watches: each Changes names the place where it begins and the place where it ends. The client takes it only if the
-  first of the two is its own place, and says by Seen which place it has reached. The home goes on from there, and goes
-  back to there if no Seen comes.
+- A connection starts with Hello, which the member answers with Welcome. The member answers any other message on an
+  unknown connection with Busy("frame", 0, "hello"). The client must then send Hello and resend its pending messages.
+- Commands: Submit and Taken work like Propose and ProposeResponse between a follower and its leader. Entries are
+  accepted in order, without gaps, and are resent until accepted. The member pushes Replies once it has applied a
+  command. The client requests a missing reply, or any other missed update, with Attach, which is idempotent.
+- Lock updates: the member pushes LockNews. The client detects a lost update from `after` in the next update, or from
+  `Renewed.news`, and then fetches the current state with Attach.
+- Queries: the client resends an unanswered Ask with the same number.
+- Inline calls: SideSubmit and SideAsk use a second connection, which needs no Hello, and are answered on it. After Busy
+  or a timeout, the client resends the request as Submit or Ask.
+- Watches: each Changes has a start and an end position. The client accepts it only if it starts at the client's current
+  position, and acknowledges its new position with Seen. The member continues from that position, and rewinds to it if
+  no further Seen arrives.
 
-So a home can lose everything that it has for a client: the client moves to another home by Hello, Attach, a new stream,
-and watches that begin at the places it has reached.
-
-What must not live here: bytes (`coord.wire.client_codec`), what a member (`coord.member.clients.service`) or a client
-(`coord.remote.engine`) does with the messages.
+A member can therefore lose all of its state for a client. To move to another member, the client sends Hello and Attach,
+starts a new stream, and restarts its watches from their current positions.
 """
 
 from __future__ import annotations
@@ -33,16 +30,17 @@ from coord.machine import replies
 from coord.machine.commands import WINDOW
 from coord.wire.frame import group_hash as group_hash
 
-#: Digits of the instance in a client's owner string ("worker~0a1b2c3d"). The header of a client's frame has this string
-#: as the sender's name, and as its incarnation a random number drawn when the client starts, by which a home knows the
-#: client again over another connection.
+#: The number of digits of the instance in a client's owner string ("worker~0a1b2c3d"). A client's frames use this
+#: string
+#: as the sender's name. Their incarnation is a random number chosen at startup, which lets a member recognize the
+#: client on a new connection.
 INSTANCE_DIGITS = 8
 #: The longest name of a client, in bytes: the header has room for 63, including "~" and the instance's digits.
 CLIENT_NAME_BYTES_MAX = 63 - 1 - INSTANCE_DIGITS
 
-#: The most rows in one message, of whatever kind: replies, keys, locks, members, sequences.
+#: The maximum number of rows in one message, whether replies, keys, locks, members or sequence numbers.
 ROWS_MAX = WINDOW
-#: A message is closed once its rows have so many bytes. The last row may be large: a frame has up to `max_frame_bytes`.
+#: No more rows are added to a message of this size. The last row can exceed it, up to `max_frame_bytes` per frame.
 PAGE_BYTES = 128 << 10
 #: The longest entry of a SideSubmit.
 SIDE_ENTRY_BYTES_MAX = 16 << 10
@@ -50,15 +48,15 @@ SIDE_ENTRY_BYTES_MAX = 16 << 10
 REASON_BYTES_MAX, REFERRALS_MAX = 4096, 32
 #: The most watches and observations of one client.
 WATCHES_MAX = 1024
-#: The longest `Ask.patience`, milliseconds.
+#: The maximum query timeout (`Ask.patience`), in milliseconds.
 PATIENCE_MAX = 600_000
 #: An Ask for "revision" with a number above this is a ping. Its `min_index` is the revision in the last answer to one.
 PINGS = 1 << 62
 
-#: `Hello.wants`; so far there is nothing else to want.
+#: The only valid value of `Hello.wants`.
 CLIENT = "client"
-#: `Welcome.state`. ATTACHED: the client is attached. FULL: this member has as many clients as it takes, so try another.
-#: OTHER_GROUP: this member is of another group, whose `group_hash` it sends.
+#: `Welcome.state`. ATTACHED: the client is attached. FULL: this member has reached its client limit, so try another.
+#: OTHER_GROUP: this member belongs to a different group, identified by `group_hash`.
 ATTACHED, FULL, OTHER_GROUP = "client", "full", "other"
 WELCOMES = (ATTACHED, FULL, OTHER_GROUP)
 
@@ -67,42 +65,43 @@ OPEN, OVER = "open", "over"
 #: State of a request in a lock row.
 HELD, WAITING, GONE = "held", "waiting", "gone"
 
-#: `Answer.status`. LATE: not answered within its patience. COMPACTED: the home no longer knows the state at that
-#: revision: begin again without one. NOT_LEADER: only the leader can do that; `value` is its name, "" if unknown.
-#: REFUSED: `value` is the reason. UNSUPPORTED: this member's software does not know the question. DENIED: this client
-#: may not ask that; `value` is what it may not do.
+#: `Answer.status`. LATE: the query timed out. COMPACTED: the state at that revision is no longer available, so start
+#: again without a revision. NOT_LEADER: only the leader can do that; `value` is its name, or "" if unknown.
+#: REFUSED: `value` is the reason. UNSUPPORTED: this member's release does not support the query. DENIED: this client
+#: lacks permission; `value` describes the denied action.
 OK, LATE, COMPACTED, NOT_LEADER, REFUSED, UNSUPPORTED = "ok", "late", "compacted", "leader", "refused", "unsupported"
 DENIED = "denied"
 STATUSES = (OK, LATE, COMPACTED, NOT_LEADER, REFUSED, UNSUPPORTED, DENIED)
 
-#: `Busy.what`, and what `Busy.number` is. FRAME: 0. SUBMIT: the stream. ASK: the number of the Ask. WATCH: that of the
-#: Watch or Observe.
+#: Values of `Busy.what`. `Busy.number` is 0 for FRAME, the stream for SUBMIT, the number of the Ask for ASK, and the
+#: number of the Watch or Observe for WATCH.
 FRAME, SUBMIT, ASK, WATCH = "frame", "submit", "ask", "watch"
-#: `Busy.reason`. HELLO: the home does not know this client, which must say Hello. CLIENTS: too many clients, so go to
-#: another member. WINDOW_FULL: too much of this client is on its way. BYTES: too much of all clients is. QUESTIONS,
-#: WATCHES: this client has too many at a time. FORBIDDEN: clients may not send this, or this one may not watch it.
+#: `Busy.reason`. HELLO: the member does not know this client, which must send Hello. CLIENTS: too many clients, so try
+#: another member. WINDOW_FULL: this client has too much in flight. BYTES: all clients together do. QUESTIONS, WATCHES:
+#: this client has too many concurrent queries or watches. FORBIDDEN: the message or watch is not permitted.
 HELLO, CLIENTS, WINDOW_FULL, BYTES, QUESTIONS, WATCHES, FORBIDDEN = (
     *("hello", "clients", "window", "bytes"),
     *("questions", "watches", "forbidden"),
 )
 REASONS = (HELLO, CLIENTS, WINDOW_FULL, BYTES, QUESTIONS, WATCHES, FORBIDDEN)
-#: The option behind each reason that stands for a configurable limit.
+#: The option that sets the limit, for each reason that has a configurable limit.
 LIMITS = {BYTES: "max_clients_bytes", QUESTIONS: "max_client_questions"}
 
-#: (request, HELD | WAITING | GONE, token, slot, shared): how a request of the session stands. `request` is the sequence
-#: of the command that asked. Token and slot are 0 unless it is HELD; a downgrade changes the token.
+#: (request, HELD | WAITING | GONE, token, slot, shared): the status of a lock request. `request` is the sequence number
+#: of the acquire command. The token and slot are 0 unless the status is HELD. A downgrade changes the token.
 LockRow = tuple[int, str, int, int, bool]
 #: (key, value, revision, created, version, session, expires_at), as in `coord.machine.records.Record`. A key that was
 #: deleted at `revision` is (key, None, revision, 0, 0, 0, 0).
 KeyRow = tuple[str, "bytes | None", int, int, int, int, int]
-#: (revision, key, reset): how far a watch has been told. If `key` is "": everything up to `revision`. Else everything
-#: before that revision, and of its changes, in order of keys, those up to `key`. With `reset`: not changes, but the
-#: keys that exist at that revision, in order, up to `key`.
+#: (revision, key, reset): a watch's position. If `key` is "", all changes up to `revision` were delivered. Otherwise
+#: all
+#: earlier revisions were delivered, plus the changes of `revision` up to `key` in key order. With `reset`, the watch is
+#: receiving the existing keys at that revision instead of changes, and has received them up to `key`.
 Place = tuple[int, str, bool]
 
 
 def owner_of(name: str, instance: int) -> str:
-    """The owner of the sessions of a client called `name`: that name, "~" and the instance (32 bits)."""
+    """Return the session owner string for the client `name`: the name, "~" and the 32-bit instance."""
     return f"{name}~{instance:0{INSTANCE_DIGITS}x}"
 
 
@@ -112,7 +111,7 @@ def owner_of(name: str, instance: int) -> str:
 
 @dataclass(slots=True)
 class Hello:
-    """The first message on each connection. Harmless to repeat."""
+    """The first message on each connection. It is idempotent."""
 
     #: Hash of the group's name: see `coord.wire.frame.group_hash`.
     group_hash: int
@@ -122,13 +121,13 @@ class Hello:
 
 @dataclass(slots=True)
 class Bye:
-    """This client is about to stop, or has moved to another home: forget it. Only the group ends its session."""
+    """Asks the member to forget a client that is stopping or has moved. This does not end the client's session."""
 
 
 @dataclass(slots=True)
 class Alive:
-    """I am this process, on this running system: see `coord.system.processes.Process`. If the home runs on the same
-    system, it ends my session as soon as I am dead. Not answered, and not sent again over the same connection."""
+    """Identifies the client's process (see `coord.system.processes.Process`). A member on the same system ends the
+    client's session as soon as that process dies. Sent once per connection, and not answered."""
 
     host: str
     pid: int
@@ -137,53 +136,60 @@ class Alive:
 
 @dataclass(slots=True)
 class Submit:
-    """Commands of the client's callers, to be appended. `number` is that of the first entry in its `stream`, which a
-    random number names. The client begins a new stream, with everything unanswered, whenever a Taken says less than one
-    before, on each new connection, and with another session."""
+    """Commands to append to the log. `stream` is a random ID, and `number` is the first entry's position in the stream.
+
+    The client starts a new stream with all unanswered commands on each new connection, with each new session, and
+    whenever `Taken.expected` decreases.
+    """
 
     stream: int
     number: int
-    #: Each as `coord.raft.batch.encode_entry` made it: commands of the attached session, in order of sequence; or the
-    #: command that opens it.
+    #: Entries from `coord.raft.batch.encode_entry`: either the attached session's commands in sequence order, or the
+    #: command that opens the session.
     entries: list[bytes] = field(default_factory=list)
 
 
 @dataclass(slots=True)
 class Attach:
-    """I am the owner of `session`: tell me how it stands, and from now on all news of it. Answered by Attached once the
-    home has applied `applied_index`, the newest log index this client has heard of. A client has one session; the last
-    one attached counts. The client repeats this message to ask for whatever may have been lost."""
+    """Requests the status of the client's `session`, and subscribes to its updates.
+
+    The member answers with Attached once it has applied `applied_index`, the highest log index that the client has
+    seen.
+    A client has one session, so each Attach replaces the previous one. The client resends it to recover lost updates.
+    """
 
     session: int
     applied_index: int
-    #: Sequences whose replies are wanted, if they are remembered. At most ROWS_MAX.
+    #: The sequence numbers whose cached replies the client needs. At most ROWS_MAX.
     unanswered: list[int] = field(default_factory=list)
 
 
 @dataclass(slots=True)
 class Renew:
-    """The owner of `session` lives. Answered by Renewed once the leader has acknowledged it, or not at all; also by
-    Attached, if the session is OVER as far as the home knows."""
+    """Renews `session`. The member answers with Renewed if the leader acknowledges the renewal, or with Attached if it
+    knows that the session is OVER. Otherwise there is no answer."""
 
     session: int
-    #: Counts the client's renewals; the answer repeats it, and the lease then runs from the sending of that one.
+    #: A counter that the answer echoes. The lease starts at the time when that renewal was sent.
     number: int
 
 
 @dataclass(slots=True)
 class Ask:
-    """A question, answered from the home's copy once that includes `min_index`, and with `linearizable` also everything
-    that was committed when the question arrived. `number`: chosen by the client, repeated in the answer.
+    """A query, answered from the attached member's replica once it has applied `min_index`.
 
-    Questions, their arguments, and `Answer.value`; times are nanoseconds:
+    With `linearizable`, the replica must also include everything that was committed when the query arrived. The client
+    chooses `number`, and the answer echoes it.
+
+    The queries, their arguments and `Answer.value` are listed below. Times are in nanoseconds.
 
     - "revision" (): (the config map's revision, age of this copy).
     - "get" (key): a KeyRow, or None.
     - "range" (prefix, after, revision, values): (revision, number of rows that are left at most, rows). One page of the
-      keys with the prefix, in order, from the first above `after` on, as they are at `revision`. 0 is the present
-      revision, which the answer names for the next page. COMPACTED if the revision is too old. Without `values`, rows
-      hold b"" instead of them.
-    - "count" (prefix): how many keys have it.
+      keys with the prefix that sort after `after`, as of `revision`. Revision 0 means the current revision, which the
+      answer returns for use with the next page. COMPACTED if the revision is too old. Without `values`, every value is
+      b"".
+    - "count" (prefix): the number of keys with the prefix.
     - "lock" (name): (cluster time, whether the group can grant anything yet, permits or 0, holders, queue, delays,
       number of holders, length of the queue). At most ROWS_MAX of each. Holders have the fields of
       `coord.machine.lock_table.Hold`, those in the queue the fields of `Waiting`, all with b"" as `value`. Delays are
@@ -192,19 +198,19 @@ class Ask:
     - "leader" (lock): the holder of an election's lock: (owner, token, value, for how long it has held it), or None.
     - "hold" (lock, session, request, token, shared): whether exactly this hold exists.
     - "pins" (lock), "stem" (session), "transaction" (id), "transactions" (after): as in `coord.engine.view.View`.
-    - "decided" (id): None, once that transaction is no intent.
-    - "register" (ticket, kind, key, value, number): the answer to that `coord.paxos.operations.Call`.
-    - "outcome" (ticket): the same once more, for a write.
+    - "decided" (id): None, once that transaction is no longer an intent.
+    - "register" (ticket, kind, key, value, number): the result of that `coord.paxos.operations.Call`.
+    - "outcome" (ticket): the result of an earlier register write.
     - "status" (): (name, role, term, leader, commit index, applied index, last index, first index, state hash, whether
       there is a quorum, age of this copy, clients). Strings, numbers, a bool; an unknown leader is "".
     - "members" (): rows of (name, address, voter, alive, match index, lag, time since the last contact or -1,
       incarnation), as this member sees them.
     - "history" (): rows of (how long ago or -1, term, leader, reason): see `coord.LeaderChange`; oldest first.
-    - "report" (): all that a status page shows, as JSON: see `coord.member.report`.
+    - "report" (): the contents of the status page, as JSON: see `coord.member.report`.
     - "readiness" (): why the member of a `coord.open` host is not ready, or "".
     - "confirm" (): None. With `linearizable`, `Answer.index` includes everything that was committed when it was asked.
     - "transfer" (to): None, once leadership is handed to `to` ("": the best follower). NOT_LEADER, or REFUSED.
-    - "change" (kind, name, address, flags): None, once the membership has changed so. REFUSED, or UNSUPPORTED.
+    - "change" (kind, name, address, flags): None, once the membership change is done. REFUSED, or UNSUPPORTED.
     """
 
     number: int
@@ -213,7 +219,7 @@ class Ask:
     arguments: tuple[Any, ...] = ()
     linearizable: bool = False
     min_index: int = 0
-    #: Milliseconds after which nobody waits for the answer any more; it is LATE then.
+    #: The timeout in milliseconds, after which the status is LATE.
     patience: int = 10_000
 
 
@@ -224,15 +230,15 @@ class LongAsk(Ask):
 
 @dataclass(slots=True)
 class SideAsk(Ask):
-    """An Ask over a side connection, of the client that has attached `session`. Since version 2."""
+    """An Ask on the inline-call connection of the client that has attached `session`. Since version 2."""
 
     session: int = 0
 
 
 @dataclass(slots=True)
 class SideSubmit:
-    """One command over a side connection, of the client that has attached `session`; all its earlier commands have
-    ended. Answered by Replies. Since version 2."""
+    """One command on the inline-call connection of the client that has attached `session`. All of the client's earlier
+    commands must have completed. Answered by Replies. Since version 2."""
 
     session: int
     entry: bytes
@@ -240,10 +246,12 @@ class SideSubmit:
 
 @dataclass(slots=True)
 class Watch:
-    """Tell me the changes of the keys with `prefix` from this place on. (0, "", True): first all present keys, then
-    their changes. (r, "", False): the changes after revision r; or all present keys, if the home no longer knows those
-    changes. If the number is in use, that watch begins anew, at this place. Answered by Changes, even if there are none
-    to tell."""
+    """Starts a watch on the keys with `prefix` at position `place`.
+
+    Position (0, "", True) requests all existing keys and then their changes. Position (r, "", False) requests the
+    changes after revision r, or all existing keys if those changes were compacted. Reusing a `number` restarts that
+    watch. The member always answers with Changes, even if it is empty.
+    """
 
     number: int
     prefix: str
@@ -252,7 +260,7 @@ class Watch:
 
 @dataclass(slots=True)
 class Observe:
-    """Tell me who holds the lock `name` of an election, now and whenever that changes. Answered by Sighted."""
+    """Subscribes to the current and future holders of the election lock `name`. Answered by Sighted."""
 
     number: int
     name: str
@@ -260,9 +268,11 @@ class Observe:
 
 @dataclass(slots=True)
 class Seen:
-    """The place that this client has reached in a watch (for an observation: (`Sighted.index`, "", False)). Gives the
-    home room to send more. Sent for each Changes or Sighted that the client took, and also for one that it could not
-    take: the home then goes on from this place."""
+    """Acknowledges the client's position in a watch, which allows the member to send more.
+
+    The client sends it for every Changes or Sighted, even one that it could not accept, and the member continues from
+    this position. For an observation, the position is (`Sighted.index`, "", False).
+    """
 
     number: int
     place: Place
@@ -270,19 +280,18 @@ class Seen:
 
 @dataclass(slots=True)
 class Unwatch:
-    """End the watch or observation of that number."""
+    """Ends the watch or observation `number`."""
 
     number: int
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# From the home.
+# From the attached member.
 
 
 @dataclass(slots=True)
 class Welcome:
-    """The answer to Hello. Its header has the group's fingerprint and number, which the client's frames have from then
-    on."""
+    """The answer to Hello. The client copies the fingerprint and group number from its header into all later frames."""
 
     group_hash: int
     #: One of WELCOMES.
@@ -291,9 +300,9 @@ class Welcome:
     leader: str
     term: int
     members: list[tuple[str, str, bool]]
-    #: The protocol version in force.
+    #: The cluster protocol version.
     protocol: int
-    #: What a client must know of this member's options, by their names: whole numbers, times in nanoseconds.
+    #: The member's options that clients need, by name. Values are integers, and times are in nanoseconds.
     settings: dict[str, int]
     #: The index this member has applied.
     index: int
@@ -302,21 +311,21 @@ class Welcome:
 @dataclass(slots=True)
 class Declined:
     """The answer to Hello from a host of an elastic group that has no data to serve: a spare, or a host that is still
-    joining. Its header may be of no group. Since version 3."""
+    joining. Its header may not identify any group. Since version 3."""
 
     group_hash: int
-    #: What the host waits for, for people.
+    #: A human-readable description of what the host is waiting for.
     reason: str
     #: The group has no room for this host, whose workers stay clients of the members.
     spare: bool
-    #: The group that the host has found, or 0; and addresses of its members.
+    #: The group that the host has found (or 0), and the addresses of its members.
     group_number: int
     addresses: list[str]
 
 
 @dataclass(slots=True)
 class Leader:
-    """The present leader, "" if none is known, and the members. Sent whenever one of these has changed."""
+    """The current leader ("" if unknown) and the members. Sent whenever either changes."""
 
     name: str
     term: int
@@ -326,8 +335,11 @@ class Leader:
 
 @dataclass(slots=True)
 class Taken:
-    """The home has taken all entries of `stream` numbered below `expected`. If that is less than it said before, it has
-    lost entries: start over. `accepting` False: no more for now; send the rest again after a while."""
+    """Acknowledges all entries of `stream` numbered below `expected`.
+
+    If `expected` has decreased, the member has lost entries and the client must start a new stream. If `accepting` is
+    False, the client should resend the remaining entries after a delay.
+    """
 
     stream: int
     expected: int
@@ -336,9 +348,11 @@ class Taken:
 
 @dataclass(slots=True)
 class Replies:
-    """The replies to commands of `session` that the home has applied; `index` is the log index of the last of them, or
-    a later one. LockNews up to that index was sent before. Only the reply tells that a request waits, and the reply to
-    a repeated acquire may be older than the present state of the request."""
+    """Replies to commands of `session` that the attached member has applied.
+
+    `index` is at least the log index of the last command, and all LockNews up to it were sent earlier. Only a reply
+    reports that a request is waiting. The reply to a retried acquire may be older than the request's current status.
+    """
 
     session: int
     index: int
@@ -348,19 +362,19 @@ class Replies:
 
 @dataclass(slots=True)
 class Attached:
-    """How `session` stands as of `index`. Also sent unasked, when the session has ended.
+    """The status of `session` as of `index`. The member also pushes this message when the session ends.
 
-    A long answer comes in several parts: `part` counts from 0, `more` says that another follows. It is complete only
-    with all parts of the same index. Together, `locks` has all requests of the session that hold or wait; any other
-    request is gone.
+    A long answer is split into parts, numbered from 0 by `part`, with `more` set on all but the last. The client needs
+    all parts with the same index. Together their `locks` list all granted and waiting requests of the session, so any
+    other request is gone.
     """
 
     session: int
     index: int
     #: OPEN or OVER.
     state: str
-    #: (sequence, reply): those that were asked for and are remembered. A command without a reply here was not applied
-    #: as of `index`, or its reply was acknowledged.
+    #: (sequence, reply) for the requested replies that are cached. A command that is missing here was not applied as of
+    #: `index`, or its reply was already acknowledged.
     replies: list[tuple[int, tuple[Any, ...]]]
     #: HELD and WAITING.
     locks: list[LockRow]
@@ -370,9 +384,11 @@ class Attached:
 
 @dataclass(slots=True)
 class LockNews:
-    """The requests of `session` that have changed since `after`, as they stand as of `index`. `after` is the log index
-    of the LockNews or Attached before this one: a client that did not get that one has missed something, and should
-    Attach again. A client that has heard of a newer index ignores this message."""
+    """The status, as of `index`, of the lock requests of `session` that have changed since `after`.
+
+    `after` is the log index of the previous LockNews or Attached. A client that missed that message should send Attach
+    again. A client that has seen a newer index ignores this message.
+    """
 
     session: int
     after: int
@@ -386,12 +402,12 @@ class Outcomes:
 
     session: int
     index: int
-    #: As in LockNews; there is none if `locks` is empty.
+    #: As in LockNews. If `locks` is empty, this message includes no LockNews.
     after: int
     locks: list[LockRow]
     #: As in Replies.
     replies: list[tuple[int, tuple[Any, ...]]]
-    #: As in a Taken that is `accepting`; there is none if `expected` is 0.
+    #: As in a Taken with `accepting` set. If `expected` is 0, this message includes no Taken.
     stream: int
     expected: int
 
@@ -407,32 +423,32 @@ class Outcomes:
 
 @dataclass(slots=True)
 class Renewed:
-    """The leader has acknowledged the renewal `number`, or (`alive` False) says that the session is over."""
+    """The leader's acknowledgement of renewal `number`. If `alive` is False, the session has ended."""
 
     session: int
     number: int
     alive: bool
     #: Cluster time, nanoseconds.
     time: int
-    #: Log index of the last LockNews or Attached sent to this client, 0 if there was none. A client that did not get
-    #: that one should Attach again.
+    #: The log index of the last LockNews or Attached sent to this client, or 0. A client that missed that message
+    #: should send Attach again.
     news: int
 
 
 @dataclass(slots=True)
 class RenewedWithAge(Renewed):
-    """A Renewed that spares the client its next ping, and both sides a wake-up. Since version 2.
+    """A Renewed that replaces the client's next ping, which saves both sides a wake-up. Since version 2.
 
-    An age is only useful together with a revision. So the home sends this only while the config map is still at a
-    revision that the client has repeated in a ping."""
+    An age is only useful together with a revision, so the member sends this only while the config map is still at the
+    revision that the client echoed in a ping."""
 
-    #: Of the home's copy, nanoseconds.
+    #: The staleness of the attached member's replica, in nanoseconds.
     age: int
 
 
 @dataclass(slots=True)
 class Answer:
-    """The answer to the Ask of that number, as of `index`."""
+    """The answer to the Ask with the same `number`, as of `index`."""
 
     number: int
     index: int
@@ -443,12 +459,12 @@ class Answer:
 
 @dataclass(slots=True)
 class Changes:
-    """What changed under the prefix of a watch between two places, in order of revision. Without rows: nothing.
+    """The changes under a watch's prefix between two positions, in revision order. `rows` may be empty.
 
-    A client takes it only if `after` is its own place. With `reset`, the rows are the keys that exist, not changes. The
-    first such message has the key "" in `after`: the watch begins anew, and a client takes the message unless it has
-    seen a newer revision than that of `upto`. More messages follow, all at one revision, until `upto` has the key "";
-    only then is it known which keys are gone.
+    A client accepts the message only if `after` is its current position. With `reset`, the rows are the existing keys
+    instead of changes. The first message of a reset has the key "" in `after` and restarts the watch. A client accepts
+    it unless it has seen a newer revision than that of `upto`. More messages at the same revision follow until `upto`
+    has the key "". Only then can the client determine which keys were deleted.
     """
 
     number: int
@@ -464,7 +480,7 @@ class Changes:
 
 @dataclass(slots=True)
 class Sighted:
-    """Who holds the observed lock, as of `index`: (owner, token, value, nanoseconds since the grant), None for nobody.
+    """The holder of the observed lock as of `index`: (owner, token, value, nanoseconds since the grant), or None.
     A client that has seen a newer index ignores this message."""
 
     number: int
@@ -474,8 +490,8 @@ class Sighted:
 
 @dataclass(slots=True)
 class Busy:
-    """The home refused a message, which had no effect. If it was a Submit, none of its entries was taken now, so those
-    that were never sent before have certainly not happened."""
+    """Reports that the member rejected a message, which had no effect. For a Submit, no entries were accepted, so any
+    entries that were being sent for the first time have definitely not been applied."""
 
     what: str
     number: int
@@ -521,7 +537,7 @@ ClientMessage = FromClient | FromHome
 
 
 def pages_of(rows: Sequence[tuple[int, replies.Reply]]) -> list[list[tuple[int, replies.Reply]]]:
-    """Cut replies into what fits in messages. One reply may be as large as a value; most are a few numbers."""
+    """Split replies into pages that each fit in one message. Most replies are tiny, but one can contain a value."""
     pages: list[list[tuple[int, replies.Reply]]] = []
     room = 0
     for row in rows:

@@ -1,19 +1,17 @@
-"""The header of every frame, of members and of clients: its version, sender, recipient, length and checksum.
+"""The header shared by member and client frames: version, sender, recipient, length and checksum.
 
 Layout, little endian::
 
     magic 3 | version 1 | crc32 4 | length 4 | kind 1 | sender's name length 1 | recipient's name length 1 | speaks 1
     slot 4 | fingerprint 8 | group number 8 | sender's incarnation 8 | recipient's incarnation 8 | term 8
-    sender's name | recipient's name | what the kind of message has
+    sender's name | recipient's name | the message's fields
 
-`version` is that of the frame, at most the one in force in the group (`coord.wire.version`); `speaks` is the newest one
-that the sender understands. Magic, version and speaks stay in these places in every future version. `length` is that of
-the whole frame.
+`version` is the frame's protocol version, which never exceeds the cluster protocol version (`coord.wire.version`).
+`speaks` is the newest version that the sender supports. The magic, `version` and `speaks` keep these positions in all
+future versions. `length` covers the whole frame.
 
-The recipient is named because ZeroMQ reconnects to any process that answers at an address (trap 48). A heartbeat
-commits only what one follower is known to have in its log (trap 17), so no other follower may act on it.
-
-What must not live here: messages (`coord.wire.peer_codec`, `coord.wire.client_codec`).
+Frames name their recipient because ZeroMQ reconnects to any process that listens at an address (pitfall 48). A
+heartbeat's commit index is only valid for one follower's log (pitfall 17), so no other follower may act on it.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ from typing import NamedTuple
 from coord.wire.version import NEWEST, OLDEST
 
 MAGIC = b"crd"
-#: For each version, the first bytes of a frame, and their crc, from which that of the whole frame is continued.
+#: For each version, the first bytes of a frame and their CRC, which is the starting value for the frame's CRC.
 PREAMBLES = [MAGIC + bytes([version]) for version in range(256)]
 PREAMBLE_CRCS = [zlib.crc32(preamble) for preamble in PREAMBLES]
 CRC = struct.Struct("<I")
@@ -37,37 +35,40 @@ CRC_END = CRC_START + CRC.size
 _LENGTH = struct.Struct("<I")
 #: The start of a frame: magic and version, length, and the lengths of both names.
 _START = struct.Struct("<4s4xIxBB")
-#: What follows the length: the part of the header that all messages of one kind, way and term have in common.
+#: The header after the length. It is identical for all messages with the same kind, sender, recipient and term.
 _COMMON = struct.Struct("<BBBBIQQQQQ")
 #: Offsets in a frame.
 KIND_AT = CRC_END + _LENGTH.size
 HEADER_BYTES = KIND_AT + _COMMON.size
 _SENDER_LENGTH_AT, _RECIPIENT_AT = KIND_AT + 1, KIND_AT + 32
-#: Headers remembered, since the same few come again and again: a group of twenty members has some two hundred.
+#: The size of the header caches. The same headers recur constantly, and a group of twenty members uses about 200.
 HEADERS_KEPT = 1024
-#: Longer frames are refused.
+#: Longer frames are rejected.
 FRAME_BYTES_MAX = 128 << 20
-#: Terms, indexes, rounds and times stay below this, so that one more still fits everywhere they are written.
+#: Terms, indexes, rounds and times stay below this limit, so that incrementing them cannot overflow.
 NUMBER_LIMIT = 1 << 63
 
-#: Why a frame was refused: every word `BadFrame.reason` can be.
+#: The possible values of `BadFrame.reason`.
 REASONS = (
-    "length",  # shorter, or longer, than it says
-    "magic",  # not ours at all
-    "version",  # ours, of a protocol version this member does not speak
-    "checksum",  # damaged on the way
-    "kind",  # no message of its version
-    "sender",  # not a possible name or incarnation
-    "cluster",  # another group's
-    "recipient",  # for another member of the group
-    "batch",  # a damaged batch, or batches that do not follow each other
-    "field",  # a field out of its range, or not as `encode` writes it
+    "length",  # the frame is too short or too long
+    "magic",  # not a coord frame
+    "version",  # a protocol version that this member does not support
+    "checksum",  # corrupted in transit
+    "kind",  # an unknown message kind for the frame's version
+    "sender",  # an invalid name or incarnation
+    "cluster",  # from another group
+    "recipient",  # addressed to another member of the group
+    "batch",  # a damaged batch, or batches that are not consecutive
+    "field",  # a field that is out of range or not canonically encoded
 )
 
 
 class BadFrame(ValueError):
-    """These bytes are no message for this member. `reason` is one of REASONS, for counting; the text says more.
-    `stranger`: the sender, if it is of another group, takes this member for one of its own, and may be told so."""
+    """A frame is invalid or not intended for this member.
+
+    `reason` is one of REASONS and is used for counting. `stranger` is set if the sender belongs to another group, has
+    mistaken this member for one of its own, and may be notified of that.
+    """
 
     def __init__(self, reason: str, detail: str, stranger: Identity | None = None) -> None:
         assert reason in REASONS, reason
@@ -77,18 +78,18 @@ class BadFrame(ValueError):
 
 
 class Identity(NamedTuple):
-    """Who a member is. The cluster id is `fingerprint` and `group_number` side by side: 128 bits."""
+    """A member's identity. The 128-bit cluster ID is `fingerprint` followed by `group_number`."""
 
     name: str
-    #: Random, minted when the data directory was formatted; never 0.
+    #: A random number generated when the data directory was formatted; never 0.
     incarnation: int
-    #: 64 bits, the same for every member of the group from its founding on; see `fingerprint`.
+    #: A 64-bit hash that is fixed at bootstrap and equal on all members; see `fingerprint`.
     fingerprint: int
     #: Random, chosen by the group's first leader; 0 while this member has not yet learned it.
     group_number: int = 0
-    #: Which of several groups in one process; 0 while a process has only one.
+    #: Distinguishes several groups in one process; 0 if the process has only one.
     slot: int = 0
-    #: The newest protocol version its software speaks.
+    #: The newest protocol version that the member supports.
     speaks: int = NEWEST
 
     @property
@@ -100,7 +101,7 @@ class Identity(NamedTuple):
 
 
 class Header(NamedTuple):
-    """What a frame says before its message. Whether that is true has not been checked yet."""
+    """A parsed frame header. Its contents are not validated yet."""
 
     version: int
     kind: int
@@ -113,31 +114,31 @@ class Header(NamedTuple):
 
 
 def fingerprint(group: str, names: Collection[str]) -> int:
-    """64 bits of the group's name and its founding members' names. Addresses are left out: they may change."""
+    """Return a 64-bit hash of the names of the group and its initial members. Addresses can change, so are omitted."""
     parts = [part.encode() for part in (group, *sorted(names))]
     framed = b"".join(len(part).to_bytes(4, "little") + part for part in parts)
     return int.from_bytes(hashlib.blake2b(framed, digest_size=8, person=b"coord group").digest(), "little")
 
 
 def group_hash(group: str) -> int:
-    """64 bits of the group's name alone: all that a process knows of the group before it has joined."""
+    """Return a 64-bit hash of the group's name, which is all that a process knows about a group before joining."""
     digest = hashlib.blake2b(group.encode(), digest_size=8, person=b"coord name").digest()
     return int.from_bytes(digest, "little")
 
 
 def sender_name(frame: bytes) -> str:
-    """The name of the sender as the frame gives it, without any check; "" if the frame is too short."""
+    """Return the sender's name in the header without validating it, or "" if the frame is too short."""
     end = HEADER_BYTES + (frame[_SENDER_LENGTH_AT] if len(frame) >= HEADER_BYTES else 0)
     return frame[HEADER_BYTES:end].decode("latin-1")
 
 
 def is_for_one(frame: bytes) -> bool:
-    """Whether a frame that was decoded is for one data directory, and not for whichever has the recipient's name."""
+    """Return whether a decoded frame is addressed to a specific incarnation, rather than only to a name."""
     return any(frame[_RECIPIENT_AT : _RECIPIENT_AT + 8])
 
 
 def same_cluster(one: Identity, other: Identity) -> bool:
-    """Whether both are of one group. A group number not yet known fits any (trap 48)."""
+    """Return whether both identities belong to the same group. An unknown group number matches any (pitfall 48)."""
     return (
         one.fingerprint == other.fingerprint
         and one.slot == other.slot
@@ -146,21 +147,21 @@ def same_cluster(one: Identity, other: Identity) -> bool:
 
 
 def version_of(frame: bytes) -> int:
-    """The version of the protocol in which a frame is written, once it is decoded."""
+    """Return the protocol version of a frame that was successfully decoded."""
     return frame[len(MAGIC)]
 
 
 def write_header(
     kind: int, sender: Identity, recipient: str, recipient_incarnation: int, term: int, body_bytes: int
 ) -> bytes:
-    """The part of the header after the crc, for a body of `body_bytes` bytes."""
+    """Encode the part of the header after the CRC, for a body of `body_bytes` bytes."""
     common = common_header(kind, sender, recipient, recipient_incarnation, term)
     return _LENGTH.pack(KIND_AT + len(common) + body_bytes) + common
 
 
 @lru_cache(HEADERS_KEPT)
 def common_header(kind: int, sender: Identity, recipient: str, recipient_incarnation: int, term: int) -> bytes:
-    """The header from the kind on: equal in all such messages of one sender to one recipient in a term."""
+    """Encode the header from the kind field on. It is constant for a given kind, sender, recipient and term."""
     fixed = _COMMON.pack(
         kind,
         len(sender.name),
@@ -177,14 +178,14 @@ def common_header(kind: int, sender: Identity, recipient: str, recipient_incarna
 
 
 def read_header(frame: bytes, speaks: int) -> Header:
-    """Read the header. BadFrame unless `frame` is whole and of a version up to `speaks`. The caller checks the crc."""
+    """Parse the header. Raises BadFrame for a wrong length or a version above `speaks`. Does not check the CRC."""
     size = len(frame)
     if not HEADER_BYTES <= size <= FRAME_BYTES_MAX:
-        raise BadFrame("length", f"{size} bytes")
+        raise BadFrame("length", f"{size} bytes is not a valid frame size")
     preamble, length, sender_length, recipient_length = _START.unpack_from(frame)
     header = _read_common(preamble, frame[KIND_AT : HEADER_BYTES + sender_length + recipient_length], speaks)
     if length != size:
-        raise BadFrame("length", f"{size} bytes that say they are {length}")
+        raise BadFrame("length", f"the frame has {size} bytes, but its header specifies {length}")
     return header
 
 
@@ -215,4 +216,4 @@ def _refuse_preamble(frame: bytes, newest: int) -> None:
     if frame[: len(MAGIC)] != MAGIC:
         raise BadFrame("magic", f"starts with {frame[: len(MAGIC)]!r}")
     speaks = f"{OLDEST} to {newest}" if newest > OLDEST else f"{OLDEST}"
-    raise BadFrame("version", f"a frame of protocol version {frame[len(MAGIC)]}; this member speaks {speaks}")
+    raise BadFrame("version", f"a frame of protocol version {frame[len(MAGIC)]}; this member supports {speaks}")

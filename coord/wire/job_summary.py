@@ -1,4 +1,4 @@
-"""Reading job records: what one stored record shows about its job. `coord.api.job_rules` writes the records."""
+"""Reads job records and summarizes a job from its latest record. `coord.api.job_rules` writes the records."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class JobSummary(NamedTuple):
 
 def record_path(name: str, key: str) -> str:
     """Return the config key of the record of the job `name` under the period key `key`."""
-    # Names of jobs may hold slashes, so the last part must not.
+    # Job names may contain slashes, so the last path component must not.
     last = quote(key, safe="")
     if len(last) > _QUOTED_LENGTH_MAX:
         last = _BASE64 + urlsafe_b64encode(key.encode()).decode()

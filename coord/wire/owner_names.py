@@ -1,11 +1,8 @@
-"""Names of session owners, as users know them.
-
-What must not live here: how a client's owner is made (`coord.wire.client_messages`).
-"""
+"""Converts session owner strings to the names that users see."""
 
 from __future__ import annotations
 
 
 def shown(owner: str) -> str:
-    """The name of a member or client, without "~" and what follows, which tells apart clients of one name."""
+    """Return a member's or client's name, without the "~" suffix that distinguishes clients of the same name."""
     return owner.partition("~")[0]

@@ -1,11 +1,11 @@
-"""Encodes and decodes the messages between members: one frame for each, every field checked before anything acts on it.
+"""Encodes and decodes the messages between members. Each message is one frame, and every field is validated.
 
-What must not live here: sockets, queues, or any decision about a well-formed message. The core decides whether the
-sender is a member, and still the same one; this module first checks that it belongs to this group at all.
+This module checks that the sender belongs to this group. The Raft core decides whether the sender is a current member
+with the expected incarnation.
 
-After the header (`coord.wire.frame`) come the fields of the message, fixed for each kind, and its tail, if the kind has
-one. The crc covers everything but itself and an Append's batches: each batch carries its own crc, made once by the
-leader and checked once by each follower, so the bytes are not summed twice.
+The header (`coord.wire.frame`) is followed by the kind's fixed fields and, for some kinds, a variable-length tail. The
+CRC covers everything except itself and an Append's batches. Each batch has its own CRC, which the leader computes once
+and each follower verifies once, so no bytes are checksummed twice.
 """
 
 from __future__ import annotations
@@ -81,28 +81,28 @@ from coord.wire.peer_messages import (
 from coord.wire.version import OLDEST
 from coord.wire.ways import Way, beginning_of
 
-#: What a frame adds, at most, to the batches, entries or snapshot bytes it carries.
+#: The maximum bytes that a frame adds to the batches, entries or snapshot data that it carries.
 FRAME_OVERHEAD_BYTES = HEADER_BYTES + 2 * NAME_BYTES_MAX + 64
-#: The longest text in a message, such as a reason; longer reasons are cut.
+#: The maximum size of a string in a message, such as a reason. Longer strings are truncated.
 TEXT_BYTES_MAX = 512
-#: About a hundred members. Bounds what a hostile frame can make msgpack build.
+#: Enough for about a hundred members. It limits the memory that msgpack allocates for a malicious frame.
 MEMBERSHIP_BYTES_MAX = 16 << 10
 
 
 class Envelope(NamedTuple):
-    """What `decode` found."""
+    """A decoded message and its sender."""
 
     sender: Identity
     message: AnyMessage
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Tails: what follows the fixed fields of some kinds. Writers return the pieces to join; readers are given the frame,
-# the tail's offset and the fields read so far, and raise BadFrame or ValueError for anything `encode` does not write.
+# Tails follow the fixed fields of some kinds. Writers return the pieces to join. Readers take the frame, the tail's
+# offset and the fixed fields, and raise BadFrame or ValueError for anything that `encode` would not write.
 
 
 class _Tail:
-    """The last field of a message, of variable length. This one is plain bytes."""
+    """The variable-length last field of a message. The base class handles plain bytes."""
 
     #: Whether the tail's bytes carry their own crc.
     own_crc = False
@@ -123,12 +123,12 @@ class _Text(_Tail):
 
     def read(self, frame: bytes, offset: int, term: int, fixed: tuple[Any, ...]) -> str:
         if len(frame) - offset > TEXT_BYTES_MAX:
-            raise BadFrame("length", f"a text of {len(frame) - offset} bytes")
+            raise BadFrame("length", f"a string of {len(frame) - offset} bytes is too long")
         return frame[offset:].decode()
 
 
 class _Change(_Tail):
-    """A change of the members, as msgpack."""
+    """A membership change, encoded as msgpack."""
 
     def write(self, value: Change) -> list[bytes]:
         row = [value.kind, value.name, value.expected, value.address, value.learner, value.force]
@@ -137,16 +137,16 @@ class _Change(_Tail):
     def read(self, frame: bytes, offset: int, term: int, fixed: tuple[Any, ...]) -> Change:
         encoded = frame[offset:]
         if len(encoded) > TEXT_BYTES_MAX + NAME_BYTES_MAX:
-            raise BadFrame("length", f"a change of {len(encoded)} bytes")
+            raise BadFrame("length", f"a membership change of {len(encoded)} bytes is too long")
         try:
             row = msgpack.unpackb(encoded)
             kinds = [type(value) for value in row]
         except (ValueError, TypeError, msgpack.UnpackException) as error:
-            raise BadFrame("field", f"a change that cannot be decoded: {error}") from error
+            raise BadFrame("field", f"cannot decode a membership change: {error}") from error
         if kinds != [str, str, int, str, bool, bool] or row[0] not in CHANGES or not is_name(row[1]):
-            raise BadFrame("field", f"no change: {row!r}")
+            raise BadFrame("field", f"invalid membership change: {row!r}")
         if not 0 <= row[2] < NUMBER_LIMIT or msgpack.packb(row) != encoded:
-            raise BadFrame("field", f"a change that is not as it would be written: {row!r}")
+            raise BadFrame("field", f"a membership change is out of range or not canonically encoded: {row!r}")
         return Change(*row)
 
 
@@ -173,9 +173,9 @@ class _Batches(_Tail):
             except DamagedBatch as error:
                 raise BadFrame("batch", str(error)) from error
             if batch.first != last + 1 or not last_term <= batch.term <= term or batch.time < last_time:
-                raise BadFrame("batch", f"{batch!r} of time {batch.time} after index {last}, term {last_term}")
+                raise BadFrame("batch", f"{batch!r} at time {batch.time} cannot follow index {last}, term {last_term}")
             if batch.last >= NUMBER_LIMIT or batch.time >= NUMBER_LIMIT:
-                raise BadFrame("batch", f"{batch!r} of time {batch.time} is out of range")
+                raise BadFrame("batch", f"{batch!r} at time {batch.time} is out of range")
             last, last_term, last_time = batch.last, batch.term, batch.time
             offset += len(batch.data)
             batches.append(batch)
@@ -198,7 +198,7 @@ class _Entries(_Tail):
 
 
 class _Rows(_Tail):
-    """Rows, each of a session, a number, and perhaps a flag."""
+    """A list of rows, each with a session, a number and an optional flag."""
 
     def __init__(self, row: str) -> None:
         self._row = struct.Struct(row)
@@ -209,15 +209,15 @@ class _Rows(_Tail):
 
     def read(self, frame: bytes, offset: int, term: int, fixed: tuple[Any, ...]) -> Any:
         if (len(frame) - offset) % self._row.size:
-            raise BadFrame("length", f"{len(frame) - offset} bytes of rows of {self._row.size}")
+            raise BadFrame("length", f"{len(frame) - offset} bytes is not a multiple of the row size, {self._row.size}")
         rows = list(self._row.iter_unpack(memoryview(frame)[offset:]))
         if any(row[1] >= NUMBER_LIMIT for row in rows) or b"".join(self.write(rows)) != frame[offset:]:
-            raise BadFrame("field", "a number out of range, or a flag that is none")
+            raise BadFrame("field", "a row has an out-of-range number or an invalid flag")
         return rows
 
 
 class _Meta(_Tail):
-    """Index, term, time, membership index, size, state hash | sha256 | the membership."""
+    """Snapshot metadata: index, term, time, membership index, size, state hash, SHA-256, and the membership."""
 
     _FIXED = struct.Struct("<QQQQQQ32s")
 
@@ -227,19 +227,21 @@ class _Meta(_Tail):
 
     def read(self, frame: bytes, offset: int, term: int, fixed: tuple[Any, ...]) -> SnapshotMeta:
         if not self._FIXED.size < len(frame) - offset <= self._FIXED.size + MEMBERSHIP_BYTES_MAX:
-            raise BadFrame("length", f"a snapshot's description of {len(frame) - offset} bytes")
+            raise BadFrame("length", f"{len(frame) - offset} bytes is not a valid size for snapshot metadata")
         index, made_in, time, membership_index, size, state_hash, sha256 = self._FIXED.unpack_from(frame, offset)
         if max(index, made_in, time, size) >= NUMBER_LIMIT or made_in > term or not 0 <= membership_index <= index:
-            raise BadFrame("field", f"a snapshot at index {index}, term {made_in}, membership of {membership_index}")
+            raise BadFrame(
+                "field", f"invalid snapshot at index {index}, term {made_in}, membership index {membership_index}"
+            )
         membership = _read_membership(frame[offset + self._FIXED.size :])
         return SnapshotMeta(index, made_in, time, membership, membership_index, size, sha256, state_hash)
 
 
 def _read_membership(encoded: bytes) -> Membership:
     membership = read_membership(encoded)
-    # A copy in other bytes would not equal the other members' copies.
+    # Require the canonical encoding, so that all members store identical bytes.
     if membership.encode() != encoded:
-        raise BadFrame("field", f"a membership that is not as it would be written: {membership!r}")
+        raise BadFrame("field", f"a membership is not canonically encoded: {membership!r}")
     return membership
 
 
@@ -254,17 +256,17 @@ class _Kind:
     #: All of the message's fields, as one tuple.
     values: Callable[[Any], tuple[Any, ...]]
     fixed: struct.Struct
-    #: Those of the fixed fields that are numbers below NUMBER_LIMIT.
+    #: Selects the fixed fields that must be below NUMBER_LIMIT.
     numbers: Callable[[tuple[Any, ...]], tuple[int, ...]]
-    #: Whether some of them are flags. A flag has two encodings only, but struct takes any other byte for True.
+    #: Whether any fixed field is a flag. Only 0 and 1 are valid, but struct decodes any nonzero byte as True.
     has_flags: bool
     tail: _Tail | None
-    #: The first version that has it.
+    #: The protocol version that added this kind.
     since: int
 
 
 def _kind(number: int, message: type[Any], formats: str, tail: _Tail | None = None, since: int = 1) -> _Kind:
-    """`formats` has one letter for each fixed field: N, a number below NUMBER_LIMIT; others as in `struct`."""
+    """Define a message kind. `formats` has one `struct` code per fixed field, or N for a number below NUMBER_LIMIT."""
     names = [field.name for field in fields(message)]
     assert len(names) == 1 + len(formats) + (tail is not None), message
     limited = [place for place, letter in enumerate(formats) if letter == "N"]
@@ -274,11 +276,11 @@ def _kind(number: int, message: type[Any], formats: str, tail: _Tail | None = No
 
 
 def _none(fixed: tuple[Any, ...]) -> tuple[int, ...]:
-    """No field is a number that is limited."""
+    """Return a placeholder that passes the range check, for kinds that have no limited numbers."""
     return (0,)
 
 
-#: Numbers are for ever: a new or changed message takes a new one, and says in `since` which version brought it.
+#: Kind numbers are permanent. A new or changed message gets a new number, and `since` is the version that added it.
 _KINDS: dict[int, _Kind] = {
     kind.number: kind
     for kind in (
@@ -321,7 +323,7 @@ _KIND_OF: dict[Callable[..., AnyMessage], _Kind] = {kind.build: kind for kind in
 
 
 def number_of(message: type[AnyMessage]) -> int:
-    """The number of that kind of message in a frame's header."""
+    """Return the number that identifies this message type in a frame's header."""
     return _KIND_OF[message].number
 
 
@@ -339,9 +341,9 @@ def encode(
 ) -> bytes:
     """Return the frame that carries `message` from `sender` to the member named `recipient`.
 
-    With `recipient_incarnation`, the frame is only for that one: a member that lost its disk and kept its name drops
-    it. `version`: the one in force in the group. A batch's bytes are copied once, into the frame. Mistakes of the
-    caller raise struct.error (a field out of range) or ValueError (a message or a version that may not be used yet).
+    With `recipient_incarnation`, only that incarnation accepts the frame, so a member that lost its disk but kept its
+    name drops it. `version` is the cluster protocol version. A batch's bytes are copied once, into the frame. Raises
+    struct.error if a field is out of range, and ValueError if the message or version cannot be used yet.
     """
     kind = _KIND_OF[type(message)]
     way, tail = _way(kind, sender, recipient, recipient_incarnation, message.term, version), kind.tail
@@ -356,22 +358,22 @@ def encode(
 @lru_cache(HEADERS_KEPT)
 def _way(kind: _Kind, sender: Identity, recipient: str, recipient_incarnation: int, term: int, version: int) -> Way:
     if not kind.since <= version <= sender.speaks:
-        raise ValueError(f"{kind.build.__name__}, since {kind.since}, in version {version} from {sender!r}")
+        raise ValueError(f"Cannot send {kind.build.__name__}, since {kind.since}, in version {version} from {sender!r}")
     return Way(version, common_header(kind.number, sender, recipient, recipient_incarnation, term))
 
 
 def decode(frame: bytes, receiver: Identity) -> Envelope:
-    """Return who sent `frame`, and what; BadFrame for anything that is not whole, in range, and meant for `receiver`.
+    """Decode `frame` and return its sender and message. The message shares no memory with `frame`.
 
-    Never raises anything else, whatever the bytes, and does work in proportion to their number. The message shares
-    nothing with `frame`.
+    Raises BadFrame, and never another error, if the frame is damaged, invalid or not addressed to `receiver`. The time
+    taken is linear in the frame's size.
     """
     header = read_header(frame, receiver.speaks)
     version, number, sender, _, _, term, body = header
     kind = _KINDS.get(number)
     _check_crc(frame, kind, version, body)
     if kind is None or kind.since > version:
-        raise BadFrame("kind", f"no message {number} in version {version}")
+        raise BadFrame("kind", f"message kind {number} does not exist in version {version}")
     _check_header(header, receiver)
     return Envelope(sender, _read_message(frame, kind, body, term))
 
@@ -389,7 +391,7 @@ class Reader:
         self._end = header.body + self._kind.fixed.size
 
     def read(self, frame: bytes) -> AnyMessage | None:
-        """Return the message, or None if the frame is damaged or of another version: `decode` must then be asked."""
+        """Return the message, or None if the frame is damaged or has another version. On None, use `decode`."""
         kind, size = self._kind, len(frame)
         if size < self._end or (size > self._end and kind.tail is None):
             return None
@@ -406,7 +408,7 @@ def _check_header(header: Header, receiver: Identity) -> None:
     version, number, sender, recipient, recipient_incarnation, term, _ = header
     _check_parties(_KINDS[number], sender, recipient, recipient_incarnation, receiver)
     if sender.speaks < version or term >= NUMBER_LIMIT:
-        raise BadFrame("field", f"term {term}, version {version} from one who speaks up to {sender.speaks}")
+        raise BadFrame("field", f"invalid term {term} or version {version}; the sender supports up to {sender.speaks}")
 
 
 def _check_crc(frame: bytes, kind: _Kind | None, version: int, body: int) -> None:
@@ -414,7 +416,7 @@ def _check_crc(frame: bytes, kind: _Kind | None, version: int, body: int) -> Non
     if kind is not None:
         fixed_end = body + kind.fixed.size
         if end < fixed_end or (kind.tail is None and end > fixed_end):
-            raise BadFrame("length", f"{end} bytes for message {kind.number}")
+            raise BadFrame("length", f"{end} bytes is not a valid size for message kind {kind.number}")
         if kind.tail is not None and kind.tail.own_crc:
             end = fixed_end
     if zlib.crc32(memoryview(frame)[CRC_END:end], PREAMBLE_CRCS[version]) != CRC.unpack_from(frame, CRC_START)[0]:
@@ -424,32 +426,34 @@ def _check_crc(frame: bytes, kind: _Kind | None, version: int, body: int) -> Non
 def _check_parties(
     kind: _Kind, sender: Identity, recipient: str, recipient_incarnation: int, receiver: Identity
 ) -> None:
-    """Check, before the body is read, that the frame is for us, and of our group or of a kind that any may send."""
+    """Check that the frame is addressed to `receiver`, and is from its group unless its kind allows other senders."""
     if not is_name(sender.name) or sender.incarnation == ANY:
-        raise BadFrame("sender", f"{sender.name!r}, incarnation {sender.incarnation}")
+        raise BadFrame("sender", f"invalid name {sender.name!r} or incarnation {sender.incarnation}")
     if kind.build in (Seek, RecoveryProbe) and not recipient and recipient_incarnation == ANY:
         return  # its sender knows only an address
     if not same_cluster(sender, receiver):
         if kind.build in (Unknown, SeekResponse, RecoveryReport, Founding):
-            # The answer to a frame of ours: only its recipient knows our incarnation. It is not answered itself.
+            # Accept a response to our own frame: only its recipient knows our incarnation. Never answer a response.
             admitted, stranger = recipient_incarnation == receiver.incarnation != ANY, None
         else:
-            # A member that is of no founded group yet may be told that another group has taken it in.
+            # A member that is not in a bootstrapped group yet may be notified that another group has admitted it.
             admitted = kind.build is Introduction and not receiver.group_number and sender.group_number != 0
             stranger = sender
         if not admitted:
             raise BadFrame("cluster", f"({sender}) does not belong to the group of ({receiver})", stranger)
     if recipient != receiver.name or recipient_incarnation not in (ANY, receiver.incarnation):
-        raise BadFrame("recipient", f"for {recipient!r}, incarnation {recipient_incarnation:016x}; this is {receiver}")
+        raise BadFrame(
+            "recipient", f"addressed to {recipient!r}, incarnation {recipient_incarnation:016x}, but this is {receiver}"
+        )
 
 
 def _read_message(frame: bytes, kind: _Kind, body: int, term: int) -> AnyMessage:
     fixed = kind.fixed.unpack_from(frame, body)
     tail_start = body + kind.fixed.size
     if fixed and max(kind.numbers(fixed)) >= NUMBER_LIMIT:
-        raise BadFrame("field", f"{kind.build.__name__}{fixed}")
+        raise BadFrame("field", f"a number is out of range in {kind.build.__name__}{fixed}")
     if kind.has_flags and kind.fixed.pack(*fixed) != frame[body:tail_start]:
-        raise BadFrame("field", f"{kind.build.__name__}{fixed}")
+        raise BadFrame("field", f"a flag is invalid in {kind.build.__name__}{fixed}")
     if kind.tail is None:
         return kind.build(term, *fixed)
     try:

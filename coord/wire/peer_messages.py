@@ -15,11 +15,11 @@ from coord.raft.messages import Message
 
 @dataclass(slots=True)
 class Keepalive:
-    """The owner of `session` is alive: renew it. Not in the log; answered once a quorum has confirmed the leader."""
+    """Renews `session` without a log entry. The leader answers once a quorum has confirmed its leadership."""
 
     term: int
     session: int
-    #: Counts the owner's keepalives. The answer repeats it, and the lease then runs from when that keepalive was sent.
+    #: A counter that the response echoes. The lease starts at the time when that keepalive was sent.
     number: int
 
 
@@ -28,10 +28,11 @@ class KeepaliveResponse:
     term: int
     session: int
     number: int
-    #: Cluster time, nanoseconds. If the receiver leads next, its clock goes on from there: if only entries carried the
-    #: time, it would stand still while elections are more frequent than entries (etcd #9888).
+    #: Cluster time in nanoseconds. If the receiver becomes leader, its clock continues from here. If only entries
+    #: carried
+    #: the time, it would stall whenever elections are more frequent than entries (etcd #9888).
     time: int
-    #: False: the session is over.
+    #: False if the session has ended.
     alive: bool
 
 
@@ -45,49 +46,49 @@ class IndexedKeepaliveResponse(KeepaliveResponse):
 
 @dataclass(slots=True)
 class Introduction:
-    """Tells a member whose log may not name the sender yet where to answer it. A member without a log also learns from
-    it which group it was taken into."""
+    """Sends the sender's address to a member whose log may not include the sender yet. A member without a log also
+    learns which group has admitted it."""
 
-    #: Always 0: it belongs to no term.
+    #: Always 0, because the message does not belong to a term.
     term: int
-    #: A hash of the group's name: see `coord.wire.frame.group_hash`. The frame's header says which group it is.
+    #: A hash of the group's name (`coord.wire.frame.group_hash`). The frame's header identifies the exact group.
     group: int
-    #: The sender keeps nothing on disk, so any earlier process of its name has forgotten everything.
+    #: The sender has no disk storage, so the state of any earlier process with its name is lost.
     volatile: bool
     address: str
 
 
 @dataclass(slots=True)
 class Seek:
-    """To whichever member listens at a seed's address: is there a group, and has it a place for the sender?"""
+    """Asks the member at a seed's address whether a group exists, and whether it will admit the sender."""
 
-    #: Always 0, as in the two answers: they belong to no term.
+    #: Always 0, here and in both responses, because these messages do not belong to a term.
     term: int
     #: As in Introduction.
     group: int
     #: The sender's number for that address. The response repeats it.
     seed: int
-    #: Frames for this other incarnation of its name arrive at the sender; 0: none do.
+    #: Another incarnation of the sender's name for which the sender is receiving frames, or 0.
     succeeds: int
-    #: The log index of a committed membership that names the sender's data directory; 0: it knows of none.
+    #: The log index of a committed membership that includes the sender's incarnation, or 0 if none is known.
     belonged: int
     address: str
 
 
 class Standing(IntEnum):
-    """What a seed says of itself."""
+    """The status that a seed reports in a `SeekResponse`."""
 
-    #: It has no data, and would found a group. The text is its address.
+    #: The seed has no data and is willing to bootstrap a group. The text is its address.
     EMPTY = 1
-    #: It belongs to the group. The text is the address of the leader, if it knows of one other than itself.
+    #: The seed belongs to the group. The text is the leader's address, if another member is known to be the leader.
     MEMBER = 2
-    #: It leads the group, which has no place for the one that asked. The text says why, as with those below.
+    #: The seed is the leader and does not admit the requester. The text gives the reason, as for REMOVED and APART.
     REFUSES = 3
-    #: It knows that the one that asked has lost its place.
+    #: The seed knows that the requester was removed.
     REMOVED = 4
-    #: It neither belongs to the group nor would found it.
+    #: The seed neither belongs to the group nor is willing to bootstrap it.
     APART = 5
-    #: It leads an elastic group that has no room. The text has addresses of members, separated by spaces.
+    #: The seed leads an elastic group that is full. The text lists member addresses, separated by spaces.
     SPARE = 6
 
 
@@ -102,7 +103,7 @@ class SeekResponse:
 
 @dataclass(slots=True)
 class Founding:
-    """Follows the SeekResponse of a seed that has promised anything: see `coord.raft.founding`."""
+    """Carries a seed's non-empty bootstrap record, after its SeekResponse. See `coord.raft.founding`."""
 
     term: int
     pledge: Pledge
@@ -112,7 +113,7 @@ class Founding:
 class RecoveryProbe:
     """Asks the process at an address for a `RecoveryReport`. Since version 3."""
 
-    #: Always 0, as in the report: they belong to no term.
+    #: Always 0, here and in the report, because these messages do not belong to a term.
     term: int
     #: As in Introduction.
     group: int
@@ -143,7 +144,7 @@ class RecoveryReport:
     number: int
     #: A `RecoveryState`; any other number counts as WAITING.
     state: int
-    #: Of the sender's last log entry.
+    #: The term and index of the sender's last log entry.
     last_term: int
     last_index: int
     #: As in `coord.storage.promise.Promise`; all 0 if the sender has promised nothing.
@@ -156,7 +157,7 @@ class RecoveryReport:
 class Leave:
     """A member of an elastic group is stopping, and asks to be replaced and removed. Since version 3."""
 
-    #: Always 0: it belongs to no term.
+    #: Always 0, because the message does not belong to a term.
     term: int
     #: How urgent that is: a `coord.member.elastic.roles.Leaving`. Any other number is ignored.
     stage: int
@@ -164,25 +165,25 @@ class Leave:
 
 @dataclass(slots=True)
 class PaxosMessages:
-    """For the registers: see `coord.paxos.messages`."""
+    """Carries Paxos messages for the registers. See `coord.paxos.messages`."""
 
-    #: Always 0: it belongs to no term.
+    #: Always 0, because the message does not belong to a term.
     term: int
     body: bytes
 
 
 @dataclass(slots=True)
 class MemberAlive:
-    """Tells the other members in which process the sender runs: those on its host can see it die."""
+    """Identifies the sender's process, so that members on the same host can detect when it dies."""
 
-    #: Always 0: it belongs to no term.
+    #: Always 0, because the message does not belong to a term.
     term: int
     #: The sender's own session, which ends with that process.
     session: int
     #: As in `coord.system.processes.Process`.
     pid: int
     started: int
-    #: The host as there, a space, and the sender's data directory.
+    #: The process's host ID, a space, and the sender's data directory.
     place: str
 
 
@@ -197,7 +198,8 @@ class ChangeRequest:
 
 @dataclass(slots=True)
 class ChangeResponse:
-    """`index`: the log index of the entry that makes the change; 0: refused, with `again` only for now."""
+    """The response to a ChangeRequest. `index` is the log index of the change, or 0 if it was rejected. With `again`,
+    the rejection is temporary."""
 
     term: int
     number: int
@@ -208,7 +210,7 @@ class ChangeResponse:
 
 @dataclass(slots=True)
 class Keepalives:
-    """A home renews the sessions of its clients, all those of one turn together. As Keepalive."""
+    """A batch of keepalives, with which a member renews its clients' sessions once per loop iteration."""
 
     term: int
     #: (session, number)
@@ -217,7 +219,7 @@ class Keepalives:
 
 @dataclass(slots=True)
 class KeepaliveResponses:
-    """The answer, for those sessions whose state the leader knows; as KeepaliveResponse."""
+    """The response to Keepalives. It covers only the sessions whose state the leader knows."""
 
     term: int
     #: Cluster time, nanoseconds.

@@ -1,4 +1,4 @@
-"""Reading the config keys of schedules, for the metrics, the status page and `coord once ls`.
+"""Reads the config keys of schedules, for the metrics, the status page and `coord once ls`.
 
 Workers store the due times, so a reader needs no time zone database.
 """
@@ -39,7 +39,7 @@ class ScheduleSummary(NamedTuple):
     when: str | float
     tz: str
     next: float
-    #: Seconds since `next`, or 0.0 before it. During a first attempt, seconds by which that has outlasted its period.
+    #: Seconds since `next`, or 0.0 before it. During a first attempt, the seconds by which it has overrun its period.
     overdue: float
     #: When the job's last successful run ended; 0.0 if none is known.
     last_success: float
@@ -58,7 +58,7 @@ def read_schedule(path: str, value: object) -> StoredSchedule | None:
 
 
 def current_schedules(stored: Iterable[StoredSchedule | None]) -> dict[str, StoredSchedule]:
-    """Return the timetable of each job that was renewed last. One that was replaced stays until its key expires."""
+    """Return each job's most recently renewed timetable. A replaced timetable stays stored until its key expires."""
     return {schedule.name: schedule for schedule in sorted(filter(None, stored), key=attrgetter("renewed"))}
 
 

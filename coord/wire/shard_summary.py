@@ -11,7 +11,7 @@ from coord.wire.shard_layout import Layout, Rows
 
 
 class StoredSet(NamedTuple):
-    """What the keys of a shard set contain. Workers have the names that users know."""
+    """The stored state of a shard set. Workers are identified by their user-visible names."""
 
     name: str
     layout: Layout
@@ -51,7 +51,7 @@ def read_set(name: str, rows: Rows) -> StoredSet | None:
 
 
 def summarize_set(stored: StoredSet, holders: Mapping[str, str], count_keys: Callable[[str], int]) -> ShardSummary:
-    """holders: the name of each held lock's holder. count_keys: returns the number of config keys with a prefix."""
+    """Summarize a shard set. `holders` maps held locks to their holders; `count_keys` counts the keys with a prefix."""
     owners, moving = dict.fromkeys(stored.workers, 0), 0
     for lock, worker in stored.assigned.items():
         if (holder := holders.get(lock)) is not None:

@@ -1,7 +1,6 @@
-"""Frames between two members that send each other the same kind of message over and over: all but a few bytes is ready.
+"""Cached frame headers for a member that repeatedly sends the same kind of message to the same peer.
 
-`coord.wire.peer_codec` defines the frames, and checks who may send them. It writes every frame with a `Way`.
-What must not live here: kinds of messages, or what they mean.
+`coord.wire.peer_codec` defines the frames and validates their senders. It writes every frame with a `Way`.
 """
 
 from __future__ import annotations
@@ -16,23 +15,23 @@ _CRC_AND_LENGTH = struct.Struct("<II")
 
 
 class Way:
-    """One kind of message from one member to another in one term."""
+    """A frame template for one combination of message kind, sender, recipient and term."""
 
     __slots__ = ("_common", "_crc", "_preamble", "body")
 
     def __init__(self, version: int, common: bytes) -> None:
-        """common: as `common_header` makes it."""
+        """Create the template from `common`, the output of `common_header`."""
         self._preamble, self._crc, self._common = PREAMBLES[version], PREAMBLE_CRCS[version], common
         #: The offset of the message's own fields.
         self.body = KIND_AT + len(common)
 
     def write(self, fixed: bytes, tail: bytes = b"") -> bytes:
-        """The frame with these fields. `tail` has a checksum of its own."""
+        """Return a frame with these fields. The frame's CRC does not cover `tail`, which has its own checksum."""
         summed = _LENGTH.pack(self.body + len(fixed) + len(tail)) + self._common + fixed
         return b"".join((self._preamble, CRC.pack(zlib.crc32(summed, self._crc)), summed, tail))
 
     def is_whole(self, frame: bytes, end: int) -> bool:
-        """Whether this frame, which begins as all on this way, is undamaged up to `end`, where its tail begins."""
+        """Return whether `frame`, which must have this template's header, is intact up to offset `end`."""
         crc, length = _CRC_AND_LENGTH.unpack_from(frame, CRC_START)
         return (
             length == len(frame) >= end
@@ -42,7 +41,7 @@ class Way:
 
 
 def beginning_of(frame: bytes) -> bytes:
-    """What tells a frame's way: its header from the kind on; b"" if it is too short for one."""
+    """Return the header from the kind field on, which identifies the frame's `Way`, or b"" if it is too short."""
     if len(frame) < HEADER_BYTES:
         return b""
     return frame[KIND_AT : HEADER_BYTES + frame[KIND_AT + 1] + frame[KIND_AT + 2]]

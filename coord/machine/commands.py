@@ -366,7 +366,7 @@ def check_key(key: object) -> None:
             f"The config key cannot be encoded as UTF-8: it has a lone surrogate at position {error.start}."
         ) from error
     if not 0 < length <= KEY_BYTES_MAX:
-        raise ValueError(f"A config key must be 1 to {KEY_BYTES_MAX} bytes long in UTF-8, but this one is {length}.")
+        raise ValueError(f"The config key is {length} bytes long in UTF-8. It must be 1 to {KEY_BYTES_MAX} bytes long.")
 
 
 def kind_of(command: bytes) -> int:

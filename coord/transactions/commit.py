@@ -1,7 +1,7 @@
-"""The coordinator's side of a two-phase commit: the order of the steps, and what each failure leaves to recovery.
+"""The transaction coordinator's side of a two-phase commit: the order of the steps, and the handling of failures.
 
-Only the coordinator can make a transaction commit. So it may roll back by itself until it has asked for the commit, and
-after a refusal. In between it touches nothing that is prepared.
+Only the transaction coordinator can commit. It can therefore roll back on its own before it has proposed the commit,
+and after the group has rejected it. While the outcome is unknown, it leaves prepared branches to recovery.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ from coord.transactions.recovery import Branch, is_due
 
 _log = Log("coord.transactions")
 
-#: The commit was asked for, and no answer has come.
+#: The commit was requested, but there is no response yet.
 _UNKNOWN = "unknown"
-#: Seconds for resolving the intent that was in the way.
+#: The timeout, in seconds, for resolving the intent that blocked a transaction.
 _CLEAR_SECONDS = 0.5
 
 
@@ -47,15 +47,15 @@ class Commit:
         self._caller, self._timeout, self.ledger = caller, timeout, ledger_of(caller)
         self.id = self.ledger.draw(caller, timeout)
         self.branches: list[Branch] = []
-        #: At which the map was written; 0: not known.
+        #: The revision at which the config map was written, or 0 if unknown.
         self.revision = 0
-        #: Whether the group may hear of this transaction.
+        #: Whether the group may have received a command for this transaction.
         self.is_known = False
-        #: What the transaction comes to if this process does no more than end it.
+        #: The outcome if `end` is called now.
         self._state = ABORTED
         #: The marker of an intent that may exist.
         self._intent = ""
-        #: The intent that has refused this transaction.
+        #: The intent that blocked this transaction.
         self._in_the_way = ""
         self._pins = False
         self._mixed: HeuristicMixed | None = None
@@ -69,7 +69,7 @@ class Commit:
         return [branch for branch in self.branches if branch.guarantee == guarantee]
 
     def run(self, compares: Sequence[Command], operations: Sequence[Command]) -> None:
-        """Commit, and `end`."""
+        """Commit the transaction, then call `end`."""
         try:
             if len(self.branches) == 1 and not (compares or operations):
                 self._commit_locally(self.branches[0])
@@ -85,7 +85,9 @@ class Commit:
                 retryable = isinstance(error, Conflict | TimeoutError | QueueFull) if of_group else may_pass(error)
                 raise TransactionAborted(str(error).partition("; ")[0].strip() or repr(error), retryable) from error
             if not self.is_known:
-                raise OutcomeUnknown(f"the database may have committed: {error!r}; read before repeating it") from error
+                raise OutcomeUnknown(
+                    f"The database may have committed: {error!r}. Check whether it did before retrying."
+                ) from error
             raise TransactionInDoubt(self.id, why=str(error).partition("; ")[0].strip()) from error
         finally:
             self.end()
@@ -111,13 +113,13 @@ class Commit:
             self._state = COMMITTED
         else:
             self._state = ABORTED
-            why = "recovery has aborted it" if state == ABORTED else "the session in which it began has ended"
-            raise TransactionAborted(f"the transaction came too late: {why}", True)
+            why = "recovery has aborted it" if state == ABORTED else "the session in which it started has ended"
+            raise TransactionAborted(f"the commit came too late: {why}", True)
         if operations:
             self._caller.view.saw(self.revision)
 
     def _propose(self, records: Records, compares: Sequence[Command], operations: Sequence[Command]) -> str:
-        """Ask the group for the decision, or for the intent. Returns the state that it answers."""
+        """Propose the commit decision, or the intent, to the group. Return the resulting transaction state."""
         prepared = [branch.key for branch in self.of(RECOVERABLE)]
         arguments = compares, operations, self.id, prepared, self._intent
         try:
@@ -127,7 +129,7 @@ class Commit:
                 self._state = ABORTED
             raise
         if reply[0] in (replies.NOT_ALLOWED, replies.STALE) and not self._intent:
-            # This refuses one copy of the command. Another member may have passed an earlier one on.
+            # Only this copy of the command was rejected. Another member may have forwarded an earlier copy.
             state, self.revision = records.resolve(self.id)
             if state == COMMITTED:
                 return state
@@ -140,7 +142,7 @@ class Commit:
         return str(reply[3])
 
     def _commit_locally(self, branch: Branch) -> None:
-        """The commit of this database is that of the transaction."""
+        """Commit the one database whose local commit decides the whole transaction."""
         self._state = _UNKNOWN
         try:
             branch.participant.tpc_commit()
@@ -153,18 +155,18 @@ class Commit:
         try:
             state, self.revision = records.resolve(self.id, marker.key, True)
         except CoordError as error:
-            _log.warning("transaction %s has committed, and the config map follows later: %s", self.id, error)
+            _log.warning("Transaction %s has committed, but the config map will be updated later: %s", self.id, error)
             return
         self._intent = ""
         if state == ABORTED:
             self._state = ABORTED
-            raise HeuristicMixed(self.id, (marker.name,), "it was aborted by hand while this database committed")
+            raise HeuristicMixed(self.id, (marker.name,), "it was aborted manually while this database committed")
 
     def end(self) -> None:
-        """Finish the branches as far as the outcome is known, and give the connections back. HeuristicMixed."""
+        """Finish the branches whose outcome is known, and release the connections. May raise HeuristicMixed."""
         committed = self._state == COMMITTED
         finished: list[str] = []
-        with ExitStack() as in_any_case:  # an interrupt in one step must not keep the other connections
+        with ExitStack() as in_any_case:  # an interrupt in one step must not leak the other connections
             for branch in reversed(self.branches):
                 in_any_case.callback(self._attempt, branch, partial(branch.participant.release, committed))
             in_any_case.callback(self._tell_group, finished)
@@ -191,19 +193,21 @@ class Commit:
             return False
         done = self._attempt(branch, participant.tpc_commit)
         if not done and guarantee == BEST_EFFORT:
-            self._attempt(branch, participant.tpc_rollback)  # or its next commit would be of these changes too
-            self._note(HeuristicMixed(self.id, (branch.name,), "it has committed, but a commit of best effort failed"))
+            self._attempt(branch, participant.tpc_rollback)  # or its next commit would include these changes
+            self._note(HeuristicMixed(self.id, (branch.name,), "it has committed, but a best-effort commit failed"))
         return done
 
     def _note(self, mixed: HeuristicMixed) -> None:
-        """The one error that is raised names all participants that may differ."""
+        """Merge `mixed` into the error to raise, so that it names all participants that may be inconsistent."""
         if self._mixed is not None:
             names = dict.fromkeys((*self._mixed.participants, *mixed.participants))
             mixed = HeuristicMixed(self.id, tuple(names), mixed.why)
         self._mixed = mixed
 
     def _clear_the_way(self, marker: Branch) -> None:
-        """Transactions that wait for an intent keep SQLite's write lock, one after the other, and recovery needs it."""
+        """Resolve the blocking intent if it is overdue. Blocked transactions take SQLite's write lock one after
+        another,
+        which could otherwise starve recovery."""
         with suppress(CoordError):
             records = Records(self._caller, _CLEAR_SECONDS)
             status = records.status(self._in_the_way)
@@ -228,7 +232,11 @@ class Commit:
             self._note(error)
         except Exception as error:
             _log.warning(
-                "transaction %s is %s, and %r failed at its end: %s", self.id, self._state, branch.name, repr(error)
+                "Transaction %s is %s, but finishing it at %r failed: %s",
+                self.id,
+                self._state,
+                branch.name,
+                repr(error),
             )
         else:
             return True

@@ -1,7 +1,6 @@
-"""The ids of one process's transactions, and what it still has to tell the group about them.
+"""Allocates the IDs of one process's transactions, and queues their acknowledgements for the group.
 
-Acknowledgements wait a moment, so that many transactions share one entry of the log.
-What must not live here: participants, and what a transaction does.
+Acknowledgements are delayed briefly, so that many transactions share one log entry.
 """
 
 from __future__ import annotations
@@ -21,25 +20,27 @@ from coord.machine.transaction_table import numbers_in
 from coord.wire.version import active
 
 _GATHER_SECONDS = 0.1
-#: The group keeps the outcomes of so many of this process's transactions in doubt, until `resolve` has told them.
+#: How many of this process's in-doubt transactions the group keeps the outcomes of, until `resolve` has returned them.
 _DOUBTS_MAX = 64
 _PER_COMMAND = commands.OPERATIONS_MAX
 
 
 class Ledger:
-    """Callers' threads only draw numbers and append to queues, so a signal handler may interrupt them anywhere."""
+    """One process's transaction IDs and pending acknowledgements. Caller threads only take numbers and append to
+    queues,
+    so a signal handler can safely interrupt them at any point."""
 
     def __init__(self, loop: Loop) -> None:
         self.loop = loop
-        #: Ids of the transactions whose outcome this process was not told.
+        #: The IDs of the transactions whose outcome this process does not know.
         self.doubts: dict[str, None] = {}
         self._numbers = itertools.count(1)
-        #: A session, and what its ids begin with.
+        #: A session and the prefix of its transaction IDs.
         self._stem = 0, ""
         #: (id, branches that have committed, whether the group may know of it)
         self._over: deque[tuple[str, Sequence[str], bool]] = deque()
         self._planned = False
-        # The loop's thread alone writes these.
+        # Only the event loop's thread writes these fields.
         self._ceiling = 0
         self._open: set[int] = set()
         self._unanswered = 0
@@ -47,7 +48,7 @@ class Ledger:
         loop.post(lambda: loop.engine.own.watchers.append(lambda lease, state: self._flush()))
 
     def stem(self, caller: Caller, timeout: float | None) -> str:
-        """What the ids of the present session begin with. Asks once in each session; Unavailable."""
+        """Return the ID prefix for the current session. Queries the group once per session; may raise Unavailable."""
         loop = self.loop
         loop.check()
         deadline, version = caller.deadline(loop, timeout), 0
@@ -61,23 +62,26 @@ class Ledger:
             if loop.clock() >= deadline:
                 if version and not active("transactions", version):
                     raise Unavailable(
-                        "two-phase commit needs protocol version 2, which is in force once every member has run a "
-                        "release that speaks it; nothing was begun; start or upgrade the others"
+                        "Two-phase commit needs protocol version 2, which the group enables once every member has run "
+                        "a release that supports it. No transaction was started. Start or upgrade the other members."
                     )
                 raise caller.no_answer(True, timeout)
-            loop.back_off(min(_GATHER_SECONDS / 2, deadline - loop.clock()))  # nothing tells a client of the version
+            loop.back_off(min(_GATHER_SECONDS / 2, deadline - loop.clock()))  # clients must poll for the version
             loop.check()
         return known[1]
 
     def draw(self, caller: Caller, timeout: float | None) -> str:
-        """A new id, which `close` or `doubt` must follow."""
+        """Allocate a transaction ID. The caller must later pass it to `close` or `doubt`."""
         return f"{self.stem(caller, timeout)}-{next(self._numbers)}"
 
     def close(
         self, id: str, finished: Sequence[str] = (), *, known: bool = True, outcome: str = "", at_once: bool = False
     ) -> None:
-        """This process needs the record no more. finished: its branches that have committed. known: the group may know
-        of it. outcome: for the metrics."""
+        """Close a transaction whose record this process no longer needs.
+
+        `finished` lists its committed branches, `known` is whether the group may know of it, and `outcome` is the label
+        for the metrics.
+        """
         if outcome:
             self.count(outcome)
         self._over.append((id, finished, known))
@@ -94,7 +98,7 @@ class Ledger:
             self.told(oldest)
 
     def told(self, id: str) -> None:
-        """The outcome of this transaction is known now, whoever ran it."""
+        """Record that the transaction's outcome is now known, regardless of which process ran it."""
         if self.doubts.pop(id, False) is None:
             self.close(id)
 
@@ -102,11 +106,11 @@ class Ledger:
         self.loop.engine.counters.transaction_ended(outcome)
 
     def send(self, maker: Maker, *arguments: Any) -> None:
-        """Get a command, which is harmless to repeat, to the group however long that takes. Does not block."""
+        """Send an idempotent command to the group, retrying until it is delivered. Does not block."""
         self.loop.post(partial(self._submit, maker, arguments))
 
     def settle(self, deadline: float) -> None:
-        """Wait until the group has what this process had to tell it, or until `deadline`."""
+        """Wait until the group has received this process's pending commands, or until `deadline`."""
         if self._over or self._unanswered:
             self.loop.call(self._flush, deadline - self.loop.clock())
             self.loop.when(lambda: not self._unanswered or None, deadline)

@@ -12,7 +12,7 @@ from coord.system.callbacks import implementation
 
 
 class PoolFinder:
-    """For the connections of one `connect` function, which may be `pool.getconn` or any wrapper around it."""
+    """Finds the pools behind one `connect` function, which may be `pool.getconn` or any wrapper around it."""
 
     def __init__(self) -> None:
         #: The pool of the last psycopg2 connection.

@@ -1,4 +1,4 @@
-"""Asks the group about transactions, and has it decide them. What must not live here: participants."""
+"""Queries the group's transaction records, and asks the group to decide transactions."""
 
 from __future__ import annotations
 
@@ -22,29 +22,30 @@ from coord.wire.version import active
 
 @dataclass(slots=True, frozen=True)
 class TransactionStatus:
-    """What the group knows of a transaction. A branch is `NAME@IDENTITY`: a resource, and which one of that name."""
+    """The status of a transaction, as the group knows it. A branch is written `NAME@IDENTITY`, where NAME is the
+    resource's name and IDENTITY distinguishes resources with that name."""
 
     id: str
-    #: "undecided"; "intent": the row of `marker` decides, and the group does not know it yet; "committed"; "aborted";
-    #: "in doubt": the group cannot know the outcome, and an operator must decide it; "no longer known": it is over,
-    #: and may have committed; "blocked": see `Transactions.blocked`.
+    #: One of "undecided", "intent" (a row in the `marker` database decides, and the group does not know the outcome
+    #: yet), "committed", "aborted", "in doubt" (the group cannot know the outcome, so an operator must decide it),
+    #: "no longer known" (it has ended, and may have committed), or "blocked" (see `Transactions.blocked`).
     state: str
-    #: The name of its coordinator; "" without a record.
+    #: The name of the transaction coordinator, or "" if there is no record.
     owner: str = ""
     #: Seconds of cluster time since its intent or decision.
     age: float = 0.0
-    #: Whether its coordinator may still be at work on it.
+    #: Whether the transaction coordinator may still be working on it.
     attended: bool = False
     marker: str = ""
     #: The prepared branches that are not known to be finished.
     pending: tuple[str, ...] = ()
-    #: The first ten keys that it holds, and locks that wait for it.
+    #: The first ten keys that it has reserved, and the first ten locks that cannot pass on until it finishes.
     keys: tuple[str, ...] = ()
     locks: tuple[str, ...] = ()
 
 
 class Records:
-    """The group's records, for one call: all its waits share `timeout`."""
+    """Access to the group's transaction records during one API call. All of its waits share `timeout`."""
 
     def __init__(self, caller: Caller, timeout: float | None) -> None:
         self.caller, self.ledger = caller, ledger_of(caller)
@@ -56,7 +57,7 @@ class Records:
 
     @contextmanager
     def not_counting(self) -> Iterator[None]:
-        """For a wait for a database, which must leave the group its time."""
+        """Exclude the time spent in the block, such as a wait for a database, from the timeout."""
         began = self.ledger.loop.clock()
         try:
             yield
@@ -64,8 +65,8 @@ class Records:
             self.deadline += self.ledger.loop.clock() - began
 
     def is_ours(self, id: str) -> bool:
-        """Whether it began in this group, and not in one that shares the database or that this one was restored
-        from."""
+        """Return whether the transaction started in this group, rather than in a group that shares the database or
+        whose backup this group was restored from."""
         return commands.fits(id, commands.TRANSACTION_ID) and id[:16] == self.ledger.stem(self.caller, self.left)[:16]
 
     def is_known_foreign(self, id: str) -> bool:
@@ -83,7 +84,7 @@ class Records:
 
     def status(self, id: str) -> TransactionStatus:
         if not commands.fits(id, commands.TRANSACTION_ID):
-            raise ValueError(f"{id!r:.100} is not the id of a transaction, which looks like 5f3a9c0e12b7d481-17-3")
+            raise ValueError(f"{id!r:.100} is not a valid transaction ID. An ID looks like 5f3a9c0e12b7d481-17-3.")
         found = _status(self.caller.view.transaction(id, self.left))
         # Without a record, these states follow from the numbers in the id, which mean nothing in another group's id.
         is_inferred = found.state in (UNDECIDED, IN_DOUBT) and not found.pending
@@ -98,12 +99,12 @@ class Records:
                 return found
 
     def resolve(self, id: str, witness: str = "", committed: bool = False) -> tuple[str, int]:
-        """As `commands.resolve`. Returns the state, and the revision at which the map was written."""
+        """Send `commands.resolve`. Return the transaction's state and the revision at which the map was written."""
         reply = self._propose(commands.resolve, id, witness, committed)
         return reply[3], reply[1]
 
     def report(self, id: str, branch: str, age: float | None) -> str:
-        """As `commands.report_branch`, with `age` in seconds. Returns the state."""
+        """Send `commands.report_branch`, with `age` in seconds. Return the transaction's state."""
         nanoseconds = None if age is None else int(age * NANOSECONDS)
         return str(self._propose(commands.report_branch, id, branch, nanoseconds)[3])
 

@@ -1,7 +1,8 @@
-"""Finishes the branches that coordinators have left: it asks the group to abort, and obeys whatever the answer is.
+"""Finishes the branches that transaction coordinators left behind. It proposes an abort, then follows the group's
+decision.
 
-Any number of resolvers may work at once, beside a coordinator that was only slow. The grace and the lock spare work;
-nothing else depends on them.
+Any number of resolvers can run concurrently, even alongside a transaction coordinator that was only slow. The grace
+period and the lock avoid duplicate work, but correctness does not depend on them.
 """
 
 from __future__ import annotations
@@ -27,9 +28,9 @@ from coord.transactions.resource import Resource
 
 _log = Log("coord.transactions")
 
-#: Seconds between two rounds, at most.
+#: The maximum interval between two recovery rounds, in seconds.
 _ROUND_SECONDS = 5.0
-#: A worker without the lock does one round in so many: the holder may hang in its database.
+#: A worker without the lock still runs one in this many rounds, because the holder may be stuck in a database call.
 _UNLOCKED_EVERY = 12
 
 
@@ -46,11 +47,11 @@ class Branch:
 
     def __init__(self, name: str, participant: Participant) -> None:
         self.name, self.participant, self.guarantee = name, participant, participant.guarantee
-        #: As the group's records have it.
+        #: The branch's name in the group's records.
         self.key = f"{name}@{participant.identity()}"
         if not commands.fits(self.key, commands.BRANCH):
             raise ConfigurationError(
-                f"the identity in {self.key!r:.200} is not 1 to 64 ASCII letters, digits and _.:/-"
+                f"The identity in {self.key!r:.200} is invalid. It must be 1 to 64 ASCII letters, digits and _.:/-"
             )
 
     @property
@@ -68,11 +69,11 @@ class Branch:
             raise
 
     def prepared(self) -> list[str]:
-        """The transactions that have a prepared branch of this name."""
+        """Return the transactions that have a prepared branch with this resource's name."""
         return [xid[1] for xid in self.participant.tpc_recover() if tuple(xid) == self.xid(xid[1])]
 
     def finish(self, records: Records, status: TransactionStatus) -> str:
-        """Do this resource's part of a transaction. Returns the transaction's state."""
+        """Finish this resource's part of a transaction, and return the transaction's state."""
         if self.guarantee == MARKABLE:
             return self._finish_marker(records, status)
         id, state, ours = status.id, status.state, records.is_ours(status.id)
@@ -103,17 +104,17 @@ class Branch:
         with records.not_counting():
             committed = self.table.decide(id) if ours else id in self.table.marked()
         if not (ours or committed):
-            return INTENT  # the group that began it may have mirrored the commit and deleted the row
+            return INTENT  # the group that started it may have recorded the commit and deleted the row
         return records.resolve(id, self.key, committed)[0]
 
     def _report(self, records: Records, status: TransactionStatus) -> str:
-        """Keep the group's record of a transaction in doubt in step with the database. Returns the state."""
+        """Reconcile the group's record of an in-doubt transaction with the database, and return its state."""
         id, ours = status.id, records.is_ours(status.id)
         with records.not_counting():
             prepared = id in self.prepared()
             age = self.age(id) if prepared and ours else None
         if self.key in status.pending:
-            if not prepared:  # it was finished by hand
+            if not prepared:  # it was finished manually
                 records.acknowledge(id, self.key)
         elif prepared and records.can_report():
             return records.report(id, self.key, age)
@@ -132,7 +133,7 @@ def is_due(status: TransactionStatus, grace: float) -> bool:
 
 
 class Resolver:
-    """Looks after one resource, round by round, on a thread of its own."""
+    """Runs periodic recovery rounds for one resource, on a dedicated thread."""
 
     def __init__(
         self,
@@ -141,7 +142,7 @@ class Resolver:
         loop: Loop,
         recover_3pc: Callable[[Branch, list[str]], list[str]] | None,
     ) -> None:
-        """recover_3pc: `SiteHost.recover`, if this is a member."""
+        """Create the resolver. On a member, `recover_3pc` is `SiteHost.recover`."""
         self._recover_3pc = recover_3pc
         self._caller, self._resource, self._loop = caller, resource, loop
         self._grace = caller.options.transaction_grace
@@ -166,10 +167,10 @@ class Resolver:
                         self._has_lock()
                     self._sweep(branch)
         except Exception as error:
-            self._let_go()  # another worker may have better luck
+            self._let_go()  # another worker may be able to reach the database
             if self._loop.running:
                 said = self._loop.name, self._resource.name, repr(error)
-                _log.warning("%s: transactions of %r cannot be recovered now: %s; trying again", *said)
+                _log.warning("%s: The transactions of %r cannot be recovered now: %s. Retrying.", *said)
         self._rounds += 1
         self._loop.later(min(_ROUND_SECONDS, self._grace / 4), partial(self._executor.run, self._round))
 
@@ -187,14 +188,14 @@ class Resolver:
         self._hold = None
 
     def _sweep(self, branch: Branch) -> None:
-        # Before the records are read: a row whose intent is gone by then has been mirrored.
+        # Read the rows before the records. If a row's intent is gone by then, the group has recorded its outcome.
         marked = branch.table.marked() if branch.guarantee == MARKABLE else ()
         prepared = branch.prepared()
         for gtrid in self._recover_3pc(branch, prepared) if self._recover_3pc else ():
             self._warn(gtrid, "this member no longer remembers it")
         records = Records(self._caller, None)
         unfinished = {status.id: status for status in records.unfinished()}
-        # Whatever its marker is: another service may use this database under another name.
+        # Ignore the marker's name, because another service may use this database under another name.
         mirrored = [id for id in marked if id not in unfinished and records.is_ours(id)]
         due = self._find_due(branch, records, prepared, unfinished)
         self._warned &= {*prepared, *unfinished}
@@ -204,7 +205,7 @@ class Resolver:
                 self._finish(branch, status)
             except CoordError:
                 raise
-            except Exception as error:  # one that hangs must not keep the others waiting
+            except Exception as error:  # one stuck transaction must not block the others
                 errors.append(error)
         if mirrored:
             branch.table.unmark(mirrored)
@@ -237,7 +238,7 @@ class Resolver:
             records.ledger.count("recovered")
             _log.info("%s: recovered %r of transaction %s: %s", self._loop.name, branch.name, id, state)
         elif not records.is_ours(id) and (state == INTENT or id in self._seen):
-            self._warn(id, "another group began it, or this group did before it was restored")
+            self._warn(id, "another group started it, or this group did before it was restored")
         elif state == IN_DOUBT and id in self._seen:
             self._warn(id, "it is older than the commits that the group remembers")
 
@@ -247,7 +248,7 @@ class Resolver:
             _log.warning(
                 "%s: The outcome of transaction %s is unknown, because %s. Its part at %r stays unfinished. Compare "
                 "the data. If `coord txn ls` lists the transaction, run `coord txn resolve ID` with `--outcome "
-                "committed` or `--outcome aborted`. Otherwise commit or roll back the prepared branch by hand.",
+                "committed` or `--outcome aborted`. Otherwise commit or roll back the prepared branch manually.",
                 self._loop.name,
                 id,
                 reason,

@@ -29,8 +29,8 @@ _OVER = (COMMITTED, ABORTED, FORGOTTEN)
 
 
 class Transactions:
-    """Recovery of two-phase commits. Calls with a `timeout` ask a quorum, and raise Unavailable or OutcomeUnknown if
-    none answers; all may be repeated."""
+    """Recovery of two-phase commits. Methods with a `timeout` need a quorum, and raise Unavailable or OutcomeUnknown
+    without one. All methods are safe to retry."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
@@ -45,16 +45,18 @@ class Transactions:
         mode: Mode = None,
         work: Callable[[Any, Any], object] | None = None,
     ) -> None:
-        """Offer to finish the transactions that any process has left at the resource `name`. Starts one thread, which
-        ends with the coordinator. Does not block, and may be called before the start; a second call replaces `connect`.
+        """Let this process recover the transactions that any process leaves unfinished at the resource `name`.
+
+        Starts one thread, which stops with the coordinator. Does not block, and may be called before the coordinator
+        starts. A second call replaces `connect`.
 
         connect: returns a connection of a kind that `enlist` takes or of an SQLAlchemy `Engine`, or a context manager
             that yields one, as `pool.connection` does. It is called every few seconds in one of the workers that have
             registered the resource. Each connection is then closed, or returned to its pool. While `connect` fails or
             reaches a standby, this worker logs a warning, leaves recovery to the others, and keeps trying.
-        mode: as it is enlisted.
-        work: for three-phase commit, on a `coord.Node`: `work(connection, argument)` does what another member has asked
-            for by `call`, on one of four more threads. An exception is a vote against the transaction.
+        mode: the mode that is passed to `enlist`.
+        work: for three-phase commit, on a `coord.Node`. `work(connection, argument)` performs the work that another
+            member requested with `call`, on one of four additional threads. An exception is a vote to abort.
         """
         self._caller.require("transactions")
         name = check_name(name)
@@ -68,7 +70,7 @@ class Transactions:
         if work is not None:
             check_sync(work, "transactions.register(work=...)")
         if mode == "best effort":
-            raise ConfigurationError('nothing can be recovered with mode="best effort"; leave this call out')
+            raise ConfigurationError('A resource with mode="best effort" cannot be recovered. Do not register it.')
         new = Resource(name, connect, mode)
         resource = self._resources.setdefault((name, mode), new)
         resource.connect, resource.work, resource.pools = connect, work, new.pools
@@ -85,20 +87,23 @@ class Transactions:
 
     def in_doubt(self, *, timeout: float | None = None) -> list[TransactionStatus]:
         """Return the unfinished transactions, oldest first: intents, decisions with an unacknowledged branch, and those
-        that recovery has reported as "in doubt". Commits in flight are among them, for a fraction of a second. Only
-        its database knows of a branch that is prepared and undecided."""
+        that recovery has reported as "in doubt". Commits in flight appear for a fraction of a second. A prepared but
+        undecided branch is not listed, because only its database knows about it."""
         self._caller.require("transactions")
         records = self._records(timeout)
         return sorted([*records.unfinished(), *self._at_site()], key=lambda status: -status.age)
 
     def blocked(self) -> list[TransactionStatus]:
-        """The three-phase commits for which this member reaches no majority of the participants. Never blocks."""
+        """Return the three-phase commits for which this member cannot reach a majority of participants. Never
+        blocks."""
         self._caller.require("transactions")
         return [status for status in self._at_site() if status.state == BLOCKED]
 
     def status(self, id: str, *, timeout: float | None = None) -> TransactionStatus:
-        """What the group knows of a transaction now. ValueError if `id` is none. Of a three-phase commit only its
-        participants know, and each answers by itself."""
+        """Return the current status of a transaction. Raises ValueError if `id` is not a transaction ID.
+
+        Only its participants know about a three-phase commit, and each returns its local view.
+        """
         self._caller.require("transactions")
         if fits(id, ID):
             loop = self._caller.running_loop()
@@ -113,15 +118,18 @@ class Transactions:
         finished: Sequence[str] = (),
         timeout: float | None = None,
     ) -> TransactionStatus:
-        """Abort the transaction unless it is decided, finish its branches at the resources that are registered here,
-        and return its status. An intent stays one if its database is out of reach, or if it came from a backup and
-        the database has no row for it. `timeout` does not bound the databases.
+        """Abort the transaction if it is undecided, finish its branches at the resources that are registered in this
+        process, and return its status.
+
+        An intent remains unresolved if its database is unreachable, or if it came from a backup and the database has no
+        row for it. `timeout` does not apply to database calls.
 
         For a three-phase commit it waits until the participants have decided, or until `timeout`.
 
-        These two are for repairs by hand, and break atomicity if they are not true. Conflict if they do not fit.
+        Use `outcome` and `finished` only for manual repairs, because wrong values break atomicity. Raises Conflict if
+        they do not match the transaction's state.
 
-        outcome: for an intent that stays one, or a transaction that is "in doubt": the outcome that you found in the
+        outcome: for an unresolved intent, or a transaction that is "in doubt": the outcome that you found in the
             data. Recovery then finishes the branches.
         finished: names of the resources whose prepared branches you have finished, or given up.
         """
@@ -132,7 +140,7 @@ class Transactions:
             raise TypeError(f"finished={finished!r}: expected a list of names")
         if fits(id, ID):
             if outcome or finished:
-                raise Conflict(f"{id} is a three-phase commit, which only its participants decide and finish")
+                raise Conflict(f"{id} is a three-phase commit, which only its participants can decide and finish.")
             loop = self._caller.running_loop()
             loop.when(lambda: self.status(id).state in _OVER or None, self._caller.deadline(loop, timeout))
             return self.status(id)
@@ -156,7 +164,7 @@ class Transactions:
         return records
 
     def _finish(self, records: Records, status: TransactionStatus) -> str:
-        """Returns the state. The record may be forgotten on the way, so the first outcome that is seen counts."""
+        """Finish the local branches and return the first outcome seen, because the record may be removed meanwhile."""
         if status.state not in (COMMITTED, ABORTED, IN_DOUBT):
             status = replace(status, state=records.resolve(status.id)[0])
         marker = status.marker.partition("@")[0]
@@ -167,7 +175,7 @@ class Transactions:
                         branch = stack.enter_context(connected(resource))
                     state = branch.finish(records, status)
             except Exception as error:
-                _log.warning("%r cannot finish transaction %s now: %s", resource.name, status.id, repr(error))
+                _log.warning("Resource %r cannot finish transaction %s now: %s", resource.name, status.id, repr(error))
             else:
                 status = replace(status, state=state) if status.state in (INTENT, IN_DOUBT) else status
         return status.state
@@ -186,13 +194,13 @@ def _repair(
     pending = {branch.partition("@")[0]: branch for branch in status.pending if waits}
     for name in finished:
         if name not in pending:
-            raise Conflict(f"transaction {id} is {state}, and does not wait for a commit of {name!r}")
+            raise Conflict(f"Transaction {id} is {state}, and is not waiting for a commit at {name!r}.")
     if decides:
         status = replace(status, state=records.resolve(id, witness, outcome == COMMITTED)[0])
     if outcome not in (None, status.state):
         raise Conflict(
-            f"transaction {id} is {status.state}; only an intent can be given an outcome, or a transaction that "
-            "recovery has reported as in doubt"
+            f"Cannot set the outcome of transaction {id}, because it is {status.state}. You can set it only for an "
+            "intent, or for a transaction that recovery has reported as in doubt."
         )
     for name in finished:
         records.acknowledge(id, pending[name])
@@ -213,17 +221,17 @@ def is_registered(transactions: Transactions, name: str) -> bool:
 
 
 def warn_if_unattended(transactions: Transactions, branch: Branch, mode: Mode, timeout: float) -> None:
-    """Once for each resource: say so if no worker would recover it."""
+    """Log a warning, once per resource, if no worker is registered to recover it."""
     known = (branch.name, mode) in transactions._resources or branch.key in transactions._looked_for
     if not known and branch.guarantee != BEST_EFFORT:
         try:
             holders = transactions._caller.view.lock(TRANSACTIONS + branch.key, timeout).holders
         except (Unavailable, QueueFull):
-            return  # a warning is no reason to fail; the next transaction looks again
+            return  # do not fail because of a warning; the next transaction checks again
         if not holders:
             _log.warning(
-                "nobody recovers %r: if this process dies in a commit, rows, keys and locks stay held; call "
-                "transactions.register(%r, connect=...) in the workers",
+                "No worker recovers %r. If this process dies during a commit, its rows, keys and locks stay locked. "
+                "Call transactions.register(%r, connect=...) in the workers.",
                 branch.name,
                 branch.name,
             )

@@ -29,7 +29,7 @@ class Resource:
         """Yield a participant for recovery. Raises ConfigurationError if recovery cannot work on the connection."""
         with self.connection() as connection:
             participant = adapt(connection, self.mode)
-            # For every connection, because a failover can turn the same address into a standby.
+            # Check every connection, because a failover can turn the same address into a standby.
             if (check_recovery := getattr(participant, "check_recovery", None)) is not None:
                 check_recovery()
             yield participant
@@ -39,8 +39,8 @@ class Resource:
         """Yield a connection that `adapt` accepts. Afterwards, close it or return it to its pool."""
         connect, pools = self.connect, self.pools
         connection = check_result(pools.call(connect), "transactions.register(connect=...)")
-        if is_in_use(connection):  # an ORM has one for each thread, and closing it would undo that thread's work
-            raise ConfigurationError("connect= has returned the connection of this thread, which is in a transaction")
+        if is_in_use(connection):  # an ORM has one per thread, and closing it would undo that thread's work
+            raise ConfigurationError("connect= returned this thread's own connection, which is in a transaction.")
         with ExitStack() as stack:
             if (pool := pools.pool_of(connection, connect)) is not None:
                 stack.callback(pool.putconn, connection)

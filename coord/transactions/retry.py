@@ -1,4 +1,4 @@
-"""`run_transaction`: which failed transactions are run again, and when. Threads and asyncio tasks share the rule."""
+"""The retry policy of `run_transaction`, shared by threads and asyncio tasks."""
 
 from __future__ import annotations
 

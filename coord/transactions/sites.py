@@ -1,7 +1,5 @@
-"""A member's resources in three-phase commits: it does the work that coordinators send, and finishes branches.
-
-What must not live here: the decision (`coord.paxos.sites`), the coordinator's side (`three_phase`).
-"""
+"""A member's resources in three-phase commits. Runs the work that transaction coordinators send, and finishes
+branches."""
 
 from __future__ import annotations
 
@@ -30,18 +28,18 @@ _log = Log("coord.transactions")
 
 ID = re.compile(r"3pc-[0-9a-f]{24}")
 BLOCKED = "blocked"
-#: So many transactions work at a time. Others wait, and their coordinators abort them if that takes too long.
+#: The maximum number of transactions that run concurrently. Others wait, and are aborted if they wait too long.
 _WORKERS = 4
 
 
 def branch_id(loop: Loop, id: str) -> str:
-    """Two members may each have a branch of one transaction in the same database."""
+    """Return a branch ID that is unique to this member, because two members may use the same database."""
     return f"{id}-{member_of(loop).identity.incarnation:016x}"
 
 
 def must_prepare(branch: Branch) -> None:
     if branch.guarantee != RECOVERABLE:
-        raise ConfigurationError(f"{branch.name!r} is {branch.guarantee}; three-phase commit needs a durable prepare")
+        raise ConfigurationError(f"{branch.name!r} is {branch.guarantee}. Three-phase commit needs a durable prepare.")
 
 
 def is_retryable(error: Exception) -> bool:
@@ -49,7 +47,7 @@ def is_retryable(error: Exception) -> bool:
 
 
 def status_at(loop: Loop, id: str) -> TransactionStatus:
-    """As this member knows it. Any thread may ask."""
+    """Return this member's view of a three-phase commit. Thread-safe."""
     paxos = member_of(loop).registers.paxos
     record = paxos.sites.records.get(id) if paxos is not None else None
     phase = paxos.sites.outcome(id) if paxos is not None else None
@@ -70,7 +68,9 @@ class SiteHost:
 
     def __init__(self, loop: Loop, resources: Mapping[tuple[str, Mode], Resource]) -> None:
         self._loop, self._resources, self._registers = loop, resources, member_of(loop).registers
-        #: How many transactions each has to do. Another thread finishes: the workers may wait for its rows.
+        #: The number of transactions queued on each worker. A separate thread finishes transactions, because the
+        #: workers
+        #: may be waiting for their rows.
         self._workers = {loop.executor("3pc-work"): 0 for _ in range(_WORKERS)}
         self._finisher = loop.executor("3pc-finish")
         self._decided: dict[str, bool] = {}
@@ -107,7 +107,7 @@ class SiteHost:
     # On the other threads.
 
     def _work(self, id: str, work: bytes) -> tuple[tuple[str, ...], str]:
-        """Returns the branches that are prepared, or why this member votes no."""
+        """Run the work. Return the prepared branches, or the reason why this member votes no."""
         if not self._loop.running or status_at(self._loop, id).state != UNDECIDED:
             return (), "it came too late"
         try:
@@ -117,7 +117,7 @@ class SiteHost:
                 for branch in branches:
                     branch.participant.tpc_prepare()
         except Exception as error:
-            # By these words the coordinator tells its caller whether to try again.
+            # The transaction coordinator uses this exact wording to decide whether the transaction is retryable.
             return (), f"member {self._loop.name!r} {'failed' if is_retryable(error) else 'voted no'}: {error!r}"
         return tuple(branch.key for branch in branches), ""
 
@@ -135,7 +135,7 @@ class SiteHost:
         return branch
 
     def _finish(self, decided: dict[str, bool]) -> tuple[str, ...]:
-        """Returns the resources that have no branch of these transactions any more."""
+        """Finish the branches, and return the resources that have no branch of these transactions left."""
         clean = []
         for resource in list(self._resources.values()):
             try:
@@ -148,12 +148,15 @@ class SiteHost:
                     clean.append(branch.key)
             except Exception as error:
                 _log.warning(
-                    "%s: %r cannot be finished now: %s; trying again", self._loop.name, resource.name, repr(error)
+                    "%s: Cannot finish the branches of %r now: %s. Retrying.",
+                    self._loop.name,
+                    resource.name,
+                    repr(error),
                 )
         return tuple(clean)
 
     def recover(self, branch: Branch, prepared: list[str]) -> list[str]:
-        """Finish this member's prepared branches that no record waits for. Returns those whose outcome is unknown.
+        """Finish this member's prepared branches that have no pending record. Return those with an unknown outcome.
 
         Either the member never voted for such a branch, or a database failover has lost its commit.
         """
@@ -172,7 +175,8 @@ class SiteHost:
         return unknown
 
     def _may_have_forgotten(self, age: float | None) -> bool:
-        """Leaves the same margin for clocks as `Outcomes.covers`. A branch without an age is presumed to be recent."""
+        """Return whether a branch is so old that its outcome may be forgotten, with the same clock margin as
+        `Outcomes.covers`. A branch without an age is presumed to be recent."""
         paxos = self._registers.paxos
         horizon = max(self._started, paxos.sites.horizon) if paxos is not None else self._started
         return age is not None and 2 * age >= self._loop.clock() - horizon

@@ -1,4 +1,4 @@
-"""`coordinator.transaction(protocol="3pc")`: the coordinator's side of a three-phase commit."""
+"""The transaction coordinator's side of a three-phase commit: `coordinator.transaction(protocol="3pc")`."""
 
 from __future__ import annotations
 
@@ -36,30 +36,31 @@ T = TypeVar("T")
 
 _log = Log("coord.transactions")
 
-#: The share of the timeout within which all must have voted.
+#: The fraction of the timeout within which all participants must vote.
 _FOR_VOTES = 0.7
 
 
 class _NeedsDurableMember(Unsupported, ConfigurationError):
-    """Also a ConfigurationError, which existing programs catch."""
+    """This error is also a ConfigurationError, because existing programs catch that."""
 
 
 class ThreePhaseTransaction:
-    """Changes of databases at several members, which all happen or none. A majority of these members decides it, and
-    the group's leader takes no part. For one thread; in a `with` statement it commits at the end, unless the block
-    raised.
+    """An atomic transaction across databases at several members.
+
+    A majority of those members decides the outcome, without involving the group's leader. Not thread-safe. As a context
+    manager, it commits at the end of the block, unless the block raises.
     """
 
     def __init__(
         self, caller: Caller, transactions: Transactions, participants: Sequence[str], timeout: float | None
     ) -> None:
         self._caller, self._transactions, self._timeout = caller, transactions, timeout
-        # A handle that waits for its first use is not a member, and is not started just to find that out.
+        # A handle that starts on first use is never a member, so do not start it just to check.
         member = None if caller.waits else caller.running_loop().engine
         if not isinstance(member, Replica) or member.registers.volatile:
             raise _NeedsDurableMember(
-                "the coordinator of a three-phase commit keeps its vote on disk, so it is a coord.Node with a data_dir "
-                'and mode="thread"; use protocol="2pc" here'
+                "The coordinator of a three-phase commit stores its vote on disk, so it must be a coord.Node with a "
+                'data_dir and mode="thread". Use protocol="2pc" here.'
             )
         self._loop = caller.running_loop()
         check_frames(caller, "three-phase commits")
@@ -68,12 +69,12 @@ class ThreePhaseTransaction:
         self._work: dict[str, dict[str, Any]] = {plain(name): {} for name in (caller.name, *participants)}
         if isinstance(participants, str) or len(self._work) < 3:
             raise ConfigurationError(
-                f"participants={participants!r}: with this member they must be three or more, or no majority could go "
-                "on without it; one that has no work is a witness"
+                f"participants={participants!r}: three or more are needed, including this member, so that a majority "
+                "can continue without it. A participant without work can serve as a witness."
             )
         if strangers := self._work.keys() - member.core.membership.members.keys():
-            raise ConfigurationError(f"{min(map(repr, strangers))} is no member, and only members keep votes on disk")
-        #: For `Transactions.status`, at any participant.
+            raise ConfigurationError(f"{min(map(repr, strangers))} is not a member. Only members store votes on disk.")
+        #: The ID to pass to `Transactions.status` at any participant.
         self.id = f"3pc-{secrets.token_hex(12)}"
         self._branches: list[Branch] = []
         self._done = False
@@ -81,11 +82,11 @@ class ThreePhaseTransaction:
         self._state = ABORT
 
     def enlist(self, resource: T, *, name: str) -> T:
-        """As `DistributedTransaction.enlist`, for a resource that can prepare, and that this member has registered."""
+        """Enlist a resource, as in `DistributedTransaction.enlist`. It must support prepare and be registered here."""
         self._check_open()
         name = plain(name)
         if not is_registered(self._transactions, name) or any(branch.name == name for branch in self._branches):
-            raise ConfigurationError(f"enlist {name!r} once, after transactions.register({name!r}, connect=...)")
+            raise ConfigurationError(f"Enlist {name!r} only once, after transactions.register({name!r}, connect=...).")
         branch = Branch(name, adapt(resource))
         must_prepare(branch)
         branch.begin(branch_id(self._loop, self.id))
@@ -93,28 +94,32 @@ class ThreePhaseTransaction:
         return resource
 
     def call(self, member: str, name: str, argument: Value = None) -> None:
-        """At the commit, have another participant call the `work` that it has registered for the resource `name`, with
-        `argument`. QuotaExceeded beyond 64 KiB for one member. Does not block."""
+        """Ask another participant to call its registered `work` for the resource `name` with `argument`, at commit
+        time.
+        Does not block. Raises QuotaExceeded if the arguments for one member exceed 64 KiB."""
         self._check_open()
         member, name = plain(member), check_name(name)
         if member not in self._work or member == self._caller.name:
             raise ConfigurationError(
-                f"{member!r} is none of the other participants; this member's resources are enlisted"
+                f"{member!r} is not one of the other participants. Use enlist() for this member's own resources."
             )
         work = {**self._work[member], name: [*self._work[member].get(name, ()), decode_value(encode_value(argument))]}
         if len(encode_value(work)) > VALUE_BYTES_MAX:
-            raise QuotaExceeded(f"the arguments for {member!r} take more than 64 KiB; this call was not added")
+            raise QuotaExceeded(f"The arguments for {member!r} exceed 64 KiB. This call was not added.")
         self._work[member] = work
 
     def put(self, *arguments: Any, **keywords: Any) -> NoReturn:
-        """Always ConfigurationError, like the other changes and requirements of the config map."""
-        raise ConfigurationError('the map and the locks are in the log, which takes no part here; use protocol="2pc"')
+        """Raise ConfigurationError. A three-phase commit cannot change the config map or set conditions on it."""
+        raise ConfigurationError('A three-phase commit cannot use the config map or locks. Use protocol="2pc".')
 
     delete = require = require_revision = require_exists = require_empty = require_value = put
 
     def commit(self) -> None:
-        """Returns when the commit is decided and this member's branches are finished; the others follow.
-        TransactionAborted; TransactionInDoubt if no majority of the participants answers within the timeout."""
+        """Commit the transaction. Return once it is decided and this member's branches are finished.
+
+        The other participants finish asynchronously. Raises TransactionAborted if it aborted, and TransactionInDoubt if
+        no majority of the participants responds within the timeout.
+        """
         self._check_open()
         try:
             reason = self._decide()
@@ -128,14 +133,14 @@ class ThreePhaseTransaction:
             self._end()
         if self._state == ABORT:
             raise TransactionAborted(
-                reason or "a participant has given it up, as when it takes the coordinator for lost",
+                reason or "a participant aborted it, for example because it lost contact with the coordinator",
                 "voted no" not in reason,
             )
         if self._state != COMMIT:
             raise TransactionInDoubt(self.id, why="no majority of its participants has answered")
 
     def rollback(self) -> None:
-        """Undo everything, unless the transaction has ended."""
+        """Roll back the transaction. Does nothing if it has already ended."""
         if not self._done:
             self._check_open()
             self._end()
@@ -153,24 +158,26 @@ class ThreePhaseTransaction:
     def _check_open(self) -> None:
         self._caller.running_loop()
         if self._done:
-            raise RuntimeError("this transaction has ended; begin another")
+            raise RuntimeError("This transaction has ended. Start a new one.")
 
     def _decide(self) -> str:
-        """Returns the reason for an abort."""
+        """Run the protocol, and return the reason if the transaction aborts."""
         loop = self._loop
         self._caller.require_time(self._timeout)
         deadline = self._caller.deadline(loop, self._timeout)
         if (work := loop.when(self._seated, deadline)) is None:
-            raise TimeoutError("the participants have no seats yet, which takes a leader and protocol version 2")
+            raise TimeoutError("the participants are not in the roster yet; that needs a leader and protocol version 2")
         sites, begun, told = self._registers.start().sites, loop.waiter(), loop.waiter()
         if len(sites.records) >= RECORDS_MAX:
-            raise QuotaExceeded(f"{RECORDS_MAX} transactions wait for participants that are away, or were not removed")
+            raise QuotaExceeded(
+                f"{RECORDS_MAX} transactions are waiting for participants that are unreachable and were not removed."
+            )
         try:
             loop.post(
                 partial(sites.begin, self.id, work, _FOR_VOTES * (deadline - loop.clock()), begun.done, told.done)
             )
             if not begun.wait(deadline - loop.clock()):
-                raise TimeoutError("this member's disk did not answer in time")
+                raise TimeoutError("this member's disk did not respond in time")
             for branch in self._branches:
                 branch.participant.tpc_prepare()
         except BaseException:
@@ -184,7 +191,7 @@ class ThreePhaseTransaction:
         return ""
 
     def _seated(self) -> dict[int, bytes] | None:
-        """On the loop's thread: the work by member number, once all have one."""
+        """Return the work by member number, or None until all participants have a number. Runs on the loop's thread."""
         if not self._registers.may_start or not (post := self._registers.start().post).ready:
             return None
         numbers = {seat.name: seat.number for seat in post.roster.seats}

@@ -1,4 +1,4 @@
-"""`coordinator.transaction()`, as a user holds it. What must not live here: the steps of its commit."""
+"""The transaction object that `coordinator.transaction()` returns."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ _log = Log("coord.transactions")
 
 
 class DistributedTransaction(Transaction):
-    """Changes of databases and of the config map, which all happen or none, whoever dies. For one thread.
+    """A transaction across databases and the config map that is atomic even if a process crashes. Not thread-safe.
 
-    In a `with` statement it commits at the end, and rolls back if the block raised. Without a participant it is a
-    `Transaction`, with the errors of that.
+    As a context manager, it commits at the end of the block, or rolls back if the block raises. Without participants it
+    behaves like a `Transaction` and raises the same errors.
     """
 
     def __init__(self, caller: Caller, config: ConfigMap, transactions: Transactions, timeout: float | None) -> None:
         super().__init__(config, timeout)
         self._caller, self._transactions = caller, transactions
         self._commit: Commit | None = None
-        #: The process in which it has its participants.
+        #: The process that owns the participants' connections.
         self._pid = 0
         #: Without participants: whether the commit was attempted, and the transient error that refused it.
         self._map_attempted = False
@@ -44,18 +44,20 @@ class DistributedTransaction(Transaction):
 
     @property
     def id(self) -> str:
-        """For `Transactions.status`, from the commit on; "" if the commit needed no two phases."""
+        """The ID for `Transactions.status`. It is set by the commit, and is "" if two phases were not needed."""
         return self._commit.id if self._commit is not None and self._commit.is_known else ""
 
     def enlist(self, resource: T, *, name: str, mode: Mode = None) -> T:
-        """Begin a transaction on `resource` that ends with this one; returns `resource`. Blocks as the database does,
-        and once in each session for the group: Unavailable. ConfigurationError if the resource cannot take part.
+        """Start a transaction on `resource` that commits or rolls back with this one, and return `resource`.
 
-        resource: a connection of sqlite3, psycopg, psycopg2 or Django, a Session of SQLAlchemy, or a `Participant`;
-            not in a transaction.
-        name: the same in all workers, and in `Transactions.register`.
-        mode: "prepare"; "marker", for one resource at most; "best effort", for anything with `commit()` and
-            `rollback()`. None: "prepare" if the kind of resource has it, else "marker".
+        Blocks on the database, and on the group once per session. Raises Unavailable if the group does not respond, and
+        ConfigurationError if the resource cannot take part.
+
+        resource: a sqlite3, psycopg, psycopg2 or Django connection, a SQLAlchemy Session, or a `Participant`. It must
+            not be in a transaction.
+        name: the resource's name, which must be the same in all workers and in `Transactions.register`.
+        mode: "prepare", "marker" (for at most one resource), or "best effort" (for any object with `commit()` and
+            `rollback()`). None selects "prepare" if the resource type supports it, and otherwise "marker".
         """
         self._caller.require("transactions")
         self._check_open()
@@ -69,7 +71,9 @@ class DistributedTransaction(Transaction):
             self._if_dropped = weakref.finalize(self, commit.ledger.close, commit.id, known=False)
             self._if_dropped.atexit = False
         if len(commit.branches) >= BRANCHES_MAX or any(branch.name == name for branch in commit.branches):
-            raise ConfigurationError(f"{name!r}: a transaction takes each name once, and {BRANCHES_MAX} at most")
+            raise ConfigurationError(
+                f"Cannot enlist {name!r}. A transaction accepts each name once, and at most {BRANCHES_MAX} resources."
+            )
         participant = adapt(resource, mode)
         if participant.guarantee == MARKABLE and (others := commit.of(MARKABLE)):
             raise ConfigurationError(
@@ -83,12 +87,14 @@ class DistributedTransaction(Transaction):
         return resource
 
     def commit(self) -> int:
-        """Commit everything; returns the revision of the decision, or 0 if there is none yet or none was needed. Waits
-        for the group up to the timeout, and for the databases as long as they take. A branch that fails after the
-        decision raises nothing: recovery finishes it.
+        """Commit the transaction. Return the revision of the decision, or 0 if there is none yet or none was needed.
 
-        TransactionAborted: nothing happened. TransactionInDoubt: all happens or nothing. HeuristicMixed: a part may
-        have happened. OutcomeUnknown: the commit of the only participant got no answer.
+        The timeout applies to the group, but not to the databases. If a branch fails after the decision, no error is
+        raised and recovery finishes the branch.
+
+        Raises TransactionAborted if nothing was committed, and TransactionInDoubt if the outcome is atomic but unknown.
+        Raises HeuristicMixed if only a part may have committed, and OutcomeUnknown if the only participant did not
+        respond to its commit.
         """
         if self._commit is None or not self._commit.branches:
             return self._commit_map()
@@ -108,8 +114,8 @@ class DistributedTransaction(Transaction):
             raise
 
     def rollback(self) -> None:
-        """Undo everything, unless the transaction has ended. HeuristicMixed if a participant has committed by
-        itself."""
+        """Roll back the transaction, unless it has ended. Raises HeuristicMixed if a participant has already committed
+        on its own."""
         done, self._done = self._done, True
         if not done and self._commit is not None:
             self._check_process()
@@ -121,11 +127,11 @@ class DistributedTransaction(Transaction):
         return self._pid not in (0, os.getpid())
 
     def _check_process(self) -> None:
-        """Not left to the coordinator, which may serve a forked child too."""
+        """Raise if called in a forked child. The coordinator cannot check this, because it may serve the child too."""
         if self._is_inherited:
             raise ForkedError(
-                f"this transaction and its connections belong to process {self._pid}, and this is its forked child; "
-                "nothing was done; begin another, with new connections"
+                f"Cannot use this transaction in a forked child. It and its connections belong to process {self._pid}. "
+                "Nothing was changed. Start a new transaction with new connections."
             )
 
     def __enter__(self) -> DistributedTransaction:
@@ -137,13 +143,13 @@ class DistributedTransaction(Transaction):
         if kind is None and not self._done:
             self.commit()
         if self._is_inherited:
-            return  # as by sys.exit(), which must stay what it is
+            return  # for example after sys.exit(), whose exception must propagate unchanged
         try:
             self._roll_back_after(error)
         except HeuristicMixed as mixed:
             if isinstance(error, Exception):
                 raise
-            _log.error("%s", mixed)  # an interrupt must stay one
+            _log.error("%s", mixed)  # an interrupt must propagate unchanged
 
     def _roll_back_after(self, error: BaseException | None) -> None:
         """Roll back while `error` is the exception being handled, even on the thread of `coord.aio`. The SQLite

@@ -358,7 +358,9 @@ def encode(
 @lru_cache(HEADERS_KEPT)
 def _way(kind: _Kind, sender: Identity, recipient: str, recipient_incarnation: int, term: int, version: int) -> Way:
     if not kind.since <= version <= sender.speaks:
-        raise ValueError(f"Cannot send {kind.build.__name__}, since {kind.since}, in version {version} from {sender!r}")
+        raise ValueError(
+            f"Cannot send {kind.build.__name__} (added in version {kind.since}) in version {version} from {sender!r}"
+        )
     return Way(version, common_header(kind.number, sender, recipient, recipient_incarnation, term))
 
 

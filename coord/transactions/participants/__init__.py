@@ -1,1 +1,1 @@
-"""The databases in a two-phase commit. No driver is imported here: whoever brings a connection has imported it."""
+"""Database adapters for two-phase commit. They import no driver, because the application has already imported it."""

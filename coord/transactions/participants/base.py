@@ -1,4 +1,4 @@
-"""What a transaction asks of a resource. What must not live here: any one database, the order of the calls."""
+"""The interface that a resource implements to take part in a transaction."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ FORMAT_ID = 0x434F4F52
 
 
 class Xid(NamedTuple):
-    """Names one branch of a transaction, as in PEP 249. Each text has at most 64 letters, digits and `_.:/-`."""
+    """The ID of one branch of a transaction, as in PEP 249. Each string has at most 64 letters, digits and `_.:/-`."""
 
     format_id: int
     #: The id of the transaction.
@@ -30,13 +30,16 @@ class Participant(Protocol):
 
     @property
     def guarantee(self) -> str:
-        """One of "recoverable": what is prepared survives any crash; "markable": see `MarkableParticipant`; "best
-        effort": it commits after the decision, and nobody repeats that."""
+        """One of "recoverable" (a prepared branch survives any crash), "markable" (see `MarkableParticipant`), or "best
+        effort" (it commits after the decision, and a failed commit is not retried)."""
         ...
 
     def identity(self) -> str:
-        """Tell this resource from others of its name: up to 64 letters, digits and `_.:/-`, the same on every
-        connection to it. It is the first call; ConfigurationError if the connection cannot take part."""
+        """Return a string that distinguishes this resource from others with the same name.
+
+        It has up to 64 letters, digits and `_.:/-`, and is the same on every connection to the resource. This method is
+        called first. Raise ConfigurationError if the connection cannot take part.
+        """
         ...
 
     def tpc_begin(self, xid: Xid) -> None:
@@ -44,25 +47,27 @@ class Participant(Protocol):
         ...
 
     def tpc_prepare(self) -> None:
-        """Return only if the transaction can commit; if recoverable, only once it is durable. Raise otherwise: an
-        OSError or a driver's OperationalError is worth a retry, and a TransactionAborted says whether it is."""
+        """Prepare the transaction, or raise if it cannot commit. A recoverable participant must make it durable first.
+
+        An OSError or a driver's OperationalError counts as retryable. TransactionAborted has its own `retryable` flag.
+        """
         ...
 
     def tpc_commit(self, xid: Xid | None = None) -> None:
-        """Commit this connection's transaction, prepared or not; TransactionAborted says that it certainly did not.
-        With `xid`: commit that prepared transaction of any connection, and do nothing if there is none."""
+        """Commit this connection's transaction, prepared or not. Raise TransactionAborted only if it definitely did not
+        commit. With `xid`, commit that prepared transaction from any connection, or do nothing if it does not exist."""
         ...
 
     def tpc_rollback(self, xid: Xid | None = None) -> None:
-        """As `tpc_commit`, but roll back."""
+        """Roll back this connection's transaction, or the prepared transaction `xid`, as in `tpc_commit`."""
         ...
 
     def tpc_recover(self) -> Iterable[Xid]:
-        """The prepared transactions of this resource."""
+        """Return the prepared transactions of this resource."""
         ...
 
     def release(self, committed: bool) -> None:
-        """The last call after `tpc_begin`: give the connection back to its user. What is prepared must stay so."""
+        """Return the connection to the application, leaving any prepared branch intact. This is the last call."""
         ...
 
 
@@ -78,7 +83,7 @@ class MarkableParticipant(Participant, Protocol):
         ...
 
     def marked(self) -> Sequence[str]:
-        """The ids of the rows "commit"."""
+        """Return the transaction IDs of all "commit" rows."""
         ...
 
     def unmark(self, ids: Sequence[str]) -> None:
@@ -87,14 +92,14 @@ class MarkableParticipant(Participant, Protocol):
 
 
 class BestEffort:
-    """Anything that has `commit()` and `rollback()`."""
+    """A best-effort participant for any object that has `commit()` and `rollback()`."""
 
     guarantee = BEST_EFFORT
     _xid: Xid
 
     def __init__(self, resource: Any, has_failed: Callable[[], bool] = lambda: False) -> None:
-        """has_failed: returns whether `commit()` would roll back without an error, as PostgreSQL does after a failed
-        statement."""
+        """Wrap the resource. `has_failed` returns whether `commit()` would silently roll back, as PostgreSQL does after
+        a failed statement."""
         self._resource, self._has_failed = resource, has_failed
         self._open = False
 
@@ -121,24 +126,25 @@ class BestEffort:
         return ()
 
     def release(self, committed: bool) -> None:
-        if self._open:  # after an interrupt; or its next commit would be of these changes too
+        if self._open:  # after an interrupt; otherwise its next commit would include these changes
             self.tpc_rollback()
 
 
 def in_transaction() -> ConfigurationError:
     return ConfigurationError(
-        "the connection is in a transaction already, which even a SELECT may begin; commit() or rollback() first"
+        "The connection is already in a transaction, which even a SELECT can start. Call commit() or rollback() first."
     )
 
 
 def failed_statement(xid: Xid) -> TransactionAborted:
-    return TransactionAborted(f"a statement on {xid.bqual!r} failed, and the block went on")
+    return TransactionAborted(f"a statement on {xid.bqual!r} failed, and the block continued")
 
 
 def ended_early(xid: Xid, cause: str = "commit() or executescript()") -> HeuristicMixed:
     return HeuristicMixed(
         xid.gtrid,
         (xid.bqual,),
-        f"a database's transaction ended within the block, as by {cause}, so what came before may be committed; "
+        f"a database's transaction ended within the block, for example by {cause}, so earlier statements may be "
+        "committed; "
         "the rest was rolled back, and the config map was not written",
     )

@@ -1,6 +1,6 @@
 """Marker mode: the table `coord_decisions`, in which a database keeps its identity and the outcomes of transactions.
 
-No row "abort" is ever deleted: the process that it stops may only be paused.
+"abort" rows are never deleted, because the process that such a row fences off may only be paused.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from coord.transactions.participants.base import MARKABLE, Xid
 CREATE = "CREATE TABLE IF NOT EXISTS coord_decisions (id TEXT PRIMARY KEY, outcome TEXT NOT NULL)"
 _INSERT = "INSERT INTO coord_decisions VALUES (?, ?) ON CONFLICT DO NOTHING"
 _SELECT = "SELECT outcome FROM coord_decisions WHERE id = ?"
-#: Within the limit of older SQLites on a statement's parameters.
+#: Small enough for the limit that older SQLite versions place on a statement's parameters.
 _DELETED_AT_ONCE = 900
 
 
 class DecisionTable(ABC):
-    """What `MarkableParticipant` adds to a participant, in SQL that SQLite and PostgreSQL share."""
+    """Implements the methods of `MarkableParticipant`, in SQL that works on both SQLite and PostgreSQL."""
 
     guarantee = MARKABLE
     _identity = ""
 
     @abstractmethod
     def _read(self, sql: str, *parameters: str) -> list[Any]:
-        """Outside a transaction: the first column of each row."""
+        """Run a query outside a transaction, and return the first column of each row."""
 
     @abstractmethod
     def _write(self, sql: str, *parameters: str) -> None:
@@ -36,10 +36,10 @@ class DecisionTable(ABC):
 
     @abstractmethod
     def _change(self, sql: str, *parameters: str) -> int:
-        """Run a statement in the open transaction; the number of rows that it changed."""
+        """Run a statement in the open transaction, and return the number of rows that it changed."""
 
     def _identify(self) -> str:
-        """The table must exist."""
+        """Return the database's identity. The table must already exist."""
         if not (found := self._read(_SELECT, "identity")):
             self._write(_INSERT, "identity", secrets.token_hex(8))
             found = self._read(_SELECT, "identity")
@@ -47,20 +47,20 @@ class DecisionTable(ABC):
         return self._identity
 
     def mark(self, id: str) -> None:
-        # With the identity, because the block may have changed which table this name means.
+        # Check the identity too, because the block may have changed which table this name refers to.
         if not self._change(
             "INSERT INTO coord_decisions SELECT ?, 'commit' FROM coord_decisions WHERE id = 'identity' AND outcome = ? "
             "ON CONFLICT DO NOTHING",
             id,
             self._identity,
         ):
-            raise TransactionAborted("recovery has aborted it first, or the decision table is another one now", True)
+            raise TransactionAborted("recovery has aborted it first, or the decision table has changed", True)
 
     def decide(self, id: str) -> bool:
         if not (found := self._read(_SELECT, id)):
             self._write(_INSERT, id, "abort")
             found = self._read(_SELECT, id)
-        # No row: it was a commit that the group has mirrored meanwhile, and the group ignores this answer.
+        # A missing row was a commit that the group has recorded in the meantime, so the group ignores this result.
         return found != ["abort"]
 
     def marked(self) -> Sequence[str]:

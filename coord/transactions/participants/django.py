@@ -141,7 +141,7 @@ class AtomicBlock:
 
 
 class TestBlock(AtomicBlock):
-    """Replaces `DjangoConnection` where the data cannot outlast a test, so that there is nothing to recover.
+    """Replaces `DjangoConnection` in tests whose data does not outlive the test, so that nothing needs recovery.
 
     It reports the guarantee of the real participant, so a test accepts the same combinations of resources.
     """
@@ -177,11 +177,11 @@ class TestBlock(AtomicBlock):
         return ()
 
     def unmark(self, ids: Sequence[str]) -> None:
-        """There are no rows."""
+        """Do nothing, because no rows are written."""
 
 
 class DjangoConnection(Wrapper):
-    """The driver's participant ends the transaction, so the `atomic()` block finds nothing left to commit."""
+    """A Django connection whose driver's participant ends the transaction, leaving nothing for `atomic()` to commit."""
 
     def __init__(self, connection: Any, adapt: Adapt) -> None:
         self._connection, self._driver, self._adapt = connection, connection.connection, adapt
@@ -238,7 +238,7 @@ class DjangoConnection(Wrapper):
         self._block.tpc_prepare()
 
     def _close_if_lost(self) -> None:
-        """Django would keep the lost connection for CONN_MAX_AGE, or until the request ends."""
+        """Discard a lost connection, which Django would otherwise keep for CONN_MAX_AGE or until the request ends."""
         if self._is_lost:
             self._connection.close()
 

@@ -1,4 +1,4 @@
-"""What the PostgreSQL participants need from a client library. The SQL is in the `postgresql` modules."""
+"""The interface that the PostgreSQL participants need from a client library. The SQL is in the `postgresql` modules."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ _schemas: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
 
 
 class Marked(PostgresTransaction, DecisionTable):
-    """With a decision table. A database has one, whatever the `search_path` of a connection is."""
+    """A participant that uses a decision table. A database has one such table, regardless of `search_path`."""
 
     #: The schema of the table, quoted.
     _schema = "public"

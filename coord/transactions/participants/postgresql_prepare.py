@@ -28,7 +28,7 @@ _identities: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
 
 
 class Prepared(PostgresTransaction):
-    """With PREPARE TRANSACTION."""
+    """A participant that uses PREPARE TRANSACTION."""
 
     guarantee = RECOVERABLE
     #: PREPARE TRANSACTION was sent, and not refused.

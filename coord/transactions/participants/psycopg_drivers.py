@@ -22,7 +22,7 @@ def psycopg_driver(connection: Any, wait: Await | None = None) -> Driver:
 
 
 class _Psycopg(Driver):
-    """The parts that both versions share."""
+    """The base class of the psycopg 3 and psycopg2 drivers."""
 
     def __init__(self, connection: Any, wait: Await | None = None) -> None:
         super().__init__(connection)

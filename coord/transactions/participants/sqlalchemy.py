@@ -149,7 +149,7 @@ class SQLAlchemySession(Wrapper):
         # `get_bind` may choose any engine, and the Session would commit that one after the decision.
         if any(connection is not self._connection for connection in connections_of(self._session)):
             raise TransactionAborted(
-                f"the Session has used a second engine, before or after enlist, which takes no part: {_ONE_DATABASE}, "
+                f"the Session used a second engine that is not enlisted, before or after enlist; {_ONE_DATABASE}, "
                 "and end earlier reads with commit() or rollback()"
             )
 
@@ -170,7 +170,7 @@ class SQLAlchemySession(Wrapper):
 
     def _refuse_commit(self, connection: Any) -> None:
         self._give_back(connection)
-        raise TransactionAborted("Session.commit() was called within the block, whose end commits")
+        raise TransactionAborted("Session.commit() was called within the block, but only the block's end may commit")
 
     def _give_back(self, connection: Any) -> None:
         """The Session rolls back, as after a failed flush. Then the pool may give its connection to another thread."""

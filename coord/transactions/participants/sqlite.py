@@ -32,7 +32,7 @@ class SQLite(DecisionTable):
         self._always_open = getattr(connection, "autocommit", None) is False
         self._needs_extra = False
         self._begun = False
-        #: Of the open transaction, until its savepoint was looked for.
+        #: The open transaction, until its savepoint has been checked.
         self._unchecked: Xid | None = None
         #: The result of `_count_writes` at the start of the block.
         self._writes = 0, 0
@@ -47,8 +47,8 @@ class SQLite(DecisionTable):
             )
         if synchronous < _FULL:
             raise ConfigurationError(
-                f"with PRAGMA synchronous={synchronous} a loss of power can undo a commit that the group relies on; "
-                "execute PRAGMA synchronous=FULL first"
+                f"Cannot use a SQLite database with PRAGMA synchronous={synchronous}, because a power failure could "
+                "undo a commit that the group relies on. Execute PRAGMA synchronous=FULL first."
             )
         # Here the removal of the journal is the commit, and FULL does not sync that.
         self._needs_extra = journal == "delete" and synchronous == _FULL
@@ -140,7 +140,7 @@ class SQLite(DecisionTable):
     def _check_idle(self) -> None:
         if self._always_open:
             try:
-                # Nothing else tells an empty transaction from one that has read or written.
+                # There is no other way to distinguish an empty transaction from one that has read or written.
                 self._change("PRAGMA wal_checkpoint")
             except self._connection.OperationalError as error:
                 raise in_transaction() from error
@@ -172,7 +172,7 @@ class SQLite(DecisionTable):
     def _read(self, sql: str, *parameters: str) -> list[Any]:
         values = self._query(sql, *parameters)
         if self._always_open:
-            self._connection.rollback()  # or the next read would be of the same snapshot
+            self._connection.rollback()  # or the next read would see the same snapshot
         return values
 
     def _query(self, sql: str, *parameters: str) -> list[Any]:

@@ -310,10 +310,10 @@ def test_newer_software_talks_to_older_in_the_older_version(message: AnyMessage)
 def test_a_version_that_is_not_spoken_is_refused_by_that_name() -> None:
     frame = encode(NEXT_A, B.name, SAMPLES["heartbeat"], version=NEXT)
     with pytest.raises(
-        BadFrame, match=rf"^version: a frame of protocol version {NEXT}; this member speaks {OLDEST} to {NEWEST}$"
+        BadFrame, match=rf"^version: a frame of protocol version {NEXT}; this member supports {OLDEST} to {NEWEST}$"
     ):
         decode(frame, B)
-    with pytest.raises(BadFrame, match=rf"version {NEXT + 1}; this member speaks {OLDEST} to {NEXT}$"):
+    with pytest.raises(BadFrame, match=rf"version {NEXT + 1}; this member supports {OLDEST} to {NEXT}$"):
         decode(encode(A._replace(speaks=NEXT + 1), B.name, SAMPLES["heartbeat"], version=NEXT + 1), NEXT_B)
     zero = bytearray(sent(SAMPLES["heartbeat"]))
     zero[3] = 0
@@ -349,7 +349,7 @@ def test_a_message_of_a_later_version_is_neither_said_nor_heard_before(monkeypat
     kinds: dict[Any, Any] = {Novelty: kind}
     monkeypatch.setattr(peer_codec, "_KIND_OF", peer_codec._KIND_OF | kinds)
     novelty: AnyMessage = Novelty(5, 7)
-    with pytest.raises(ValueError, match=f"Novelty, since {NEXT}, in version {NEWEST}"):
+    with pytest.raises(ValueError, match=rf"Novelty \(added in version {NEXT}\) in version {NEWEST}"):
         encode(NEXT_A, B.name, novelty, version=NEWEST)
     frame = encode(NEXT_A, B.name, novelty, version=NEXT)
     assert decode(frame, NEXT_B) == (NEXT_A, novelty)

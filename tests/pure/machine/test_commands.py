@@ -379,12 +379,12 @@ def test_any_msgpack_behind_any_operation_number_is_answered(fields: Any, operat
 @pytest.mark.parametrize(
     ("key", "error", "text"),
     [
-        (5, TypeError, "a config key is a str, not int"),
+        (5, TypeError, "A config key must be a str, not int"),
         (b"k", TypeError, "not bytes"),
         ("", ValueError, "0 bytes"),
         ("k" * 513, ValueError, "513 bytes"),
         ("é" * 257, ValueError, "514 bytes"),
-        ("a\ud800", ValueError, "lone surrogate at 1"),
+        ("a\ud800", ValueError, "lone surrogate at position 1"),
     ],
 )
 def test_a_bad_key_is_refused_in_the_callers_thread(key: Any, error: type[Exception], text: str) -> None:

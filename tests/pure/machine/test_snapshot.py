@@ -405,7 +405,7 @@ def test_locks_and_delays_out_of_order_or_that_nobody_needs_are_refused() -> Non
     header = [*rows[0]]
     header[11] += 1
     unneeded = [header, *rows[1:LOCK_L], rows[LOCK_L], ["m", 1], *rows[LOCK_S:]]
-    with pytest.raises(DamagedState, match="lock that nobody needs"):
+    with pytest.raises(DamagedState, match="bad lock: it is unused"):
         read_state([framed(*unneeded)])
 
 
@@ -430,10 +430,10 @@ def test_rows_too_many_too_few_or_of_the_wrong_shape(small: list[Any]) -> None:
 @pytest.mark.parametrize(
     ("data", "text"),
     [
-        (b"", "too early"),
-        (b"x" * 100, "does not begin as one"),
+        (b"", "is truncated"),
+        (b"x" * 100, "has the wrong magic number"),
         (framed([1], version=FORMAT_VERSION + 1), "format version 5; this release reads 2, 3, 4"),
-        (MAGIC + bytes([FORMAT_VERSION]) + b"\xff\xff\xff\xff", "claims 4294967295 bytes"),
+        (MAGIC + bytes([FORMAT_VERSION]) + b"\xff\xff\xff\xff", "too long: 4294967295 bytes"),
         (MAGIC + bytes([FORMAT_VERSION]) + b"\x01\x00\x00\x00\xc1", "not msgpack"),
         (MAGIC + bytes([FORMAT_VERSION]) + b"\x01\x00\x00\x00\x05", "bad frame"),
         (MAGIC + bytes([FORMAT_VERSION]), "bad header"),

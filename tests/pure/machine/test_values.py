@@ -66,23 +66,23 @@ def test_what_comes_out_is_the_callers_own() -> None:
     [
         ({1, 2}, 'config["a"]: set cannot be stored'),
         ([0, 1, 2, {3}], 'config["a"][3]: set cannot be stored'),
-        ({"b": [(1,)]}, 'config["a"]["b"][0]: tuple cannot be stored, it would come back as a list'),
+        ({"b": [(1,)]}, 'config["a"]["b"][0]: tuple cannot be stored because it would be read back as a list'),
         ({'q"\\': {"x": object()}}, 'config["a"]["q\\"\\\\"]["x"]: object cannot be stored'),
         ({"line\n": b"", "\n": {0}}, 'config["a"]["\\n"]: set cannot be stored'),
         ({"ключ": {0}}, 'config["a"]["ключ"]: set cannot be stored'),
-        ({1: 2}, 'config["a"]: dict with a key of type int'),
-        ([{b"k": 2}], 'config["a"][0]: dict with a key of type bytes'),
-        ({Text("k"): 2}, 'config["a"]: dict with a key of type Text'),
-        (1 << 64, 'config["a"]: int outside 64 bits'),
-        ([-(1 << 63) - 1], 'config["a"][0]: int outside 64 bits'),
+        ({1: 2}, 'config["a"]: dict has a key of type int'),
+        ([{b"k": 2}], 'config["a"][0]: dict has a key of type bytes'),
+        ({Text("k"): 2}, 'config["a"]: dict has a key of type Text'),
+        (1 << 64, 'config["a"]: int does not fit in 64 bits'),
+        ([-(1 << 63) - 1], 'config["a"][0]: int does not fit in 64 bits'),
         (math.nan, 'config["a"]: float nan cannot be stored'),
         ([math.inf], 'config["a"][0]: float inf cannot be stored'),
-        ("\ud800", 'config["a"]: str with a lone surrogate at 0'),
-        (["ok", "é\udfff"], 'config["a"][1]: str with a lone surrogate at 1'),
-        ({"\ud800": 1}, 'config["a"]: dict with a key that has a lone surrogate, "\\ud800"'),
+        ("\ud800", 'config["a"]: str contains a lone surrogate at position 0'),
+        (["ok", "é\udfff"], 'config["a"][1]: str contains a lone surrogate at position 1'),
+        ({"\ud800": 1}, 'config["a"]: dict key "\\ud800" contains a lone surrogate'),
         (Color.RED, 'config["a"]: Color cannot be stored'),
         (Text("x"), 'config["a"]: Text cannot be stored'),
-        (bytearray(b"x"), 'config["a"]: bytearray cannot be stored, it would come back as bytes'),
+        (bytearray(b"x"), 'config["a"]: bytearray cannot be stored because it would be read back as bytes'),
         ([memoryview(b"x")], 'config["a"][0]: memoryview cannot be stored'),
         (msgpack.ExtType(1, b""), 'config["a"]: ExtType cannot be stored'),
         (msgpack.Timestamp(1), 'config["a"]: Timestamp cannot be stored'),
@@ -106,7 +106,7 @@ def test_nesting_is_bounded_and_a_value_inside_itself_is_refused() -> None:
         decode_value(msgpack.packb([value]))
     ring: dict[str, Any] = {}
     ring["ring"] = ring
-    with pytest.raises(UnstorableValue, match="inside itself"):
+    with pytest.raises(UnstorableValue, match="contains itself"):
         encode_value(ring)
 
 

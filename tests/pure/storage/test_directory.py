@@ -72,7 +72,7 @@ def test_other_identities_are_refused() -> None:
         open_as(disk, group="h")
     with pytest.raises(IdentityError, match="belongs to member 'a', not 'b'"):
         open_as(disk, name="b")
-    with pytest.raises(IdentityError, match="founded with other members"):
+    with pytest.raises(IdentityError, match="with different initial members"):
         open_as(disk, fingerprint=78)
     # A refusal gives the lock back.
     open_as(disk).close()
@@ -80,7 +80,7 @@ def test_other_identities_are_refused() -> None:
 
 def test_in_use_by_this_process(tmp_path: Path) -> None:
     directory = open_data(OsFiles(), f"{tmp_path}/m")
-    with pytest.raises(IdentityError, match=f"this very process \\(pid {os.getpid()}\\)"):
+    with pytest.raises(IdentityError, match=f"in use by this process \\(pid {os.getpid()}\\)"):
         open_data(OsFiles(), f"{tmp_path}/m")
     directory.close()
     open_data(OsFiles(), f"{tmp_path}/m/").close()
@@ -108,7 +108,7 @@ def test_a_file_in_the_way(tmp_path: Path) -> None:
 def test_not_writable(kind: str, error: int) -> None:
     disk = MemoryDisk()
     disk.fail(kind, 1, error)
-    with pytest.raises(ConfigurationError, match="cannot be made, read or written"):
+    with pytest.raises(ConfigurationError, match="Cannot create, read or write data_dir"):
         open_data(disk)
     disk.restart()
     open_data(disk).close()
@@ -123,7 +123,9 @@ def test_a_file_system_without_locks() -> None:
 
 def test_a_directory_of_something_else_is_left_alone(tmp_path: Path) -> None:
     (tmp_path / "holiday.jpg").write_text("")
-    with pytest.raises(ConfigurationError, match="not empty and not a member's: it holds 'holiday"):
+    with pytest.raises(
+        ConfigurationError, match="not empty and is not a member's data directory: it contains 'holiday"
+    ):
         open_data(OsFiles(), str(tmp_path))
     assert os.listdir(tmp_path) == ["holiday.jpg"]
 
@@ -137,7 +139,7 @@ def test_data_without_an_identity_is_refused() -> None:
     disk, storage = fresh_storage()
     storage.close()
     disk.unlink(f"{PATH}/identity")
-    with pytest.raises(StorageError, match="its identity file is gone"):
+    with pytest.raises(StorageError, match="its identity file is missing"):
         open_data(disk)
 
 
@@ -147,12 +149,12 @@ def test_every_damaged_identity_is_refused() -> None:
     path = f"{PATH}/identity"
     for offset in range(disk.size(path)):
         disk.flip(path, offset, 0x04)
-        with pytest.raises(StorageError, match="cannot be trusted"):
+        with pytest.raises(StorageError, match="is damaged or unreadable"):
             open_data(disk)
         disk.flip(path, offset, 0x04)
     assert read_identity(disk, PATH) is not None
     disk.fail("read", 1, errno.EIO)
-    with pytest.raises(StorageError, match="cannot be trusted"):
+    with pytest.raises(StorageError, match="is damaged or unreadable"):
         open_data(disk)
 
 
@@ -163,7 +165,7 @@ def test_a_short_identity_is_refused(size: int) -> None:
     data = disk.read(f"{PATH}/identity", 0, 1000)
     disk.unlink(f"{PATH}/identity")
     disk.write(disk.create(f"{PATH}/identity", 0), 0, [data[:size]])
-    with pytest.raises(StorageError, match="cannot be trusted"):
+    with pytest.raises(StorageError, match="is damaged or unreadable"):
         open_data(disk)
 
 

@@ -220,7 +220,7 @@ def test_a_write_cut_short_by_the_kernel_goes_on(big: bool, tmp_path: Path, monk
     files.write(handle, 5, pieces)
     assert files.read(f"{tmp_path}/f", 5, 1 << 20) == b"".join(pieces)
     monkeypatch.setattr(os, "pwritev", lambda *_: 0)
-    with pytest.raises(OSError, match="takes no more bytes"):
+    with pytest.raises(OSError, match="accepted 0 bytes"):
         files.write(handle, 0, [b"x"])
     files.close(handle)
 

@@ -35,7 +35,8 @@ def test_who_can_be_a_member(in_force: int, oldest: int, speaks: int, fits: bool
 
 def test_whoever_is_too_old_is_told_both_versions_and_what_to_do() -> None:
     with pytest.raises(
-        coord.IdentityError, match=r"version 7 is in force .* speaks only up to 6; .* install at least .* speaks 7"
+        coord.IdentityError,
+        match=r"uses protocol version 7, .* supports only up to 6\. .* Install .* supports version 7",
     ):
         protocol.check(7, 6)
     protocol.check(7, 7)
@@ -43,12 +44,12 @@ def test_whoever_is_too_old_is_told_both_versions_and_what_to_do() -> None:
 
 def test_whoever_is_too_new_is_told_both_versions_and_what_to_do() -> None:
     problem = protocol.objection(2, 5, oldest=3)
-    assert "version 2 is in force" in problem
-    assert "speaks only from 3 on" in problem
-    assert "install at most the newest release that still speaks 2" in problem
+    assert "the group uses protocol version 2," in problem
+    assert "supports only version 3 and later" in problem
+    assert "upgrade all members to the newest release that still supports version 2" in problem
 
 
 def test_this_software_is_what_is_checked() -> None:
     protocol.check(protocol.NEWEST)
-    with pytest.raises(coord.IdentityError, match=f"speaks only up to {protocol.NEWEST};"):
+    with pytest.raises(coord.IdentityError, match=rf"supports only up to {protocol.NEWEST}\."):
         protocol.check(protocol.NEWEST + 1)

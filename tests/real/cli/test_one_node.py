@@ -51,7 +51,7 @@ def test_values_that_are_json(at: tuple[str, str]) -> None:
     assert parsed("get", "json", *at)["value"] == 12
     assert "VALUE is not JSON" in complaint(2, "put", "json", "{", "--json", *at)
     assert "cannot be stored" in complaint(2, "put", "json", "NaN", "--json", *at)
-    assert "outside 64 bits" in complaint(2, "put", "json", str(1 << 70), "--json", *at)
+    assert "does not fit in 64 bits" in complaint(2, "put", "json", str(1 << 70), "--json", *at)
 
 
 def test_a_value_from_stdin(at: tuple[str, str]) -> None:

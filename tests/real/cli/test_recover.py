@@ -417,7 +417,7 @@ def test_what_is_refused(folder: Path, start_node: StartNode) -> None:
     assert "cannot be read" in complaint(USAGE, "recover", *yes, "-d", str(folder / "nowhere"))
     empty = folder / "empty"
     empty.mkdir()
-    assert "holds no member's data" in complaint(USAGE, "recover", *yes, "-d", str(empty))
+    assert "contains no member's data" in complaint(USAGE, "recover", *yes, "-d", str(empty))
     assert not list(empty.iterdir()), "looking into it left something behind"
 
     directory = str(folder / "data")
@@ -445,7 +445,7 @@ def test_what_is_refused(folder: Path, start_node: StartNode) -> None:
         file.write(b"\xff\xff\xff\xff")
     said = complaint(FAILED, "recover", *yes, "-d", directory)
     assert "is damaged" in said
-    assert "nothing was changed" in said
+    assert "Nothing was changed" in said
     assert contents(directory) == before
 
 

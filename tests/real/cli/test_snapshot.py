@@ -230,7 +230,7 @@ def test_files_that_are_none(tmp_path: Path) -> None:
     said = complaint(USAGE, "snapshot", "save", str(tmp_path / "no" / "where"), "-d", str(tmp_path))
     assert "there is no directory" in said
     said = complaint(USAGE, "snapshot", "save", str(tmp_path / "x"), "-d", str(tmp_path))
-    assert "holds no member's data" in said
+    assert "contains no member's data" in said
 
 
 # Which group made of a file a member belongs to.
@@ -423,13 +423,13 @@ def test_what_restore_refuses(folder: Path) -> None:
     os.mkdir(directory)
     Path(directory, "precious").write_text("not yours")
     said = complaint(USAGE, *arguments, "--name", "a", "--peers", peers)
-    assert "is not empty: it holds 'precious'; nothing was changed" in said
+    assert "is not empty: it contains 'precious'. Nothing was changed" in said
     assert os.listdir(directory) == ["precious"]
     os.unlink(f"{directory}/precious")
     assert not os.path.exists(saved + NOTES_SUFFIX), "what was refused counts as an attempt"
     output(*arguments, "--name", "a", "--peers", peers)
     said = complaint(USAGE, *arguments, "--name", "a", "--peers", peers)
-    assert "holds a member's data; nothing was changed" in said
+    assert "already contains a member's data. Nothing was changed" in said
     assert [row["attempt"] for row in json.loads(Path(saved + NOTES_SUFFIX).read_text())] == [1]
     other = parsed(
         "snapshot", "restore", saved, "-d", directory + "2", "--name", "a", "--peers", peers, "--attempt", "7"

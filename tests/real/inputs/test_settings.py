@@ -71,7 +71,10 @@ def test_a_directory_with_something_else_in_it(nodes: Nodes) -> None:
 
 @pytest.mark.parametrize(
     ("changes", "text"),
-    [({"group": "other"}, "belongs to group 'coord', not 'other'"), ({"peers": None}, "founded with other members")],
+    [
+        ({"group": "other"}, "belongs to group 'coord', not 'other'"),
+        ({"peers": None}, "with different initial members"),
+    ],
 )
 def test_the_directory_of_another_group(nodes: Nodes, changes: dict[str, Any], text: str) -> None:
     nodes.start("a")[0].stop()
@@ -88,7 +91,7 @@ def test_the_directory_of_another_member(nodes: Nodes) -> None:
 
 def test_a_directory_in_use(nodes: Nodes) -> None:
     (first,) = nodes.start("a")
-    with pytest.raises(coord.IdentityError, match=f"in use by this very process .pid {os.getpid()}.*coord.open"):
+    with pytest.raises(coord.IdentityError, match=f"in use by this process .pid {os.getpid()}.*coord.open"):
         nodes.start("a")
     assert first.status().name == "a"
     first.stop()

@@ -13,13 +13,13 @@ import coord
 @pytest.mark.parametrize(
     ("value", "text"),
     [
-        ([1, 2, 3, {4}], r'^config\["a"\]\[3\]: set cannot be stored; use a sorted list$'),
+        ([1, 2, 3, {4}], r'^config\["a"\]\[3\]: set cannot be stored\. Use a sorted list\.$'),
         ({"x": [{"y": (1,)}]}, r'^config\["a"\]\["x"\]\[0\]\["y"\]: tuple '),
         (object(), r'^config\["a"\]: object cannot be stored'),
-        ({1: 2}, r'^config\["a"\]: dict with a key of type int'),
+        ({1: 2}, r'^config\["a"\]: dict has a key of type int'),
         (math.nan, r'^config\["a"\]: float nan'),
-        (1 << 64, r'^config\["a"\]: int outside 64 bits'),
-        ("\ud800", r'^config\["a"\]: str with a lone surrogate'),
+        (1 << 64, r'^config\["a"\]: int does not fit in 64 bits'),
+        ("\ud800", r'^config\["a"\]: str contains a lone surrogate'),
     ],
 )
 def test_a_value_that_cannot_be_stored(node: coord.Node, value: Any, text: str) -> None:
@@ -41,7 +41,7 @@ def test_a_value_that_cannot_be_stored(node: coord.Node, value: Any, text: str) 
 def test_a_value_inside_itself(node: coord.Node) -> None:
     value: list[Any] = []
     value.append(value)
-    with pytest.raises(ValueError, match="inside itself"):
+    with pytest.raises(ValueError, match="contains itself"):
         node.config["a"] = value
 
 

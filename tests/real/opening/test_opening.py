@@ -337,7 +337,7 @@ def test_a_file_in_the_way(opened: Opener, directory: Path) -> None:
 
 
 def test_a_directory_that_cannot_be_made(opened: Opener) -> None:
-    with pytest.raises(coord.ConfigurationError, match="cannot be made, read or written"):
+    with pytest.raises(coord.ConfigurationError, match="Cannot create, read or write data_dir"):
         opened("a", data_dir="/proc/coord")
 
 

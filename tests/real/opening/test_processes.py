@@ -143,10 +143,10 @@ def test_an_unreadable_identity_is_said_and_a_repaired_one_taken(host: ManyProce
         identity.write_bytes(whole[:-1])
         member.kill()
         until(partial(_tried, others[0]), "a try")
-        with pytest.raises(coord.Unavailable, match=r"could not run the member: .*cannot be trusted"):
+        with pytest.raises(coord.Unavailable, match=r"could not run the member: .*is damaged or unreadable"):
             others[0].call("entry", key="k", linearizable=True, timeout=1.0)
         (late,) = host.launch(1)
-        with pytest.raises(coord.StorageError, match="cannot be trusted"):
+        with pytest.raises(coord.StorageError, match="is damaged or unreadable"):
             late.wait_started()
         host.processes.remove(late)
         late.close()

@@ -105,7 +105,7 @@ def test_a_cell_of_a_notebook_is_run_again(tmp_path: Path) -> None:
         exec(CELL, notebook, {**notebook, "number": number})
     with coord.Node("a", data_dir=tmp_path / "d", registry=None) as node:
         assert node.config["runs"] == 2
-        with pytest.raises(coord.IdentityError, match="this very process"):
+        with pytest.raises(coord.IdentityError, match="in use by this process"):
             coord.Node("a", data_dir=tmp_path / "d", registry=None).start()
         assert node.config["runs"] == 2, "one that is in use goes on"
 

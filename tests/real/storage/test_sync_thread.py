@@ -332,7 +332,7 @@ def test_close_does_not_wait_for_a_hanging_sync(
     storage.close()
     assert "has not returned" in str(storage.failure)
     # The thread may still write, so nobody else gets the directory until it has ended.
-    with pytest.raises(IdentityError, match="this very process"):
+    with pytest.raises(IdentityError, match="in use by this process"):
         open_storage(OsFiles(), f"{tmp_path}/m")
     thread = storage._thread
     assert thread is not None

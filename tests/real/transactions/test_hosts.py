@@ -86,7 +86,7 @@ def test_what_an_operator_sees_and_does(database, tmp_path):
         assert [(one["id"], one["state"]) for one in parsed("txn", "ls", *at)] == [(id, "intent")]
         assert "one@" in output("txn", "ls", *at)
         assert "keys: a\\x1bkey" in output("txn", "show", id, *at)
-        assert "not the id" in complaint(2, "txn", "show", "7", *at)
+        assert "not a valid transaction ID" in complaint(2, "txn", "show", "7", *at)
         assert "waits for one@" in complaint(1, "txn", "resolve", id, *at)
         assert output("txn", "resolve", id, "--outcome", "committed", *at) == f"{id}: committed\n"
         assert here.config["a\x1bkey"] == "decided"

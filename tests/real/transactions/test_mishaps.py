@@ -174,7 +174,7 @@ def test_a_task_that_is_cancelled_again_and_again_waits_for_its_commit(here, cap
 
     asyncio.run(main())
     logs.flush(PATIENCE)
-    assert "a commit of best effort failed" in caplog.text
+    assert "a best-effort commit failed" in caplog.text
 
 
 def test_a_task_ends_its_transaction_itself(here):

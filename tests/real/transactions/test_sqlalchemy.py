@@ -123,7 +123,7 @@ def test_a_savepoint_that_is_still_open(here, database, key, caplog):
             transact(here, session, key, then=lambda: (nest(), 1 / 0))
         transact(here, session, key, then=nest)
         assert session.get(Row, f"{key}-nested")
-    assert "failed at its end" not in caplog.text
+    assert "but finishing it at" not in caplog.text
 
 
 @on("sqlite")

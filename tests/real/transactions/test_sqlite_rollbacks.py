@@ -139,7 +139,7 @@ def test_a_full_disk_at_the_commit_is_not_in_doubt(here, tmp_path):
 
 
 def test_a_commit_before_the_error_is_reported(here, connection):
-    with pytest.raises(coord.HeuristicMixed, match="what came before"):
+    with pytest.raises(coord.HeuristicMixed, match="earlier statements"):
         transact(here, connection, "first", then=lambda: (run(connection, "COMMIT"), duplicate(connection)))
 
 
@@ -187,5 +187,5 @@ def test_the_advice_of_a_refusal_can_be_followed(here):
         with pytest.raises(coord.ConfigurationError, match="two transactions") as second_marker:
             tx.enlist(memory, name="two")
     for caught in (no_journal, second_marker):
-        assert "best effort" not in str(caught.value)
+        assert "best-effort" not in str(caught.value)
         assert "prepare" not in str(caught.value)

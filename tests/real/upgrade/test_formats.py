@@ -46,18 +46,18 @@ def newer_snapshot(data: bytes) -> bytes:
 NEWER: dict[str, tuple[Callable[[bytes], bytes], str]] = {
     "identity": (
         newer_identity,
-        rf"{directory.IDENTITY} was written by newer software: its format version is {directory.FORMAT_VERSION + 1}, "
-        rf"and this software reads {directory.FORMAT_VERSION};",
+        rf"{directory.IDENTITY} was written by newer software\. Its format version is {directory.FORMAT_VERSION + 1}, "
+        rf"and this release supports {directory.FORMAT_VERSION}\.",
     ),
     "segment": (
         newer_segment,
-        r"wal-0{15}1 of the log was written by newer software: its format version is "
-        rf"{records.FORMAT_VERSION + 1}, and this software reads 1, {records.FORMAT_VERSION};",
+        r"wal-0{15}1 of the log was written by newer software\. Its format version is "
+        rf"{records.FORMAT_VERSION + 1}, and this release supports 1, {records.FORMAT_VERSION}\.",
     ),
     "snapshot": (
         newer_snapshot,
-        rf"snapshot-0{{18}}22 was written by newer software: its format version is {snapshots.FORMAT_VERSION + 1}, "
-        rf"and this software reads {snapshots.FORMAT_VERSION};",
+        rf"snapshot-0{{18}}22 was written by newer software\. Its format version is {snapshots.FORMAT_VERSION + 1}, "
+        rf"and this release supports {snapshots.FORMAT_VERSION}\.",
     ),
 }
 
@@ -75,7 +75,7 @@ def test_a_file_of_a_newer_format_is_refused_and_not_touched(what: str) -> None:
     before = contents(disk)
     with pytest.raises(coord.IdentityError, match=text) as caught:
         samples.storage_on(disk).recover()
-    assert "nothing was changed, and nothing is damaged" in str(caught.value)
+    assert "Nothing was changed, and nothing is damaged" in str(caught.value)
     assert contents(disk) == before
 
 
@@ -88,7 +88,7 @@ def test_a_version_that_rotted_on_the_disk_is_damage(what: str) -> None:
     changed[8 if what == "segment" else 17] ^= 0x02
     disk = samples.disk_with({**files, what: (name, bytes(changed))})
     if what == "identity":
-        with pytest.raises(coord.StorageError, match="cannot be trusted"):
+        with pytest.raises(coord.StorageError, match="is damaged or unreadable"):
             samples.storage_on(disk)
     else:
         assert "checksum does not match" in samples.storage_on(disk).recover().damage
@@ -119,7 +119,7 @@ def test_a_member_does_not_start_on_newer_data(newer_directory: Path) -> None:
     before = {path.name: path.read_bytes() for path in newer_directory.glob("wal-*")}
     with pytest.raises(coord.IdentityError, match="was written by newer software") as caught:
         coord.Node(data_dir=newer_directory, registry=None).start()
-    assert f"install a release that reads version {records.FORMAT_VERSION + 1}" in str(caught.value)
+    assert f"Install a release that reads version {records.FORMAT_VERSION + 1}" in str(caught.value)
     assert {path.name: path.read_bytes() for path in newer_directory.glob("wal-*")} == before
 
 

@@ -173,7 +173,7 @@ def test_after_it_the_older_release_is_refused_by_name(group: Group, next_releas
     """It finds the version in its own log, and does not start; the others go on, and it may come back as it was."""
     upgrade(group, next_release)
     with pytest.raises(
-        coord.IdentityError, match=rf"version {NEXT} is in force .* speaks only up to {NEWEST}; .*install"
+        coord.IdentityError, match=rf"uses protocol version {NEXT}, .* supports only up to {NEWEST}\. .*Install"
     ):
         install(group["a"], None)
     group["a"].kill()
@@ -199,7 +199,7 @@ def test_one_that_has_not_heard_of_it_is_told_by_the_others(group: Group, next_r
     use(group["c"], None)
     group["c"].start()
     with pytest.raises(
-        coord.IdentityError, match=rf"version {NEXT} is in force .* speaks only up to {NEWEST}; .*install"
+        coord.IdentityError, match=rf"uses protocol version {NEXT}, .* supports only up to {NEWEST}\. .*Install"
     ):
         group["c"].call("put", key="k", value=1, timeout=6.0)
     assert group["c"].call("status")["leader"] is None

@@ -142,7 +142,7 @@ def test_by_hand(group):
     assert transactions.resolve(tx.id, finished=["db"]).pending == ()
     tx, _ = begin(group["a"], True, "after mark", lambda: transactions.resolve(tx.id, outcome="aborted"))
     tx.put("k", 2)
-    with pytest.raises(coord.HeuristicMixed, match="by hand"):
+    with pytest.raises(coord.HeuristicMixed, match="aborted manually"):
         tx.commit()
 
 
@@ -273,7 +273,7 @@ def test_enlist_warns_when_nobody_recovers(group, caplog):
     recover(group, begin(group["a"], False)[1])
     begin(group["a"], False), begin(group["c"], False)
     logs.flush(60)
-    assert caplog.text.count("nobody recovers 'db'") == 1
+    assert caplog.text.count("No worker recovers 'db'") == 1
 
 
 def test_recovery_tells_once_of_a_branch_that_another_group_has_left(group, caplog):

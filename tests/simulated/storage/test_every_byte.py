@@ -133,7 +133,7 @@ def test_every_byte_and_every_length_of_the_identity(clean: bool) -> None:
     for at in range(made.size("identity")):
         for disk, what in harmed(made, path, at):
             before = contents(disk)
-            assert "cannot be trusted" in start(disk).refusal, f"{what} at byte {at}: whose it is was believed"
+            assert "is damaged or unreadable" in start(disk).refusal, f"{what} at byte {at}: whose it is was believed"
             assert contents(disk) == before, f"{what} at byte {at}: the directory was changed"
 
 

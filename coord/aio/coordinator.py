@@ -54,8 +54,11 @@ class Coordinator:
         self._bridge = Bridge(self.sync)
         # With `_caller`, the constructors of synchronous handles accept this coordinator.
         self.caller = self._caller = self._bridge.caller
+        #: The replicated config map.
         self.config = ConfigMap(self)
+        #: The group's membership.
         self.cluster = Cluster(self._bridge)
+        #: Inspection and recovery of database transactions.
         self.transactions = Transactions(self._bridge)
         self._session = Session(self._bridge)
         self._start_timeout = timeout

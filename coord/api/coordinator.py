@@ -58,9 +58,13 @@ class Coordinator:
             caller = Caller("", "coord", Options(), self.status)
         self._caller = caller
         self._backend: Backend | None = None
+        #: The replicated config map.
         self.config = ConfigMap(caller)
+        #: The group's membership.
         self.cluster = Cluster(caller)
+        #: This coordinator's session.
         self.session = Session(caller)
+        #: Inspection and recovery of database transactions.
         self.transactions = Transactions(caller)
         self._decisions = Decisions(caller)
 

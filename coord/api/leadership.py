@@ -89,6 +89,7 @@ class Leadership(Hold):
         self._election_name = election
         self._on_end = ended
         self._on_release = give_up
+        #: Set when the work must stop.
         self.stopping: threading.Event = loop.event()
 
     @property

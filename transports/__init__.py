@@ -1,5 +1,4 @@
-"""Moving frames between members: the contract (`base`), ZeroMQ (`zeromq`), and a faulty network in memory (`memory`).
+"""Carries frames between members: the interface (`base`), ZeroMQ (`zeromq`), and a simulated network (`memory`).
 
-What must not live here: anything about what is inside a frame (`coord.wire.peer_codec`), or about roles and terms
-(`coord.raft`).
+Transports treat frames as opaque bytes, and know nothing about Raft.
 """

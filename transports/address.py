@@ -1,7 +1,6 @@
-"""Addresses as users write them: parsed, checked, and turned into what a socket takes.
+"""Parses and validates user-supplied addresses, and converts them to socket addresses.
 
-What must not live here: sockets and threads. `look_up` may block on a name server; code that must not wait for one
-needs `coord.transports.resolver`.
+`look_up` may block on DNS. Code that must not block should use `coord.transports.resolver`.
 """
 
 from __future__ import annotations
@@ -18,11 +17,12 @@ from typing import Any, NamedTuple
 from coord.errors import ConfigurationError
 from coord.system.paths import expand_path
 
-#: Of a Unix socket's path. sockaddr_un holds 108 bytes on Linux, the last a zero, and 104 on macOS and BSD.
+#: The maximum length of a Unix socket path. sockaddr_un holds 108 bytes on Linux and 104 on macOS and BSD, including
+#: the terminating zero.
 IPC_PATH_BYTES_MAX = 107 if sys.platform == "linux" else 103
-#: No name in the DNS is longer.
+#: The maximum length of a DNS name.
 HOST_BYTES_MAX = 253
-_EXAMPLE = "write for example tcp://10.0.0.1:7400 or ipc:///run/app/coord.sock"
+_EXAMPLE = "For example, use tcp://10.0.0.1:7400 or ipc:///run/app/coord.sock"
 _TCP = re.compile(r"tcp://(?:\[(?P<v6>[^\[\]\s/]+)\]|(?P<host>[^:\[\]\s/]+)):(?P<port>[0-9]{1,5})")
 
 
@@ -37,22 +37,23 @@ class Address(NamedTuple):
 
     @property
     def numeric(self) -> bool:
-        """Whether no name server is needed to reach it."""
+        """Whether the address can be used without a DNS lookup."""
         return bool(self.path) or _is_numeric(self.host)
 
     @property
     def fixed(self) -> bool:
-        """Whether it always leads to the same place. A scope names a network interface, which may be absent now."""
+        """Whether the address always resolves to the same target. A scoped address depends on an interface being
+        present."""
         return self.numeric and "%" not in self.host
 
 
 class Target(NamedTuple):
-    """One numeric way to reach an address."""
+    """A resolved, numeric form of an address."""
 
-    #: As libzmq takes it.
+    #: The address in libzmq's format.
     endpoint: str
     family: socket.AddressFamily
-    #: As `socket.connect` takes it.
+    #: The address in the format of `socket.connect`.
     sockaddr: Any
 
     @property
@@ -61,26 +62,24 @@ class Target(NamedTuple):
 
 
 def parse_bind(text: str, field: str = "bind") -> Address:
-    """Check an address to listen on. Port 0 asks for any free one, host `*` for every IPv4 interface."""
+    """Parse an address to listen on. Port 0 selects any free port, and host `*` means every IPv4 interface."""
     return _parse(text, field)
 
 
 def parse_peer(text: str, field: str = "peers") -> Address:
-    """Check an address to dial: it names one host and one port."""
+    """Parse an address to dial, which must name a specific host and port."""
     address = _parse(text, field)
     if address.path:
         return address
     if address.port == 0:
-        raise ConfigurationError(f"{field}: {text!r} has port 0, which nobody can dial; {_EXAMPLE}")
+        raise ConfigurationError(f"{field}: {text!r} has port 0, which cannot be dialled. {_EXAMPLE}")
     if address.host == "*" or (_is_numeric(address.host) and _ip(address.host).is_unspecified):
-        raise ConfigurationError(
-            f"{field}: {text!r} means every interface, which can be listened on but not dialled; {_EXAMPLE}"
-        )
+        raise ConfigurationError(f"{field}: {text!r} means every interface, so it cannot be dialled. {_EXAMPLE}")
     return address
 
 
 def parse_peers(addresses: Mapping[str, str]) -> tuple[dict[str, Address], dict[str, str]]:
-    """Returns the addresses that can be dialled, by peer, and for all others the reason why not."""
+    """Return the valid addresses by peer, and an error message for each peer whose address is invalid."""
     found: dict[str, Address] = {}
     wrong: dict[str, str] = {}
     for peer, text in addresses.items():
@@ -92,8 +91,11 @@ def parse_peers(addresses: Mapping[str, str]) -> tuple[dict[str, Address], dict[
 
 
 def is_local(text: str) -> bool:
-    """Whether only this host can reach `text`: ipc, or a loopback address, or localhost. Any other name counts as not
-    local: finding out would mean asking a name server. Raises ConfigurationError if `text` is malformed."""
+    """Return whether `text` is reachable only from this machine: an ipc address, a loopback address or localhost.
+
+    Other names count as non-local, because checking them would need a DNS lookup. Raise ConfigurationError if `text` is
+    malformed.
+    """
     address = parse_bind(text, "address")
     if address.path:
         return True
@@ -103,15 +105,17 @@ def is_local(text: str) -> bool:
 
 
 def leads_to(dialled: str, bind: str) -> bool:
-    """Whether a connection to the one reaches a listener on the other without being forwarded, as far as port or path
-    tell. Raises ConfigurationError if one is malformed."""
+    """Return whether `dialled` has the same port or path as `bind`, so that no forwarding is needed. Raise
+    ConfigurationError if either address is malformed."""
     target, listener = parse_bind(dialled), parse_bind(bind)
     return (target.port, target.path) == (listener.port, listener.path)
 
 
 def look_up(address: Address) -> list[Target]:
-    """Every numeric way to reach `address`, IPv4 first, as libzmq tries them. May block unless `address.numeric`.
-    Raises OSError (socket.gaierror) when the name is not known."""
+    """Resolve `address` to its targets, IPv4 first, in the order that libzmq would try them.
+
+    This may block unless `address.numeric` is true. Raise OSError (socket.gaierror) if the name does not resolve.
+    """
     if address.path:
         path = "\0" + address.path[1:] if address.path.startswith("@") else address.path
         return [Target(address.text, socket.AF_UNIX, path)]
@@ -133,22 +137,22 @@ def endpoint_of(host: str, port: int) -> str:
 
 
 def bind_endpoint(bind: Address) -> tuple[str, bool]:
-    """The endpoint for libzmq, and whether it needs IPv6. Looks names up: libzmq binds only numbers and interfaces."""
+    """Return the libzmq endpoint and whether it needs IPv6. Names are resolved, because libzmq cannot bind to them."""
     if bind.path or bind.host == "*" or _is_interface(bind.host):
         return bind.text, False
     try:
         target = look_up(bind)[0]
     except (OSError, UnicodeError, IndexError) as error:
         raise ConfigurationError(
-            f"bind: {bind.host!r} in {bind.text!r} is no interface, and no name that has an address ({error}); "
-            f"write this host's own address, for example {endpoint_of('127.0.0.1', bind.port)}"
+            f"bind: {bind.host!r} in {bind.text!r} is neither an interface nor a resolvable name ({error}). "
+            f"Use an address of this machine, for example {endpoint_of('127.0.0.1', bind.port)}"
         ) from error
     return target.endpoint, target.needs_ipv6
 
 
 def is_lent(port: int) -> bool:
-    """Whether the system may give this port to whoever dials: while its listener is down, another connection may take
-    it, even one that was to lead there."""
+    """Return whether `port` is an unreserved ephemeral port. While its listener is down, an outgoing connection may
+    take such a port, even a connection to that same port."""
     try:
         with open("/proc/sys/net/ipv4/ip_local_port_range", encoding="ascii") as file:
             lowest, highest = map(int, file.read().split())
@@ -164,7 +168,8 @@ def _is_interface(host: str) -> bool:
 
 
 def explain_bind(bind: Address, field: str, number: int | None, why: str) -> str:
-    """Tells the user what to do when this process cannot listen on `bind`. `number`: the system's error number."""
+    """Return an error message, with a remedy, for a failure to listen on `bind`. `number` is the errno."""
+    # `coord doctor` splits the remedy off at the first "; ".
     if number == errno.EADDRINUSE:
         return (
             f"{field}: another process listens on {bind.text}; stop it, or choose another address, "
@@ -172,11 +177,11 @@ def explain_bind(bind: Address, field: str, number: int | None, why: str) -> str
         )
     if number in (errno.EADDRNOTAVAIL, errno.ENODEV):
         return (
-            f"{field}: {bind.text} is not an address of this host; write one of its own, "
-            f"for example {endpoint_of('127.0.0.1', bind.port)}, and what others dial as advertise"
+            f"{field}: {bind.text} is not an address of this host; use a local address, "
+            f"for example {endpoint_of('127.0.0.1', bind.port)}, and pass the external address as advertise."
         )
     if number in (errno.EMFILE, errno.ENFILE):
-        return f"{field}: cannot listen on {bind.text}: {why}; have fewer files and connections open, or allow more"
+        return f"{field}: cannot listen on {bind.text}: {why}; close some files, or raise the open file limit"
     return (
         f"{field}: cannot listen on {bind.text}: {why}; choose another address, "
         f"for example {'tcp://127.0.0.1:7400' if field == 'bind' else 'ipc:///run/app/coord'}"
@@ -185,39 +190,39 @@ def explain_bind(bind: Address, field: str, number: int | None, why: str) -> str
 
 def _parse(text: str, field: str) -> Address:
     if not isinstance(text, str):
-        raise ConfigurationError(f"{field}: {text!r} is not text; {_EXAMPLE}")
+        raise ConfigurationError(f"{field}: {text!r} is not a string. {_EXAMPLE}")
     if text.startswith("ipc://"):
         return _parse_ipc(text, field)
     if not text.startswith("tcp://"):
-        raise ConfigurationError(f"{field}: {text!r} begins with neither tcp:// nor ipc://; {_EXAMPLE}")
+        raise ConfigurationError(f"{field}: {text!r} does not start with tcp:// or ipc://. {_EXAMPLE}")
     match = _TCP.fullmatch(text)
     if match is None:
         wrong = "has no port" if ":" not in text[len("tcp://") :] else "is not a host and a port"
-        raise ConfigurationError(f"{field}: {text!r} {wrong}; {_EXAMPLE}, and an IPv6 address as tcp://[::1]:7400")
+        raise ConfigurationError(f"{field}: {text!r} {wrong}. {_EXAMPLE}, or for IPv6, tcp://[::1]:7400")
     host, port = match["v6"] or match["host"], int(match["port"])
     if match["v6"] and not (_is_numeric(host) and _ip(host).version == 6):
         raise ConfigurationError(
-            f"{field}: {host!r} in {text!r} is not an IPv6 address; write for example tcp://[::1]:7400"
+            f"{field}: {host!r} in {text!r} is not an IPv6 address. For example, use tcp://[::1]:7400"
         )
     if len(host.encode(errors="replace")) > HOST_BYTES_MAX:
         raise ConfigurationError(
-            f"{field}: the host in {text[:40]!r}... has more than {HOST_BYTES_MAX} bytes; {_EXAMPLE}"
+            f"{field}: the host in {text[:40]!r}... has more than {HOST_BYTES_MAX} bytes. {_EXAMPLE}"
         )
     if port > 65535:
-        raise ConfigurationError(f"{field}: port {port} in {text!r} is above 65535; {_EXAMPLE}")
+        raise ConfigurationError(f"{field}: port {port} in {text!r} is above 65535. {_EXAMPLE}")
     return Address(text, host=host, port=port)
 
 
 def _parse_ipc(text: str, field: str) -> Address:
     path = text[len("ipc://") :]
     if path in ("", "@", "*") or "\0" in path:
-        raise ConfigurationError(f"{field}: {text!r} names no path; {_EXAMPLE}")
+        raise ConfigurationError(f"{field}: {text!r} has no path. {_EXAMPLE}")
     path = expand_path(path)
     length = len(os.fsencode(path))
     if length > IPC_PATH_BYTES_MAX:
         raise ConfigurationError(
-            f"{field}: the path in {text!r} has {length} bytes and the system takes {IPC_PATH_BYTES_MAX}; "
-            "use a shorter one, for example ipc:///run/app/coord.sock"
+            f"{field}: the path in {text!r} has {length} bytes, but the system limit is {IPC_PATH_BYTES_MAX}. "
+            "Use a shorter path, for example ipc:///run/app/coord.sock"
         )
     return Address(f"ipc://{path}", path=path)
 

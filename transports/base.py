@@ -1,8 +1,8 @@
-"""The transport contract: datagrams between named members, and what is known about their connections.
+"""The transport interface: datagrams between named members, and events about their connections.
 
-A transport may lose, delay or repeat a frame, never corrupt one silently and never join two. It knows addresses and
-bytes; what is inside a frame is checked by `coord.wire.peer_codec` and above. With keys it also knows which process is
-at the other end of a connection, and drops frames that claim to be from another one.
+A transport may lose, delay or duplicate a frame, but never silently corrupts or merges frames. It treats frames as
+opaque bytes, which `coord.wire.peer_codec` and higher layers validate. With CURVE keys, a transport also authenticates
+the process at the other end of each connection, and drops frames that claim to come from another process.
 """
 
 from __future__ import annotations
@@ -10,19 +10,21 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, Protocol
 
-#: (route, frame): a frame that arrived, and the connection it came by. A route is only good for `reply` and `key_of`.
+#: (route, frame): a received frame and the connection it arrived on. A route is valid only for `reply` and `key_of`.
 Arrival = tuple[bytes, bytes]
 
-#: Begins the name of a peer of which only the address is known: any member may answer there.
+#: The name prefix of a peer that is known only by its address. Any member may answer at that address.
 NAMELESS = "~"
 
 #: There is a connection to the peer.
 UP = "up"
 #: The connection to the peer ended.
 DOWN = "down"
-#: The peer's process is gone: its connection ended and a new one was refused (architecture 5). It follows DOWN.
+#: The peer's process is gone: its connection ended and a new one was refused. It follows DOWN. See
+#: "Fast failover" in docs/internals/design.md.
 GONE = "gone"
-#: The peer's process seems to stand still. `why` tells whether its system answers. Only after `doubt`, and no proof.
+#: The peer's process appears to be paused, and `why` shows whether its machine responds. This is only a hint, and is
+#: reported only after `doubt`.
 STILL = "still"
 STANDS_STILL, UNREACHABLE = "stands still", "cannot be reached"
 #: An explicit refusal: the peer rejected this process's key, only one end has keys, or no key is known for the peer.
@@ -40,51 +42,63 @@ class PeerEvent(NamedTuple):
 
 
 class Transport(Protocol):
-    """One member's end. Except for `wake`, only one thread at a time may call its methods; `start` comes first."""
+    """One member's endpoint. Call `start` first. Except for `wake`, only one thread at a time may call its methods."""
 
     @property
     def address(self) -> str:
-        """The address that this end listens on, as this host can dial it; "" before `start` or if it only sends."""
+        """The listening address, as dialled from this machine. It is "" before `start` or for a send-only transport."""
         ...
 
     def start(self) -> None:
-        """Bind and begin. Raises ConfigurationError, as for an address that is in use, malformed or not of this
-        host."""
+        """Bind and start. Raise ConfigurationError on failure, such as an address that is in use, malformed or
+        remote."""
         ...
 
     def set_peers(self, addresses: Mapping[str, str]) -> None:
-        """Connect to exactly these from now on. Never blocks: names are resolved elsewhere. Never raises, because some
-        addresses come from other members: one that cannot be dialled is left out, and logged."""
+        """Replace the set of peers to connect to.
+
+        This never blocks, because names are resolved in the background. It never raises, because some addresses come
+        from other members. An address that cannot be dialled is logged and skipped.
+        """
         ...
 
     def send(self, peer: str, frame: bytes) -> bool:
-        """Never blocks, never raises. False: dropped (no connection, full queue, unknown peer); counted. What
-        cannot leave at once may wait for a `poll`."""
+        """Send a frame without blocking or raising. A frame that cannot be sent immediately may wait for `poll`.
+
+        Return False and count the drop if there is no connection, the queue is full or the peer is unknown.
+        """
         ...
 
     def poll(self, timeout: float) -> None:
-        """Sleep until a frame, a peer event or a `wake` may be there, at most `timeout` seconds. May return early."""
+        """Sleep for up to `timeout` seconds, until a frame, a peer event or a `wake` arrives. May return early."""
         ...
 
     def receive(self, limit: int) -> list[Arrival]:
-        """Up to `limit` frames that have arrived. Never blocks, never raises; invalid frames are counted and left out.
-        Only `poll` notices arrivals, so call it every turn, if only with 0."""
+        """Return up to `limit` received frames, without blocking or raising. Invalid frames are counted and skipped.
+
+        Only `poll` detects new frames, so call it in every loop iteration, even if only with a timeout of 0.
+        """
         ...
 
     def reply(self, route: bytes, frame: bytes) -> bool:
-        """Send back over the connection on which something came in. Never blocks, never raises. False: dropped (the
-        connection is gone, or the other end does not read what it was sent before); counted. The queue is short. A
-        member may take its time to receive a reply, and cannot reply to it."""
+        """Send a frame back over the connection `route`, without blocking or raising.
+
+        Return False and count the drop if the connection has closed, or if the peer is not reading and the short queue
+        is full. A member may receive a reply with some delay, and cannot reply to it.
+        """
         ...
 
     def events(self) -> list[PeerEvent]:
-        """What changed about the connections since the last call."""
+        """Return the connection events since the last call."""
         ...
 
     def doubt(self, peer: str, patience: float) -> None:
-        """Find out whether that peer's process is stopped. If it is, STILL is among the `events` after about `patience`
-        seconds; after three times as long if its machine does not answer either. A process whose interpreter is busy is
-        not stopped. Nothing is reported if there is no telling."""
+        """Start checking whether the peer's process is paused.
+
+        If it is, `events` reports STILL after about `patience` seconds, or after three times as long if its machine
+        does not respond either. A CPU-bound process does not count as paused. If the check is inconclusive, nothing is
+        reported.
+        """
         ...
 
     def rebind(self) -> None:
@@ -93,7 +107,7 @@ class Transport(Protocol):
         ...
 
     def wake(self) -> None:
-        """End the current or next `poll` at once. From any thread, also after `close`."""
+        """Interrupt the current or next `poll`. Any thread may call this, even after `close`."""
         ...
 
     def key_of(self, route: bytes) -> bytes | None:
@@ -101,22 +115,22 @@ class Transport(Protocol):
         ...
 
     def watch(self, fd: int, ready: Callable[[], None]) -> None:
-        """Have `poll` call `ready` whenever that descriptor can be read."""
+        """Make `poll` call `ready` whenever the file descriptor `fd` is readable."""
         ...
 
     def forget(self, fd: int) -> None:
-        """End the `watch` of that descriptor. Call it before closing the descriptor."""
+        """Stop watching the file descriptor `fd`. Call this before closing it."""
         ...
 
     def dropped(self) -> Mapping[str, int]:
-        """How many frames were dropped, by reason. All reasons are there from the start; the numbers go on rising."""
+        """Return live counts of dropped frames by reason. Every reason is present from the start."""
         ...
 
     def close(self) -> None:
-        """Let go of every socket and thread. Idempotent; returns within a second; loses what was not yet sent."""
+        """Release all sockets and threads, and discard unsent frames. Idempotent, and returns within a second."""
         ...
 
     def abandon(self) -> None:
-        """In a forked child: forget the parent's transport without disturbing it. Nothing works afterwards but `wake`
-        and `close`, which do nothing."""
+        """Discard the transport in a forked child, without affecting the parent. Afterwards, only `wake` and `close`
+        may be called, and they do nothing."""
         ...

@@ -1,16 +1,13 @@
-"""Watches the connections that others made to this end: counts those that failed, and ends those that do harm.
+"""Monitors incoming connections, counts those that fail, and closes those that exhaust resources.
 
-libzmq gives out a message only when it is whole, and until then keeps all of its parts. No option limits them, and no
-call ends a connection. But libzmq's monitor tells the descriptor of each connection, and the system tells how many
-bytes came by it. If these are more than the longest message, and libzmq has given out nothing, the connection is
-sending a message that does not end. Its socket is shut down; libzmq then takes the connection for lost and frees
-everything.
+libzmq buffers all parts of a message until the message is complete. It has no option to limit the parts, and no call to
+close a connection. However, its monitor reports each connection's file descriptor, and the kernel reports how many
+bytes arrived on it. If that exceeds the maximum message size and libzmq has delivered nothing, the peer is sending an
+endless message. Its socket is then shut down, so libzmq treats the connection as lost and frees the buffers.
 
-All connections are checked every few seconds, and much more often while the memory of this process grows. Silent
-connections must also leave enough descriptors for the rest of the process: if they have more than are free, the oldest
-is shut down.
-
-What must not live here: frames (`coord.transports.zeromq`), who may come in (`coord.transports.curve`).
+All connections are checked every few seconds, and much more often while the process's memory is growing. Silent
+connections must also leave enough file descriptors for the rest of the process. If they use more than remain free, the
+oldest is shut down.
 """
 
 from __future__ import annotations
@@ -36,24 +33,24 @@ _EVENT = struct.Struct("=Hi")
 _FAILED = zmq.Event.HANDSHAKE_FAILED_NO_DETAIL | zmq.Event.HANDSHAKE_FAILED_PROTOCOL | zmq.Event.HANDSHAKE_FAILED_AUTH
 _MONITORED = zmq.Event.LISTENING | zmq.Event.ACCEPTED | zmq.Event.DISCONNECTED | _FAILED
 
-#: Seconds between two checks of all connections. By then most have sent something, and need none.
+#: Seconds between checks of all connections. Most have sent a message by then, and can be skipped.
 _PAUSE = 10.0
 #: Seconds between two checks while memory grows: for _GROWING seconds after it has grown by _GROWTH bytes.
 _HURRY, _GROWING, _GROWTH = 0.02, 1.0, 8 << 20
-#: Seconds between two looks at the memory while no stranger is connected.
+#: Seconds between memory checks while no untrusted peer is connected.
 _AMONG_OURSELVES = 0.5
 #: Checks take no more than this share of the time.
 _SHARE = 0.05
-#: Bytes that may come with a message, besides its one frame.
+#: The allowed overhead of a message, in bytes, in addition to its single frame.
 _AROUND_MESSAGE = 64 << 10
-#: Bytes of heartbeats that may come in a second, however often they are sent.
+#: The allowance for heartbeat traffic, in bytes per second.
 _HEARTBEATS = 512
-#: The system does not count what comes by a Unix socket. Such a connection is ended when this many checks in a row find
-#: unread bytes, and the memory of this process has grown by more than a message.
+#: The kernel does not count the bytes received on a Unix socket. Such a connection is closed when this many consecutive
+#: checks find unread bytes, and the process's memory has grown by more than one message.
 _LOOKS_MAX = 4
-#: Checks that may be put off in a row because messages wait.
+#: The maximum number of consecutive checks that may be postponed because messages are waiting.
 _PUT_OFF_MAX = 10
-#: Where `tcpi_bytes_received` is in Linux's tcp_info. Other systems do not tell that, nor this process's memory.
+#: The offset of `tcpi_bytes_received` in Linux's tcp_info. On other systems, byte counts and memory use are not read.
 _COUNTED, _RECEIVED_AT = sys.platform == "linux", 128
 _PAGE = resource.getpagesize()
 
@@ -61,11 +58,11 @@ _PAGE = resource.getpagesize()
 @dataclass(slots=True, eq=False, repr=False)
 class _Caller:
     made_at: float
-    #: It came by a Unix socket.
+    #: The connection uses a Unix socket.
     near: bool
     #: It has sent a whole message.
     heard: bool = False
-    #: Bytes that had come at the first check after its last message, and when that was; None: not checked since.
+    #: The byte count and time of the first check after the last message. None if there has been no such check.
     mark: int | None = 0
     marked_at: float = 0.0
     #: How many checks in a row have found unread bytes.
@@ -73,15 +70,18 @@ class _Caller:
     hung_up: bool = False
 
     def in_endless_message(self, count: int, now: float, longest: int, memory: int = 0) -> bool:
-        """Whether it is sending a message that does not end. Call this only if libzmq has given out nothing of it since
-        the last check. `count`: see `_bytes_read`. `memory`: bytes that this process uses; 0: not known."""
+        """Return whether the peer is sending an endless message.
+
+        Call this only if libzmq has delivered nothing from the connection since the last check. `count` comes from
+        `_bytes_read`. `memory` is the process's memory use in bytes, or 0 if unknown.
+        """
         if self.hung_up:
             return False
         if self.near:
             self.looks = self.looks + 1 if count else 0
             if self.looks <= 1:
                 self.mark = memory
-            # While libzmq gets no processor time, every check finds unread bytes although the message does not grow.
+            # While libzmq gets no CPU time, every check finds unread bytes although the message does not grow.
             brought = memory - (self.mark or 0) > longest or not memory
             return self.looks >= _LOOKS_MAX and brought
         if self.mark is None:
@@ -90,7 +90,7 @@ class _Caller:
 
 
 class Callers:
-    """The connections that others made to one ROUTER. Make this before the ROUTER is bound."""
+    """The incoming connections of one ROUTER. Create this before binding the ROUTER."""
 
     def __init__(
         self,
@@ -103,17 +103,22 @@ class Callers:
         dropped: dict[str, int],
         clock: Callable[[], float],
     ) -> None:
-        """endpoint: an unused one, for the monitor. longest: bytes of the longest message. handshake: seconds that a
-        handshake may take. dropped: where connections are counted that failed or ended."""
+        """Start monitoring `router`.
+
+        endpoint: an unused endpoint for the monitor.
+        longest: the maximum message size, in bytes.
+        handshake: the handshake timeout, in seconds.
+        dropped: the counters for failed and closed connections.
+        """
         self._router = router
         self._longest = longest + _AROUND_MESSAGE
         self._handshake = handshake
         self._dropped = dropped
         self._clock = clock
-        #: One tells how much memory this process uses. The spare is for `_opened`: no new one may be free then.
+        #: `_statm` reports the process's memory use. `_spare` is reserved for `_opened`, in case descriptors run out.
         self._statm = self._spare = -1
         self._monitor = context.socket(zmq.PAIR)
-        # No limit: at one, libzmq's thread would wait for room, whatever locks it holds.
+        # Set no limit, because libzmq's thread would block on a full queue while holding its locks.
         self._monitor.setsockopt(zmq.RCVHWM, 0)
         router.monitor(endpoint, _MONITORED)
         self._monitor.connect(endpoint)
@@ -137,7 +142,7 @@ class Callers:
         #: The monitor's last event about a failed handshake; 0: none.
         self._failed = 0
         self._put_off = 0
-        #: From when on to call `mind` again.
+        #: The time at which `mind` is next due.
         self.due = -math.inf
         self._due = self._look_at = self._hurry_until = -math.inf
         #: The least memory that this process has used since it last grew.
@@ -145,17 +150,17 @@ class Callers:
 
     @property
     def fd(self) -> int:
-        """The descriptor that tells when there is something to `read`."""
+        """The file descriptor that signals when `read` has events to process."""
         fd = self._monitor.getsockopt(zmq.FD)
         assert isinstance(fd, int)
         return fd
 
     def close(self) -> None:
-        """Call this before closing the ROUTER, which would otherwise never close."""
+        """Stop the monitor. Call this before closing the ROUTER, which would otherwise never finish closing."""
         self._router.disable_monitor()
         self._monitor.close(linger=0)
         for fd in (self._statm, self._spare):
-            with contextlib.suppress(OSError):  # it is closed all the same, or was never open
+            with contextlib.suppress(OSError):  # the descriptor is closed despite the error, or was never open
                 os.close(fd)
 
     def abandon(self) -> None:
@@ -166,14 +171,14 @@ class Callers:
             os.close(fd)
 
     def forget_all(self) -> None:
-        """Call this before unbinding the ROUTER: libzmq closes the sockets then without reporting a disconnect."""
+        """Forget all sockets. Call this before unbinding the ROUTER, when libzmq closes them without reporting it."""
         self.read()
         self.listening.clear()
         self._callers.clear()
         self._silent.clear()
 
     def read(self) -> None:
-        """Read from the monitor which connections began, and which ended."""
+        """Process the monitor's connect and disconnect events."""
         while True:
             try:
                 event, endpoint = self._monitor.recv_multipart(zmq.NOBLOCK)
@@ -194,7 +199,7 @@ class Callers:
             elif kind == zmq.Event.DISCONNECTED:
                 self._gone(value)
             else:
-                self._failed = kind  # the next event tells whose it was
+                self._failed = kind  # the next event identifies the connection
 
     def _gone(self, fd: int) -> None:
         failed, self._failed = self._failed, 0
@@ -202,7 +207,7 @@ class Callers:
         caller = self._callers.pop(fd, None)
         if caller is None or caller.hung_up or failed == zmq.Event.HANDSHAKE_FAILED_AUTH:
             return  # it is counted already
-        # Some connections do not even begin as they should; for those libzmq reports no failed handshake.
+        # libzmq reports no failed handshake for a connection whose first bytes are invalid.
         silent = not caller.heard and fd not in self.heard.values()
         if failed or (silent and self._clock() < caller.made_at + self._handshake):
             self._dropped["handshake"] += 1
@@ -210,8 +215,11 @@ class Callers:
             self._dropped["ended"] += 1
 
     def mind(self, now: float, waiting: Callable[[], bool], trusted: int) -> float:
-        """Call this before a sleep, once it is `due`. `waiting`: whether whole messages wait to be received.
-        `trusted`: how many of the connections are of this process's own user. Returns how long the sleep may be."""
+        """Run the checks that are due, and return the maximum time to sleep. Call this before sleeping, once `due`.
+
+        waiting: returns whether complete messages are waiting to be received.
+        trusted: the number of connections from this process's own user.
+        """
         if now >= self._due:
             self._due = now + _HURRY
             memory = self._memory_used()
@@ -229,7 +237,7 @@ class Callers:
         return math.inf
 
     def _memory_used(self) -> int:
-        """Bytes that this process uses; 0 if that is not known."""
+        """Return the process's resident memory in bytes, or 0 if unknown."""
         with contextlib.suppress(OSError):
             return int(os.pread(self._statm, 256, 0).split()[1]) * _PAGE if _COUNTED else 0
         return 0
@@ -238,9 +246,9 @@ class Callers:
         self.read()
         heard = set(self.heard.values())
         brought = {fd: self._bytes_read(fd, caller.near) for fd, caller in self._callers.items() if fd not in heard}
-        # Ask `waiting` only now: every message that was whole when the bytes were counted has been given out, unless it
-        # waits. The limit counts checks, not seconds: in a flood every connection is served after a few turns, but
-        # there are no turns while the host keeps the interpreter busy.
+        # Call `waiting` only now: every message that was complete when the bytes were counted has been delivered or is
+        # waiting. The limit counts checks instead of seconds. Under a flood, every connection is served within a few
+        # loop iterations, but no iterations run while the application holds the GIL.
         if waiting() and self._put_off < _PUT_OFF_MAX:
             self._put_off += 1
             return
@@ -256,8 +264,8 @@ class Callers:
                 self._hang_up(fd, "endless")
 
     def _leave_room(self, newest: int) -> None:
-        """End silent connections if there are too few descriptors. The system gives out the lowest number that is free,
-        so the newest descriptor tells how many are in use."""
+        """Close silent connections if file descriptors are scarce. The kernel allocates the lowest free number, so the
+        newest descriptor shows how many are in use."""
         limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         while limit != resource.RLIM_INFINITY and len(self._silent) > max(0, limit - newest):
             fd = next(iter(self._silent))
@@ -273,14 +281,14 @@ class Callers:
         self._silent.pop(fd, None)
         self._dropped[reason] += 1
         with contextlib.suppress(OSError), self._opened(fd) as connection:
-            # libzmq may have closed it, and the number may now be that of another socket. Only one whose own end is
-            # where this ROUTER listens can be shut down safely.
+            # libzmq may have closed the descriptor, and another socket may have reused its number. Shut the socket down
+            # only if its local address belongs to this ROUTER.
             if _place(connection) in self._places:
                 connection.shutdown(socket.SHUT_RDWR)
 
     @contextlib.contextmanager
     def _opened(self, fd: int) -> Iterator[socket.socket]:
-        """A copy of that socket, which stays valid whatever libzmq does with its own. Raises OSError."""
+        """Yield a duplicate of the socket, which stays valid even if libzmq closes the original. May raise OSError."""
         os.dup2(fd, self._spare, inheritable=False)
         try:
             opened = socket.socket(fileno=self._spare)
@@ -292,7 +300,8 @@ class Callers:
             os.dup2(self._statm, self._spare, inheritable=False)
 
     def _bytes_read(self, fd: int, near: bool) -> int:
-        """How many bytes libzmq has read from the connection; for a Unix socket, how many it has not read yet."""
+        """Return the number of bytes that libzmq has read from the connection, or the unread bytes for a Unix
+        socket."""
         if not near and not _COUNTED:
             return 0
         try:
@@ -308,7 +317,7 @@ class Callers:
 
 
 def source_of(frame: zmq.Frame) -> int:
-    """The descriptor of the connection that the frame came by; -1 if it is not known."""
+    """Return the file descriptor of the connection that delivered `frame`, or -1 if unknown."""
     try:
         return int(frame.get(zmq.SRCFD))
     except zmq.ZMQError:
@@ -316,6 +325,6 @@ def source_of(frame: zmq.Frame) -> int:
 
 
 def _place(opened: socket.socket) -> Any:
-    """The address of the socket's own end: a path, or a port."""
+    """Return the socket's local path or port."""
     name = opened.getsockname()
     return name[1] if isinstance(name, tuple) else name

@@ -1,5 +1,5 @@
-"""The contexts of libzmq: each has two threads, which send and receive. A member has one of its own. All clients of a
-process share one, because there may be hundreds of them.
+"""Manages libzmq contexts, each of which runs two threads. A member has its own context. All clients of a process share
+one context, because there may be hundreds of clients.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from coord.transports.zmq_descriptors import TrackedContext
 
 #: Seconds that libzmq's threads may take to end, out of the second in which a transport's `close` must return.
 TERM_TIMEOUT = 0.7
-#: Each connection takes three sockets of libzmq: enough for as many descriptors as a process can have.
+#: Each connection uses three libzmq sockets. This limit is high enough that file descriptors run out first.
 _SOCKETS_MAX = 65_535
 
 
 class _Shared:
-    """The context that all dialers of one process use, for as long as there is one."""
+    """The reference-counted context that all dialers of a process share."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -44,8 +44,8 @@ class _Shared:
         terminate(context)
 
 
-#: By process: a forked child has none of the threads, and must not touch its parent's context, not even to end it. So
-#: that is kept in `_orphans`, out of the way of a later process with the parent's number.
+#: Contexts by PID. A forked child has none of libzmq's threads, and must not use or terminate its parent's context.
+#: That context moves to `_orphans`, so that a later process that reuses the parent's PID does not find it.
 _shared: dict[int, _Shared] = {}
 _orphans: list[_Shared] = []
 
@@ -57,28 +57,29 @@ def new_context() -> zmq.Context[zmq.Socket[bytes]]:
 
 
 def take() -> zmq.Context[zmq.Socket[bytes]]:
-    """The context that the clients of this process share. Each has to give it back."""
+    """Return the context that this process's clients share. Each caller must release it with `give_back`."""
     return _shared.setdefault(os.getpid(), _Shared()).take()
 
 
 def give_back() -> None:
-    """The caller has closed its sockets. The last one ends the context."""
+    """Release the shared context after closing all sockets. The last release terminates the context."""
     _shared[os.getpid()].give_back()
 
 
 def abandon() -> None:
-    """In a forked child: the context is the parent's. Harmless to repeat."""
+    """Set aside the parent's context in a forked child. Idempotent."""
     for pid in _shared.keys() - {os.getpid()}:
         _orphans.append(_shared.pop(pid))
 
 
 def terminate(context: zmq.Context[zmq.Socket[bytes]]) -> None:
-    """End the context's threads. It takes a millisecond; if libzmq should ever hang, the host does not."""
+    """Terminate the context's threads. This takes a millisecond, but has a timeout in case libzmq hangs."""
     thread = threading.Thread(target=context.term, name="coord-zmq-term", daemon=True)
     try:
         thread.start()
     except RuntimeError:
-        # There is no thread to be had: too many, or the interpreter ends. Better a small risk than what is left behind.
+        # No thread can start (too many threads, or interpreter shutdown). Accept a small risk of hanging to avoid a
+        # leak.
         context.term()
     else:
         thread.join(TERM_TIMEOUT)

@@ -1,10 +1,8 @@
-"""Encryption and authentication of connections, as ZeroMQ has them: CURVE (RFC 26) and its gatekeeper, ZAP (RFC 27).
+"""Encrypts and authenticates connections with ZeroMQ's CURVE (RFC 26) and ZAP (RFC 27).
 
-Each end proves that it has the secret of its public key, and all that follows is encrypted with keys of that connection
-alone. CURVE by itself admits any process that knows the server's public key; the gatekeeper admits only known keys.
-libzmq asks it about each connection, and it answers from the loop's own thread.
-
-What must not live here: whose keys they are, and where they come from (`coord.security.keys`); who is a member.
+Each end proves that it has the secret key for its public key, and the traffic is then encrypted with per-connection
+keys. CURVE alone admits any process that knows the server's public key, so the ZAP handler (`Gatekeeper`) admits only
+trusted keys. libzmq consults the handler for each connection, and the handler responds on the loop thread.
 """
 
 from __future__ import annotations
@@ -21,15 +19,15 @@ from coord.transports.base import NAMELESS, Arrival
 from coord.transports.poller import Poller
 
 KEY_BYTES = 32
-#: Where libzmq looks for the gatekeeper; one in each context, so the context must not be shared with the host.
+#: The endpoint of the ZAP handler. There is one per context, so the context must not be shared with the application.
 _ZAP_ENDPOINT = "inproc://zeromq.zap.01"
 _ENCRYPTION_BYTES = 33
 _ZAP_DOMAIN = b"coord"
-#: Connections judged in one go.
+#: The maximum number of ZAP requests handled in one batch.
 _JUDGED_AT_ONCE = 256
 #: Seconds between two checks whether the keys have changed.
 _KEYS_PAUSE = 1.0
-#: Connections whose keys are remembered; if there are more, all are forgotten and looked up again.
+#: The maximum number of connections whose keys are cached. Beyond that, the cache is cleared.
 _CALLERS_MAX = 8192
 
 
@@ -42,54 +40,56 @@ class Keyring(Protocol):
     def public(self) -> bytes: ...
 
     def refresh(self) -> None:
-        """Learn of changes. Called about once a second, and before connections are judged."""
+        """Reload the keys if they have changed. Called about once a second, and before authenticating connections."""
         ...
 
     def of_member(self, name: str | None) -> list[bytes]:
-        """Public keys that the member of that name may have; None: those of all members."""
+        """Return the valid public keys of the member `name`, or of all members if `name` is None."""
         ...
 
     def admits(self, public: bytes) -> bool:
-        """Whether a process with that key may connect."""
+        """Return whether a process with that key may connect."""
         ...
 
     def may_speak_as(self, public: bytes, name: str) -> bool:
-        """Whether a process with that key may use that name: a member's, or a client's with its instance after "~"."""
+        """Return whether this key may use `name`, which is a member name, or a client name with its "~" instance
+        suffix."""
         ...
 
 
 def new_secret() -> bytes:
-    """The secret half of a new key pair."""
+    """Generate a key pair and return its secret key."""
     _require_curve()
     return z85.decode(zmq.curve_keypair()[1])
 
 
 def public_of(secret: bytes) -> bytes:
-    """The public half that goes with this secret."""
+    """Return the public key for `secret`."""
     _require_curve()
     return z85.decode(zmq.curve_public(z85.encode(secret)))
 
 
 class Door:
-    """What a transport does with keys: it admits connections, encrypts them, and checks who sent a frame. Without keys
-    nothing is encrypted, and every sender is believed."""
+    """Admits and encrypts a transport's connections, and verifies the sender of each frame. Without keys, nothing is
+    encrypted, and every sender is trusted."""
 
     def __init__(self, keys: Keyring | None, name_of: Callable[[bytes], str], dropped: dict[str, int]) -> None:
-        """name_of: the sender's name in a frame. dropped: where refused connections are counted."""
+        """Set up authentication. `name_of` extracts a frame's sender name, and `dropped` counts rejected
+        connections."""
         self.locked = keys is not None
         self._keys = keys
         self._name_of = name_of
         self._dropped = dropped
         self._keys_due = -math.inf
         self._gatekeeper: Gatekeeper | None = None
-        #: By route, the public key of the process at the other end; empty if it came by an address that needs no key.
+        #: The peer's public key by route. It is empty if the peer connected to an address that needs no key.
         self.callers: dict[bytes, bytes] = {}
         #: The routes whose entry in `callers` is current. A peer may choose the route of a connection that has ended,
         #: so this is emptied whenever a connection is admitted.
         self.identified: set[bytes] = set()
 
     def lock(self, context: zmq.Context[zmq.Socket[bytes]], router: zmq.Socket[bytes], poller: Poller) -> None:
-        """Have the gatekeeper judge every connection to what the socket binds from now on. This cannot be undone."""
+        """Require authentication on every address that `router` binds from now on. This cannot be undone."""
         if self._keys is None:
             return
         self._gatekeeper = Gatekeeper(context, self._keys, poller, self._dropped, self.identified.clear)
@@ -99,17 +99,18 @@ class Door:
         router.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)  # without a gatekeeper, no process can connect
 
     def longest(self, frame_bytes: int) -> int:
-        """What to tell libzmq of the longest frame: it counts what encryption adds."""
+        """Return the frame size limit for libzmq, which includes the encryption overhead."""
         return frame_bytes + _ENCRYPTION_BYTES if self.locked else frame_bytes
 
     def keys_of(self, peer: str | None) -> list[bytes]:
-        """The keys that the member may have; None: those of all members. An empty key means no encryption."""
+        """Return the valid keys of `peer`, or of all members if it is None. An empty key means no encryption."""
         if peer is not None and peer.startswith(NAMELESS):
             peer = None
         return [b""] if self._keys is None else self._keys.of_member(peer)
 
     def unlock(self, dealer: zmq.Socket[bytes], key: bytes) -> None:
-        """Have the socket show this process's key, and connect only to a process that has the secret of `key`."""
+        """Configure `dealer` to present this process's key, and to connect only to the owner of the public key
+        `key`."""
         if key:
             assert self._keys is not None
             dealer.setsockopt(zmq.CURVE_SERVERKEY, key)
@@ -123,8 +124,10 @@ class Door:
             self.identified.add(route)
 
     def accepts(self, route: bytes, frame: bytes) -> bool:
-        """Return whether a frame is from the sender that it names, and count it if not. `identify` comes first.
-        A process of this host needs no key, but can then only be a client."""
+        """Return whether a frame is from the sender that it names, and count it as forged if not.
+
+        Call `identify` first. A local process needs no key, but without a key it can act only as a client.
+        """
         if self._keys is None:
             return True
         key, name = self.callers[route], self._name_of(frame)
@@ -134,17 +137,17 @@ class Door:
         return False
 
     def of_clients(self, arrived: list[Arrival]) -> list[Arrival]:
-        """Of frames that came without a key, those that clients sent. The others are counted."""
+        """Filter unauthenticated frames: return those from clients, and count the others as forged."""
         believed = [arrival for arrival in arrived if "~" in self._name_of(arrival[1])]
         self._dropped["forged"] += len(arrived) - len(believed)
         return believed
 
     def believes(self, key: bytes, frame: bytes) -> bool:
-        """Whether a process with that key may have sent that frame."""
+        """Return whether a process with that key may have sent that frame."""
         return self._keys is None or self._keys.may_speak_as(key, self._name_of(frame))
 
     def mind(self, now: float) -> bool:
-        """Call this before each sleep. True: there is more to do, so do not sleep."""
+        """Do periodic work before each sleep. Return True if work remains, in which case the caller must not sleep."""
         if self._keys is None:
             return False
         if now >= self._keys_due:
@@ -164,7 +167,7 @@ class Door:
 
 
 class Gatekeeper:
-    """Answers libzmq's question whether a key may connect. Make it before binding any address that asks it."""
+    """The ZAP handler, which decides whether a key may connect. Create it before binding any address that uses it."""
 
     def __init__(
         self,
@@ -187,7 +190,7 @@ class Gatekeeper:
         self.judge()  # the queue does not signal before it was read once
 
     def judge(self) -> None:
-        """Answer the questions that libzmq has asked."""
+        """Answer libzmq's pending authentication requests."""
         socket = self._socket
         self._keys.refresh()
         for _ in range(_JUDGED_AT_ONCE):
@@ -220,12 +223,13 @@ class Gatekeeper:
 def _require_curve() -> None:
     if not zmq.has("curve"):
         raise ConfigurationError(
-            "keys: this libzmq was built without CURVE; install pyzmq's own: pip install --force-reinstall pyzmq"
+            "keys: this libzmq was built without CURVE. Install the build bundled with pyzmq: "
+            "pip install --force-reinstall pyzmq"
         )
 
 
 def _caller(frame: zmq.Frame) -> bytes:
-    """The public key of the frame's sender; empty if it came by an address that needs no key."""
+    """Return the public key of the frame's sender, or b"" if it connected to an address that needs no key."""
     try:
         return bytes.fromhex(str(frame.get("User-Id")))
     except zmq.ZMQError:

@@ -1,10 +1,8 @@
-"""A client's transport: it listens on no address, and reads what comes back over the connections that it has made.
+"""A client's transport, which does not listen, and receives replies over its outgoing connections.
 
-Everything but reading works as for a member's links: names are looked up off the loop, each peer has one DEALER,
-nothing is queued for an absent peer, and there is proof when a peer's process is gone. All dialers of a process share
-libzmq's two threads, as a process may have hundreds of clients.
-
-What must not live here: which members to dial, and when (`coord.remote.engine`).
+Apart from receiving, it works like a member's links. Names are resolved off the loop thread, each peer has one DEALER,
+nothing is queued for a disconnected peer, and the death of a peer's process is detected. All dialers of a process share
+libzmq's two threads, because a process may have hundreds of clients.
 """
 
 from __future__ import annotations
@@ -33,7 +31,7 @@ class Dialer(ZeroMQTransport):
     """
 
     def __init__(self, *, unlocked: str = "", **settings: Any) -> None:
-        """unlocked: the peer that asks for no key, because it is on this host."""
+        """Create the transport. `unlocked` names the peer that needs no CURVE key, because it is on this machine."""
         super().__init__(None, **settings)
         self._unlocked = unlocked
         #: Links that may have something to read; and links used for sending since they were last checked for that.
@@ -51,12 +49,12 @@ class Dialer(ZeroMQTransport):
         return super()._services(poller)._replace(heard=self._hear, keys_of=self._keys_of)
 
     def _keys_of(self, peer: str) -> list[bytes]:
-        # Until a member has said its name, it is not known which one is at an address; so any member's key will do.
+        # The member at an address is unknown until it sends its name, so accept any member's key.
         return [b""] if peer == self._unlocked else self._door.keys_of(None)
 
     def _make_dealer(self, peer: str, target: Target, key: bytes) -> zmq.Socket[bytes]:
         dealer = super()._make_dealer(peer, target, key)
-        # No limit, as for a ROUTER and for the same reason: a client's home sends no more than it was asked for.
+        # Set no limit, for the same reason as in `Router`. A member sends a client only what the client requested.
         dealer.setsockopt(zmq.RCVHWM, 0)
         dealer.setsockopt(zmq.MAXMSGSIZE, self._door.longest(self._max_frame_bytes))
         return dealer
@@ -78,9 +76,10 @@ class Dialer(ZeroMQTransport):
         return self.send(route.decode(errors="replace"), frame)
 
     def take_side(self, peer: str) -> SideConnection | None:
-        """From any thread: the side connection to the peer, if it has a direct one. Put it back to `side`."""
+        """Borrow the inline-call connection to a directly connected peer, from any thread. Return it to `side` after
+        use."""
         link = self._links.get(peer)
-        # Greenlets do not wait for the interpreter, and so gain nothing.
+        # Greenlets do not wait for the GIL, so inline calls would not help them.
         if link is None or instead_of_threads():
             return None
         direct, target = link.direct, link.reached
@@ -96,14 +95,14 @@ class Dialer(ZeroMQTransport):
         return super().patience(0.0 if self._heard else timeout)
 
     def fileno(self) -> int:
-        """As `Poller.fileno`."""
-        assert self._poller is not None, "start comes first"
+        """Return the poller's file descriptor. See `Poller.fileno`."""
+        assert self._poller is not None, "start() must be called first"
         return self._poller.fileno()
 
     def park(self, timeout: float) -> float:
-        """For a thread that sleeps elsewhere: returns the seconds, `timeout` at most, after which to call `poll(0)`
-        unless `fileno` becomes readable before."""
-        assert self._poller is not None, "start comes first"
+        """Prepare to sleep in another poller. Return the seconds, at most `timeout`, after which to call `poll(0)`
+        unless `fileno` becomes readable first."""
+        assert self._poller is not None, "start() must be called first"
         timeout = self.patience(timeout)
         return timeout if self._poller.park() else 0.0
 

@@ -1,11 +1,10 @@
 """Direct connections: Unix sockets that carry the frames between processes of one user on one Linux host.
 
-Through libzmq a frame wakes three threads: libzmq's own at both ends, and the reader's. Here it wakes the reader's
-alone. A direct connection is made beside one of libzmq that has no keys, and ends with it: libzmq still decides whether
-the peer is there. Without a direct connection, for whatever reason, frames go through libzmq.
+A frame sent through libzmq wakes three threads: the libzmq I/O thread at each end, and the reader. A direct connection
+wakes only the reader. It accompanies an unencrypted libzmq connection and closes with it, so libzmq still determines
+whether the peer is connected. If there is no direct connection, frames go through libzmq.
 
-Each frame follows its length, 4 bytes, little endian.
-What must not live here: when a peer is dialled (`coord.transports.link`).
+Each frame is prefixed with its length, as a 4-byte little-endian integer.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from coord.transports.base import Arrival
 from coord.transports.poller import Poller
 from coord.transports.room import is_plenty
 
-#: The only frame on a connection of libzmq beside a direct one. Without it, that would pass for a stranger's.
+#: The only frame sent on a libzmq connection that has a direct connection. Otherwise, it would look like a silent peer.
 BESIDE = b"\0direct"
 #: Added to the path of an endpoint, for the socket that accepts direct connections.
 _SUFFIX = ".direct"
@@ -33,9 +32,9 @@ LENGTH = struct.Struct("<I")
 _CREDENTIALS = struct.Struct("=iII")
 #: Linux gives this number to all users of other user namespaces, so it proves nothing.
 _NOBODY = 65534
-#: How many frames of the greatest length may wait for a peer that does not read.
+#: The send buffer limit for a peer that is not reading, in maximum-size frames.
 _BACKLOG_FRAMES = 4
-#: With this share of its descriptors in use, a process ends the direct connections that others made.
+#: When this fraction of its file descriptors is in use, a process closes its incoming direct connections.
 _CROWDED = 0.75
 
 
@@ -53,7 +52,7 @@ class Connection:
         direct.poller.watch(connected.fileno(), self._on_ready)
 
     def send(self, frame: bytes) -> bool:
-        """False: it is dropped, because too much waits or the peer is gone. Only while there is a `socket`."""
+        """Send a frame. Return False if the buffer is full or the peer is gone. `socket` must not be None."""
         return self._write(LENGTH.pack(len(frame)) + frame)
 
     def _write(self, data: bytes) -> bool:
@@ -74,7 +73,7 @@ class Connection:
             self._flush(self.socket)
 
     def _flush(self, connected: socket.socket) -> bool:
-        """Send as much as fits of what waits. False: the connection is broken."""
+        """Send as much buffered data as possible. Return False if the connection is broken."""
         is_whole = True
         try:
             del self._unsent[: connected.send(self._unsent, nonblocking.NO_SIGNAL)]
@@ -88,9 +87,10 @@ class Connection:
         return is_whole
 
     def receive(self, limit: int, arrived: list[Arrival]) -> bool:
-        """Add up to `limit` frames to `arrived`. True: more may wait here, of which the socket does not tell."""
+        """Add up to `limit` frames to `arrived`. Return True if more may be buffered, which polling would not
+        detect."""
         unread = self._unread
-        # Nothing is read while whole frames wait, so a flood stays in its sender's memory.
+        # Read nothing while complete frames are buffered, so that a flood stays in the sender's memory.
         if (not unread or not self._cut(limit, arrived)) and self.socket is not None:
             data = self._direct.read(self.socket)
             if data:
@@ -106,7 +106,7 @@ class Connection:
         return self.socket is not None
 
     def _cut(self, limit: int, arrived: list[Arrival]) -> int:
-        """Move whole frames from what was read to `arrived`; returns how many."""
+        """Move complete frames from the read buffer to `arrived`, and return their number."""
         unread, count = self._unread, 0
         while count < limit and len(unread) >= LENGTH.size:
             (size,) = LENGTH.unpack_from(unread)
@@ -122,7 +122,7 @@ class Connection:
         return count
 
     def hang_up(self) -> None:
-        """End it for both sides. What has arrived is still received; then it closes by itself."""
+        """Shut the connection down in both directions. It closes once the data that has already arrived is read."""
         if self.socket is not None:
             with suppress(OSError):
                 self.socket.shutdown(socket.SHUT_RDWR)
@@ -143,16 +143,17 @@ class Direct:
     """All connections of one transport that its loop serves itself, without libzmq."""
 
     def __init__(self, poller: Poller, longest: int, dropped: dict[str, int], *, wanted: bool) -> None:
-        """longest: bytes of a frame at most. dropped: where longer ones are counted. wanted: False makes none."""
+        """Create an empty set. `longest` is the frame size limit in bytes, and `dropped` counts oversized frames. If
+        `wanted` is false, no direct connections are made."""
         self.poller, self.longest, self.dropped = poller, longest, dropped
         self.read = nonblocking.receiver()
-        #: Those that may have something to receive, in the order in which they are served.
+        #: Connections that may have data to receive, in the order in which they are served.
         self.readable: dict[Connection, None] = {}
-        #: Those that others made, by route.
+        #: Incoming connections, by route.
         self.accepted: dict[bytes, Connection] = {}
-        #: The routes of those that came through the `attach` address.
+        #: The routes of the connections that came through the `attach` address.
         self.workers: set[bytes] = set()
-        #: The routes of those that stand in for a connection to the ROUTER.
+        #: The routes of the connections that replace a connection to the ROUTER.
         self._beside_libzmq: set[bytes] = set()
         self.wanted = wanted and sys.platform == "linux"
         self._connections: set[Connection] = set()
@@ -160,11 +161,11 @@ class Direct:
 
     @property
     def beside(self) -> int:
-        """How many of libzmq's connections to this end have a direct one beside them."""
+        """The number of incoming libzmq connections that have an accompanying direct connection."""
         return len(self._beside_libzmq)
 
     def accept(self, connected: socket.socket, *, worker: bool) -> None:
-        """Serve a direct connection that a peer made, or close it. worker: it came through the `attach` address."""
+        """Serve or close an incoming direct connection. Set `worker` if it came through the `attach` address."""
         if _set_up(connected) and (connection := self._serve(Connection, connected)) is not None:
             if worker:
                 self.workers.add(connection.route)
@@ -172,7 +173,7 @@ class Direct:
                 self._beside_libzmq.add(connection.route)
 
     def accept_worker(self, kind: type[Connection], connected: socket.socket) -> None:
-        """Serve a connection to the `attach` address itself. kind: the class that implements its protocol."""
+        """Serve a connection to the `attach` address itself. `kind` is the class that implements its protocol."""
         self.make_room(connected.fileno())
         connected.setblocking(False)
         if (connection := self._serve(kind, connected)) is not None:
@@ -187,12 +188,13 @@ class Direct:
         return connection
 
     def dial(self, endpoint: str, route: bytes) -> Connection | None:
-        """Connect to the process at this endpoint of libzmq; None if that cannot be. route: of what comes back."""
+        """Connect directly to the process at a libzmq endpoint, or return None. Received frames are tagged with
+        `route`."""
         connected = _dial(endpoint, named=False) if self.wanted else None
         return None if connected is None else self._adopt(Connection, connected, route)
 
     def _adopt(self, kind: type[Connection], connected: socket.socket, route: bytes) -> Connection | None:
-        """Make a connection of the socket, or close it."""
+        """Wrap the socket in a connection. On failure, close the socket and return None."""
         try:
             connection = kind(self, connected, route)
         except OSError:
@@ -202,10 +204,10 @@ class Direct:
         return connection
 
     def receive(self, limit: int) -> list[Arrival]:
-        """Up to `limit` frames, with a fair share for each connection."""
+        """Return up to `limit` frames, with a fair share for each connection."""
         arrived: list[Arrival] = []
         readable = self.readable
-        if len(readable) == 1 and limit:  # as usual
+        if len(readable) == 1 and limit:  # the common case
             connection, _ = readable.popitem()
             if connection.receive(limit, arrived):
                 readable[connection] = None
@@ -218,14 +220,14 @@ class Direct:
         return arrived
 
     def make_room(self, newest: int) -> None:
-        """Give descriptors back before clients lack them. newest: that of the last connection accepted."""
+        """Close direct connections if file descriptors are running out. `newest` is the last accepted descriptor."""
         if self.accepted and not is_plenty(newest, _CROWDED):
             for connection in self.accepted.values():
-                if type(connection) is Connection:  # the others have no way to fall back on
+                if type(connection) is Connection:  # other connection types have no fallback
                     connection.hang_up()
 
     def forget(self, connection: Connection) -> None:
-        """The connection is closed."""
+        """Remove a closed connection."""
         self._connections.discard(connection)
         self.readable.pop(connection, None)
         self.accepted.pop(connection.route, None)
@@ -237,7 +239,7 @@ class Direct:
             connection.close()
 
     def abandon(self) -> None:
-        """In a forked child: close its descriptors, and leave the parent's connections as they are."""
+        """Close the file descriptors in a forked child, without affecting the parent's connections."""
         for connection in self._connections:
             if connection.socket is not None:
                 connection.socket.close()
@@ -246,8 +248,8 @@ class Direct:
 
 
 def dial_side(endpoint: str) -> socket.socket | None:
-    """A socket for a side connection to the process at this endpoint of libzmq; None if that cannot be. It has a name,
-    by which that process tells it from a connection that is beside one of libzmq."""
+    """Open a socket for inline calls to the process at a libzmq endpoint, or return None. The socket is bound to a
+    name, so that the peer can distinguish it from an ordinary direct connection."""
     return _dial(endpoint, named=True)
 
 
@@ -267,13 +269,13 @@ def _dial(endpoint: str, *, named: bool) -> socket.socket | None:
 
 
 def _set_up(opened: socket.socket, connect_to: str = "", *, named: bool = False) -> bool:
-    """False: the socket is closed, since descriptors are scarce, or no process of this user is at its other end."""
+    """Configure the socket. Close it and return False if descriptors are scarce, or the peer is not this user."""
     is_fit = False
     try:
         if is_plenty(opened.fileno()):
             opened.setblocking(False)
             if named:
-                opened.bind("")  # the system draws a name
+                opened.bind("")  # the kernel assigns a name
             if connect_to:
                 opened.connect(connect_to)
             is_fit = user_of(opened) == os.geteuid() != _NOBODY
@@ -286,14 +288,17 @@ def _set_up(opened: socket.socket, connect_to: str = "", *, named: bool = False)
 
 
 def user_of(connected: socket.socket) -> int:
-    """The user id of the process at the other end."""
+    """Return the user id of the process at the other end."""
     found = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     return int(_CREDENTIALS.unpack(found)[1])
 
 
 def name_beside(endpoint: str) -> str:
-    """A name that no more processes reach than the endpoint itself: a path beside a path, and otherwise an abstract
-    name, which belongs to the network namespace as a port does."""
+    """Return the name of the direct socket for `endpoint`, which is no more accessible than the endpoint itself.
+
+    For a path, this is an adjacent path. Otherwise it is an abstract name, which is scoped to the network namespace
+    like a port.
+    """
     if endpoint.startswith("ipc://") and not endpoint.startswith("ipc://@"):
         return endpoint.removeprefix("ipc://") + _SUFFIX
     return f"\0coord {endpoint}"

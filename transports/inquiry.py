@@ -1,15 +1,12 @@
-"""Finds out whether a peer's process stands still, or is only busy: the evidence for STILL.
+"""Determines whether a peer's process is paused or only busy, for the STILL event.
 
-libzmq greets whoever connects, before any handshake, on a thread of its own that needs no interpreter. So a process
-whose interpreter is busy greets within milliseconds. One that is stopped never does, though its system takes the
-connection. If not even the system answers, then the whole machine stands still, or cannot be reached. That takes longer
-to tell, as a lost packet looks the same.
+libzmq sends a greeting on every new connection, before the handshake, from a thread that does not need the GIL. A
+CPU-bound process therefore responds within milliseconds. A paused process never responds, although its kernel accepts
+the connection. If the kernel does not respond either, the whole machine is paused or unreachable. That takes longer to
+detect, because it looks the same as packet loss.
 
-Every other answer proves nothing, and neither does silence while this very thread was late. A busy process without a
-free descriptor greets nobody, and is taken for a stopped one: hence no answer is proof.
-
-What must not live here: whom to ask, and when (`coord.member.peer_news`); what follows from the answer
-(`coord.raft.election`).
+Any other result is inconclusive, as is silence while this thread was itself delayed. A busy process with no free file
+descriptors sends no greeting and appears paused, so the result is only a hint.
 """
 
 from __future__ import annotations
@@ -25,10 +22,10 @@ from coord.transports.base import STANDS_STILL, UNREACHABLE
 from coord.transports.poller import Poller
 from coord.transports.probe import Greeting
 
-#: In parts of the patience: how long until it dials once more, since a packet may be lost; how long the peer's system
-#: may take to answer at all; and how late this thread may be for its silence to count.
+#: Multiples of `patience`: the delay before redialling in case a packet was lost, the timeout for the peer's kernel,
+#: and the maximum delay of this thread for which silence still counts.
 REDIAL, UNANSWERED, LATE = 0.5, 3.0, 0.5
-#: How often it asks anew because this thread was late.
+#: The maximum number of times that the check restarts because this thread was delayed.
 ANEW_MAX = 3
 
 
@@ -36,12 +33,12 @@ ANEW_MAX = 3
 class _Call:
     greeting: Greeting
     dialled_at: float
-    #: When a greeting is overdue; infinity while nobody has taken the connection.
+    #: The deadline for the greeting. It is infinite until the connection is accepted.
     overdue_at: float = math.inf
 
 
 class Inquiry:
-    """One question about one peer, answered by at most one call of `report`. It is over once `due` is infinite."""
+    """One check of one peer, which calls `report` at most once. The check has finished when `due` is infinite."""
 
     def __init__(
         self,
@@ -53,8 +50,8 @@ class Inquiry:
         planned: Callable[[], None],
         report: Callable[[str], None],
     ) -> None:
-        """patience: seconds that a greeting may take, beyond a round trip. `planned` is called when `due` has changed
-        while the poller ran."""
+        """Start the check. `patience` is the time allowed for a greeting, in seconds, in addition to a round trip.
+        `planned` is called when a poller callback changes `due`."""
         self._target, self._patience = target, patience
         self._poller, self._clock, self._planned, self._report = poller, clock, planned, report
         self._calls: list[_Call] = []
@@ -67,7 +64,7 @@ class Inquiry:
         if now < self.due:
             return
         if now > self.due + LATE * self._patience:
-            # An answer may have come and gone while this thread, or this machine, stood still.
+            # A response may have been missed while this thread or this machine was paused.
             self.close()
             self._anew += 1
             if self._anew <= ANEW_MAX:
@@ -97,7 +94,7 @@ class Inquiry:
     def _dial(self, now: float) -> None:
         greeting = Greeting(self._target)
         if not greeting.may_come:
-            # Nobody listens, which others find out; or there is no descriptor, no route, or no room in a queue.
+            # Nothing is listening (which `Probe` detects), or there is no descriptor, route or backlog space.
             greeting.close()
             self.close()
             return
@@ -107,20 +104,20 @@ class Inquiry:
         self._plan(now)
 
     def _taken(self, call: _Call) -> None:
-        """The peer's system has answered."""
+        """Handle the response of the peer's kernel to the connection attempt."""
         if not call.greeting.introduce():
             self._over()
             return
         now = self._clock()
-        # The greeting needs a round trip, too: as long as this took.
+        # Allow one more round trip for the greeting, estimated from the connection time.
         call.overdue_at = now + (now - call.dialled_at) + self._patience
         self._poller.watch(call.greeting.fileno(), self._over)
         self._plan(now)
         self._planned()
 
     def _over(self) -> None:
-        """It greets; or it hung up, as a proxy does that has nobody behind it. Either way it is not known to stand
-        still."""
+        """End the check without a report. The peer either sent a greeting or closed the connection, as a proxy without
+        a backend does."""
         self.close()
         self._planned()
 

@@ -1,7 +1,4 @@
-"""Socket files, and the right to their paths. Without a claim, a process could take over a path that another serves.
-
-What must not live here: where such a path is (`coord.transports.places`).
-"""
+"""Manages Unix socket files and locks their paths, so that no process takes over a path that another serves."""
 
 from __future__ import annotations
 
@@ -44,7 +41,7 @@ class SocketFile:
             listener.bind(self.path)
             made = os.lstat(self.path)
             self._identity = made.st_dev, made.st_ino
-            # Before `listen`: nobody can connect until then.
+            # Set the mode before `listen`, while no peer can connect.
             os.chmod(self.path, stat.S_IMODE(made.st_mode) & (0o600 if private else 0o770))
             # The owner of a data directory is trusted with its member. The owner of any other directory is not.
             if os.path.lexists(os.path.join(os.path.dirname(self.path), LOCK)):
@@ -95,7 +92,7 @@ class PathClaim:
     """
 
     def __init__(self, address: Address, field: str, *, private: bool) -> None:
-        """field: the setting that an error message names. private: see `SocketFile.listen`."""
+        """Claim the path. `field` is the setting to name in error messages. See `SocketFile.listen` for `private`."""
         self._address, self._field, self._private = address, field, private
         self._file = SocketFile(address.path)
         self._lock_path = f"{address.path}.lock"
@@ -168,7 +165,7 @@ class PathClaim:
         """In a forked child: close our copy of the lock. The parent still holds it."""
         fd, self._lock_fd = self._lock_fd, -1
         if fd >= 0:
-            with contextlib.suppress(OSError):  # it is closed all the same
+            with contextlib.suppress(OSError):  # the descriptor is closed despite the error
                 os.close(fd)
 
     def _take_lock(self) -> None:
@@ -212,17 +209,13 @@ def _identify(path: str) -> tuple[int, int] | None:
 def _explain(address: Address, field: str, error: OSError) -> str:
     if error.errno in (errno.EWOULDBLOCK, errno.EADDRINUSE):
         return (
-            f"{field}: another process listens on {address.text}; stop it, or choose another path, "
-            "for example one for each process: ipc:///run/app/coord-2.sock"
+            f"{field}: another process listens on {address.text}. Stop it, or choose another path for this process, "
+            "for example ipc:///run/app/coord-2.sock"
         )
     if error.errno == errno.ENOTSOCK:
-        return (
-            f"{field}: {address.path} exists and is not a socket, so it is left alone; remove it or choose another path"
-        )
+        return f"{field}: {address.path} exists and is not a socket. Remove it, or choose another path."
     if error.errno in (errno.EMFILE, errno.ENFILE):
         return explain_bind(address, field, error.errno, str(error.strerror))
     if error.errno == errno.ENOENT:
-        return f"{field}: the directory of {address.text} does not exist; create it, or choose another path"
-    return (
-        f"{field}: cannot use {address.text}: {error.strerror}; choose a path in a directory this process may write to"
-    )
+        return f"{field}: the directory of {address.text} does not exist. Create it, or choose another path."
+    return f"{field}: cannot use {address.text}: {error.strerror}. Choose a path in a writable directory."

@@ -1,8 +1,4 @@
-"""One peer: the socket that sends to it, whether there is a connection, and proof when the peer's process is gone.
-
-What must not live here: what a member listens on (`coord.transports.zeromq`), looking names up
-(`coord.transports.resolver`).
-"""
+"""The outgoing connection to one peer: its socket, its connection state, and detection of the peer's death."""
 
 from __future__ import annotations
 
@@ -28,13 +24,13 @@ from coord.transports.probe import PENDING, REFUSED, Greeting, Probe
 
 _log = Log("coord.net")
 
-# By way of pyzmq's own extension, because the process may have loaded another libzmq, too.
+# Look the symbol up through pyzmq's extension, because the process may have loaded another libzmq too.
 _extension = getattr(sys.modules.get("zmq.backend.cython._zmq"), "__file__", None)
 _zmq_send: Any = nonblocking.find(_extension, "zmq_send") if _extension else None
 
 _EVENTS, _POLLIN, _NOBLOCK = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.NOBLOCK)
 _EVENT = struct.Struct("=Hi")
-_KEYS_AT_ONE_END = "it has keys, and this process has none, or the other way round"
+_KEYS_AT_ONE_END = "only one end of the connection has keys"
 _KEY_REJECTED = "it does not know this process's key"
 #: A CURVE server that cannot decrypt the first command closes the connection without a reply.
 _HANGS_UP = (
@@ -44,15 +40,14 @@ _HANGS_UP = (
 _FAILED = zmq.Event.HANDSHAKE_FAILED_NO_DETAIL | zmq.Event.HANDSHAKE_FAILED_PROTOCOL | zmq.Event.HANDSHAKE_FAILED_AUTH
 _MONITORED = zmq.Event.CONNECTED | zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.DISCONNECTED | _FAILED
 
-#: A dying process closes its descriptors one by one, the connection perhaps before the listener; so one answer is not
-#: enough. All probes take a third of a second, far less than an election timeout; after that, proof no longer helps.
+#: A dying process may close the connection before its listener, so a single probe is not enough. All probes together
+#: take a third of a second, far less than an election timeout, after which detection no longer helps.
 PROBES = 6
 PROBE_PAUSE = 0.01
-#: Seconds that a probe waits: an unreachable host does not answer at all.
+#: The probe timeout in seconds. An unreachable machine does not respond at all.
 PROBE_TIMEOUT = 1.0
-#: Seconds until the next dial after a connection that ended before its handshake did; doubled each time up to the
-#: second. libzmq itself would never dial again after an answer that is not its own, as a web server's, and would not
-#: wait longer each time if a proxy accepts and hangs up.
+#: The initial and maximum backoff, in seconds, after a connection closes during its handshake. libzmq itself never
+#: redials after a non-ZMTP response, such as a web server's, and does not back off if a proxy accepts and closes.
 DIAL_PAUSE, DIAL_PAUSE_MAX = 0.01, 1.0
 #: How long a peer with a name stays unconnected before a new lookup; doubled each time up to RESOLVE_PAUSE_MAX.
 RESOLVE_PAUSE = 0.25
@@ -60,7 +55,7 @@ RESOLVE_PAUSE_MAX = 5.0
 
 
 class Services(NamedTuple):
-    """What a link needs of its transport."""
+    """The services that a link needs from its transport."""
 
     poller: Poller
     #: Make a DEALER with all options set but not connected, for a peer with that key. Raises zmq.ZMQError.
@@ -74,17 +69,17 @@ class Services(NamedTuple):
     clock: Callable[[], float]
     #: Called with the link's `due` whenever that has changed.
     planned: Callable[[float], None]
-    #: Make a direct connection to the peer, if that can be.
+    #: Make a direct connection to the peer, if possible.
     dial_directly: Callable[[str, Target], Connection | None]
-    #: Called when there may be something to receive; None: the transport looks for that by itself, now and then.
+    #: Called when there may be something to receive. If None, the transport polls the link periodically.
     heard: Callable[[Link], None] | None = None
 
 
 class Link:
     """One DEALER and its monitor.
 
-    Invariants: `up` only while the socket exists; probing only while not `up`, after there was a connection; `due` is
-    the earliest moment at which `run_timers` has something to do, infinity when never.
+    Invariants: `up` is true only while the socket exists. Probes run only while the link is down after having been
+    connected. `due` is the earliest time at which `run_timers` has work, or infinity if it has none.
     """
 
     __slots__ = (
@@ -124,7 +119,7 @@ class Link:
         self.due = math.inf
         #: Sends a frame by the DEALER, or returns False; only while `up`.
         self.send: Callable[[bytes], bool] | None = None
-        #: Takes the frames instead while `up`, as long as it has its socket.
+        #: The direct connection, which carries the frames instead while the link is `up` and its socket is open.
         self.direct: Connection | None = None
         self._services = services
         self._dealer: zmq.Socket[bytes] | None = None
@@ -149,12 +144,13 @@ class Link:
         self._logged_why = ""
 
     def take_targets(self, targets: list[Target]) -> None:
-        """Use what a lookup found; no targets mean that it failed. While not connected, move on to the next target."""
+        """Apply the result of a lookup, which is empty on failure. If the link is not connected, try the next
+        target."""
         self._schedule_lookup()
         if self.up:
             return
         if not targets:
-            # Keep the target that worked before: a name server that is down must not cut what does not need it.
+            # Keep the previous target, so that a DNS outage does not break a working address.
             return
         self.resolved = True
         following = targets[0]
@@ -164,7 +160,7 @@ class Link:
             self._open(following)
 
     def run_timers(self, now: float) -> None:
-        """Do what is due at `now`."""
+        """Run the timers that are due at `now`."""
         if self._probe_at <= now:
             if self._probe is None:
                 self._start_probe()
@@ -180,8 +176,11 @@ class Link:
         self._update_due()
 
     def doubt(self, patience: float) -> None:
-        """As `Transport.doubt`. Only at a target where the peer was reached: elsewhere silence proves nothing. It need
-        not be connected now, since libzmq takes a connection for lost after some seconds of silence."""
+        """Check whether the peer is paused, as in `Transport.doubt`.
+
+        Only a target where the peer was reached before is checked, because silence elsewhere proves nothing. The link
+        need not be connected, because libzmq drops a connection after a few seconds of silence.
+        """
         if self._target is None or self._target != self.reached:
             return
         self._end_inquiry()
@@ -200,8 +199,8 @@ class Link:
         self._read_dealer()
 
     def receive(self, limit: int) -> tuple[list[bytes], int, bool]:
-        """Returns up to `limit` frames, how many messages were thrown away because they had several parts, and whether
-        everything was read. In libzmq the parts of a message arrive together, so reading never stops inside one."""
+        """Return up to `limit` frames, the number of discarded multipart messages, and whether the socket was drained.
+        libzmq delivers the parts of a message together, so reading never stops within a message."""
         frames: list[bytes] = []
         thrown = 0
         dealer = self._dealer
@@ -238,7 +237,7 @@ class Link:
     # The connection.
 
     def _open(self, target: Target) -> None:
-        """Replace the sockets: a fresh monitor holds no event of an old connection, a reused one could."""
+        """Open new sockets to `target`. A reused monitor could still hold events from an old connection."""
         # Probes of another target would prove nothing about the process that the old connection led to.
         self._stop_probing()
         self._end_inquiry()
@@ -247,7 +246,7 @@ class Link:
         self._target = target
         known = self._services.keys_of(self.peer)
         if not known:
-            self._give_up(DENIED, "no key is known for it here")
+            self._give_up(DENIED, "this process has no key for it")
             return
         self.key = next((key for key in known if key not in self._failed_keys), known[0])
         try:
@@ -270,7 +269,7 @@ class Link:
             self._schedule_lookup(always=True)
 
     def _close_sockets(self) -> None:
-        """The monitor goes first: libzmq never finishes closing a socket whose monitor is open."""
+        """Close the monitor and then the DEALER. libzmq never finishes closing a socket whose monitor is open."""
         self._drop_greeting()
         self._drop_direct()
         self.up = False
@@ -312,7 +311,7 @@ class Link:
         self._update_due()
 
     def _dial_later(self) -> None:
-        """The connection ended before its handshake did."""
+        """Schedule a redial with backoff, after the connection closed during its handshake."""
         self._close_sockets()
         self._dial_at = self._services.clock() + self._dial_pause
         self._dial_pause = min(2 * self._dial_pause, DIAL_PAUSE_MAX)
@@ -347,7 +346,7 @@ class Link:
         greeting = self._greeting = Greeting(self._target)
         if greeting.is_open:
             self._services.poller.watch(greeting.fileno(), self._read_greeting)
-            # After so long, that is an answer, too.
+            # Treat a timeout as a result too.
             self._dial_at = self._services.clock() + PROBE_TIMEOUT
             self._update_due()
 
@@ -377,7 +376,7 @@ class Link:
         """Report why there is no connection, and try again after a while."""
         if why != self._logged_why:
             self._logged_why = why
-            _log.warning("cannot talk to peer %s: %s; trying again", self.peer, why)
+            _log.warning("cannot talk to peer %s: %s. Retrying.", self.peer, why)
         self._services.report(PeerEvent(kind, self.peer, why))
         self._schedule_lookup(always=True)
 
@@ -429,7 +428,7 @@ class Link:
         self._update_due()
 
     # -----------------------------------------------------------------------------------------------------------------
-    # Proof that the peer's process is gone.
+    # Detecting that the peer's process has exited.
 
     def _start_probe(self) -> None:
         assert self._target is not None
@@ -448,7 +447,7 @@ class Link:
         self._update_due()
 
     def _settle_probe(self) -> None:
-        """The probe has answered, or took too long: report, or ask again a little later, or give up."""
+        """Handle a probe's result or timeout: report GONE, schedule another probe, or stop probing."""
         assert self._probe is not None
         verdict = self._probe.verdict
         self._drop_probe()
@@ -485,7 +484,8 @@ class Link:
 
 
 def sender(dealer: zmq.Socket[bytes]) -> Callable[[bytes], bool]:
-    """A function that sends one frame and keeps the interpreter, or returns False. Not for a closed socket."""
+    """Return a function that sends a frame without releasing the GIL, and returns False on failure. Do not call it
+    after the socket is closed."""
     handle = nonblocking.pointer(dealer.underlying) if _zmq_send is not None else None
 
     def send_frame(frame: bytes) -> bool:
@@ -502,21 +502,21 @@ def sender(dealer: zmq.Socket[bytes]) -> Callable[[bytes], bool]:
 
 
 def _has_frame(dealer: zmq.Socket[bytes]) -> bool:
-    """Cheaper than running into Again, and without releasing the GIL."""
+    """Return whether a frame is waiting. This is cheaper than catching Again, and does not release the GIL."""
     events = dealer.get(_EVENTS)
     assert isinstance(events, int)
     return bool(events & _POLLIN)
 
 
 def descriptor(zmq_socket: zmq.Socket[bytes]) -> int:
-    """The edge-triggered descriptor that tells when a socket has something to do."""
+    """Return the socket's edge-triggered file descriptor, which signals pending events."""
     fd = zmq_socket.getsockopt(zmq.FD)
     assert isinstance(fd, int)
     return fd
 
 
 def milliseconds(seconds: float) -> int:
-    """As libzmq's options take a time, where 0 has a meaning of its own."""
+    """Convert seconds to milliseconds for a libzmq option. The minimum is 1, because 0 has a special meaning."""
     return max(1, round(seconds * 1000))
 
 

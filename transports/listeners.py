@@ -1,10 +1,6 @@
 """The sockets on which a transport listens: `bind`, `attach`, and one for direct connections beside each of them.
 
-Socket files can disappear while a member runs, because tmp cleaners delete them. `Listeners.rebind` creates them again.
-
-What must not live here: the files and their locks (`coord.transports.ipc`), the accepted connections
-(`coord.transports.direct`, `coord.transports.zmtp`, `coord.transports.router`).
-"""
+Socket files can disappear while a member runs, because tmp cleaners delete them. `Listeners.rebind` recreates them."""
 
 from __future__ import annotations
 
@@ -81,7 +77,8 @@ class _DirectAcceptor(_Acceptor):
         self._file = None if self._name.startswith("\0") else SocketFile(self._name)
 
     def listen(self) -> None:
-        """Listen if possible, unless it does already. If the endpoint is a path, this process must have claimed it."""
+        """Start listening if possible and not already listening. If the endpoint is a path, it must be claimed
+        first."""
         with suppress(OSError):
             if self._file is None:
                 if self.socket is None:
@@ -124,7 +121,7 @@ class Listeners:
         endpoint, ipv6 = bind_endpoint(address)
         claim = None
         if address.path and not address.path.startswith("@"):
-            # Not left to libzmq, which makes a socket for everybody where the umask is 0.
+            # Create the socket here, because libzmq would make it world-writable if the umask is 0.
             claim = self._bind_claim = PathClaim(address, "bind", private=False)
         if direct and (address.path or address.port):
             # First, because a peer dials it only once, right after libzmq has accepted its connection.
@@ -155,7 +152,7 @@ class Listeners:
             if claim is None or claim.held:
                 acceptor.listen()
         if replacement is not None:
-            assert self._router is not None, "it has a claim"
+            assert self._router is not None, "a bind claim requires a router"
             self._router.rebind(replacement)
 
     def hide_if_scarce(self, now: float) -> None:

@@ -1,8 +1,8 @@
-"""A network in memory that fails on purpose, the same way for the same seed; and a transport on top of it.
+"""An in-memory network with deterministic fault injection, and a transport that uses it.
 
-`MemoryNetwork` reads no clock: the caller says what time it is, so a simulation runs as fast as it can.
-`MemoryTransport` runs it by a real clock, for members in threads of one process.
-What must not live here: sockets, and any source of chance but the seed.
+`MemoryNetwork` reads no clock. The caller supplies the time, so a simulation runs at full speed. `MemoryTransport`
+drives the network with a real clock, for members that run on threads of one process. This module must use no sockets,
+and no source of randomness other than the seed.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from coord.errors import ConfigurationError
 from coord.transports.base import DOWN, GONE, STANDS_STILL, STILL, UNREACHABLE, UP, Arrival, PeerEvent
 from coord.transports.inquiry import UNANSWERED
 
-#: What arrives at a member.
+#: A frame or event that is delivered to a member.
 Delivery = bytes | PeerEvent
 
 NETWORK_REASONS = ("not_connected", "queue_full", "cut", "lost")
@@ -50,8 +50,8 @@ class LinkFaults:
 
 
 class _Link:
-    """One direction between two members. `number` counts the frames offered to it, and together with the seed decides
-    the fate of each. So taking a fault away changes nothing for frames and links that it did not touch."""
+    """One direction between two members. The seed and the frame counter `number` determine what happens to each frame,
+    so removing a fault does not change the frames and links that it did not affect."""
 
     __slots__ = ("clogged_until", "cut", "faults", "in_flight", "last_at", "number", "stream")
 
@@ -66,7 +66,7 @@ class _Link:
         self.last_at = 0.0
 
     def draw(self) -> tuple[float, ...]:
-        """Five random numbers, from 0 up to 1, for the next frame."""
+        """Return five random numbers in [0, 1) for the next frame."""
         hashed = self.stream.copy()
         hashed.update(self.number.to_bytes(8, "little"))
         self.number += 1
@@ -76,8 +76,8 @@ class _Link:
 class MemoryNetwork:
     """Carries frames between members that `join`. All methods may be called from any thread.
 
-    `seed` decides everything random. `faults` holds for every link without its own. `queue_frames` limits the frames
-    under way on one link. `gone_delay`: seconds until a peer has proof that a process is gone.
+    `seed` determines all randomness. `faults` applies to every link that has no faults of its own. `queue_frames`
+    limits the frames in flight on one link. `gone_delay` is the number of seconds until peers detect a dead process.
     """
 
     def __init__(
@@ -98,12 +98,12 @@ class MemoryNetwork:
         self._queue_frames = queue_frames
         self._gone_delay = gone_delay
         self._links: dict[tuple[str, str], _Link] = {}
-        #: How often each name has joined or been killed; odd while it lives. Frames on their way to an earlier life of
-        #: their target are lost.
+        #: The number of times each name has joined or been killed. It is odd while the process is alive. Frames in
+        #: flight to an earlier incarnation of their target are lost.
         self._lives: dict[str, int] = {}
-        #: Those that are stopped: they live and keep their connections, but greet nobody.
+        #: Paused processes. They are alive and keep their connections, but send no greetings.
         self._stopped: set[str] = set()
-        #: Pairs of names, in alphabetical order, that have been told UP of each other.
+        #: Pairs of names, in alphabetical order, that have received UP events for each other.
         self._standing: set[tuple[str, str]] = set()
         #: (when, tie-breaker in order of sending, source or "", target, the target's life, what)
         self._under_way: list[tuple[float, int, str, str, int, Delivery]] = []
@@ -116,17 +116,18 @@ class MemoryNetwork:
     # Members.
 
     def join(self, now: float, name: str) -> None:
-        """Start the process `name`: it and every process within its reach are told UP of each other."""
+        """Start the process `name`, and send UP events between it and every process that it can reach."""
         with self.lock:
-            assert not self.alive(name), f"{name} lives already"
+            assert not self.alive(name), f"{name} is already running"
             self._now = max(self._now, now)
             self._lives[name] = self._lives.get(name, 0) + 1
             self._connect(now)
 
     def kill(self, now: float, name: str) -> None:
-        """End the process `name`. Connected processes are told DOWN, then GONE; those behind a cut notice nothing."""
+        """Kill the process `name`. Connected processes receive DOWN and then GONE. Partitioned processes receive
+        nothing."""
         with self.lock:
-            assert self.alive(name), f"{name} does not live"
+            assert self.alive(name), f"{name} is not running"
             for other in sorted(self._lives):
                 pair = min(name, other), max(name, other)
                 if pair in self._standing and self.connected(name, other):
@@ -139,7 +140,7 @@ class MemoryNetwork:
             self._transports.pop(name, None)
 
     def stop(self, name: str) -> None:
-        """The process `name` stands still, as after SIGSTOP, until `go_on`. Its turns are the caller's to withhold."""
+        """Mark the process `name` as paused, as by SIGSTOP, until `go_on`. The caller must stop running its loop."""
         with self.lock:
             self._stopped.add(name)
 
@@ -148,7 +149,7 @@ class MemoryNetwork:
             self._stopped.discard(name)
 
     def doubt(self, now: float, name: str, peer: str, patience: float) -> None:
-        """As `Transport.doubt`, asked by `name`."""
+        """Simulate a call of `Transport.doubt` by the process `name`."""
         with self.lock:
             why = self._fate(name, peer)
             if why:
@@ -156,7 +157,7 @@ class MemoryNetwork:
                 self._push_event(now + wait, name, PeerEvent(STILL, peer, why))
 
     def _fate(self, name: str, peer: str) -> str:
-        """What `name` would find out about the process of `peer` now; "" if nothing is wrong with it."""
+        """Return the result that `name` would get from checking `peer` now, or "" if there is nothing to report."""
         if self.alive(peer) and self.connected(name, peer):
             return STANDS_STILL if peer in self._stopped else ""
         return UNREACHABLE if self.alive(peer) else ""
@@ -166,7 +167,7 @@ class MemoryNetwork:
             return self._lives.get(name, 0) % 2 == 1
 
     def connected(self, one: str, other: str) -> bool:
-        """Whether both live and neither direction between them is cut."""
+        """Return whether both processes are alive and neither direction between them is cut."""
         with self.lock:
             return (
                 one != other
@@ -180,7 +181,7 @@ class MemoryNetwork:
     # Frames.
 
     def send(self, now: float, source: str, target: str, frame: bytes) -> bool:
-        """Carry one frame. False: refused, and the sender knows. True says nothing about its arrival."""
+        """Send one frame. Return False if it is rejected. True does not guarantee delivery."""
         with self.lock:
             link = self._link(source, target)
             loss, duplicate, jitter, reorder, copy = link.draw()
@@ -208,11 +209,11 @@ class MemoryNetwork:
             return True
 
     def due(self, now: float) -> list[tuple[str, Delivery]]:
-        """What has arrived by `now` since the last call: (target, frame or event), in order of arrival."""
+        """Return the (target, frame or event) pairs that arrived by `now` since the last call, in order of arrival."""
         return [(target, what) for _, target, what in self._take_due(now)]
 
     def _take_due(self, now: float) -> list[tuple[str, str, Delivery]]:
-        """As `due`, with the source in front; "" for an event."""
+        """Return the arrivals as `due` does, each preceded by its source. The source of an event is ""."""
         arrived: list[tuple[str, str, Delivery]] = []
         with self.lock:
             self._now = max(self._now, now)
@@ -236,16 +237,16 @@ class MemoryNetwork:
         return arrived
 
     def next_due(self) -> float | None:
-        """When the next frame or event arrives; None when nothing is under way."""
+        """Return when the next frame or event arrives, or None if nothing is in flight."""
         with self.lock:
             return self._under_way[0][0] if self._under_way else None
 
     # -----------------------------------------------------------------------------------------------------------------
-    # Faults. All hold until changed again.
+    # Faults. Each stays in effect until it is changed.
 
     def set_faults(self, faults: LinkFaults | None, source: str | None = None, target: str | None = None) -> None:
-        """Set the faults from `source` to `target`, or of every link if neither is named. None: the link has no faults
-        of its own any more."""
+        """Set the faults from `source` to `target`, or for every link if neither is given. If `faults` is None, the
+        link reverts to the network's default."""
         with self.lock:
             if source is not None and target is not None:
                 self._link(source, target).faults = faults
@@ -257,13 +258,12 @@ class MemoryNetwork:
                 link.faults = None
 
     def cut(self, source: str, target: str) -> None:
-        """Nothing sent or under way from `source` arrives at `target`. The other direction goes on."""
+        """Drop all frames from `source` to `target`, including those in flight. The other direction is unaffected."""
         with self.lock:
             self._link(source, target).cut = True
 
     def partition(self, *groups: Iterable[str]) -> None:
-        """Replace all cuts: only members of one group reach each other. One that has joined and is in no group is
-        alone."""
+        """Replace all cuts with a partition into `groups`. A process that has joined but is in no group is isolated."""
         with self.lock:
             side = {name: number for number, group in enumerate(groups) for name in group}
             names = sorted({*self._lives, *side})
@@ -274,7 +274,7 @@ class MemoryNetwork:
             self._connect(self._now)
 
     def isolate(self, name: str) -> None:
-        """Cut `name` off from everybody, both ways."""
+        """Partition `name` from all other processes, in both directions."""
         with self.lock:
             for other in sorted(self._lives):
                 if other != name:
@@ -282,12 +282,12 @@ class MemoryNetwork:
                     self.cut(other, name)
 
     def clog(self, source: str, target: str, until: float) -> None:
-        """Hold back what is sent or under way from `source` to `target`; all of it arrives, in order, at `until`."""
+        """Delay all frames from `source` to `target`, including those in flight. They arrive in order at `until`."""
         with self.lock:
             self._link(source, target).clogged_until = until
 
     def heal(self) -> None:
-        """End every cut. What a clog holds back still waits for its time; faults of links stay."""
+        """Remove all cuts. Clogs and link faults stay in effect."""
         with self.lock:
             for link in self._links.values():
                 link.cut = False
@@ -296,7 +296,7 @@ class MemoryNetwork:
     # -----------------------------------------------------------------------------------------------------------------
 
     def attach(self, name: str, transport: MemoryTransport) -> None:
-        """Hand what arrives for `name` to `transport`, whose thread may be asleep, until `name` is killed."""
+        """Deliver arrivals for `name` to `transport`, whose thread may be asleep, until `name` is killed."""
         with self.lock:
             self._transports[name] = transport
 
@@ -305,7 +305,7 @@ class MemoryNetwork:
             return self._transports.get(name)
 
     def deliver(self, now: float) -> None:
-        """Hand everything that is due to the attached transports; what has no transport is lost."""
+        """Deliver all due frames and events to the attached transports. Those without a transport are lost."""
         with self.lock:
             for source, target, what in self._take_due(now):
                 transport = self._transports.get(target)
@@ -313,7 +313,7 @@ class MemoryNetwork:
                     transport.take(source, what)
 
     def _connect(self, now: float) -> None:
-        """Tell UP to every pair that can reach each other and has not been told."""
+        """Send UP events to every pair of processes that has become connected."""
         names = sorted(self._lives)
         for pair in itertools.combinations(names, 2):
             if pair not in self._standing and self.connected(*pair):
@@ -322,13 +322,13 @@ class MemoryNetwork:
                     self._push_event(now + self._delay(other, one), one, PeerEvent(UP, other))
 
     def _holds(self, event: PeerEvent, target: str) -> bool:
-        """Whether what was found out for `target` is still true, if it has to be."""
+        """Return whether `event` is still valid for `target`. Only STILL and GONE events can become invalid."""
         if event.kind == STILL:
             return event.why == self._fate(target, event.peer)
         return event.kind != GONE or self._refuses(event.peer, target)
 
     def _refuses(self, peer: str, target: str) -> bool:
-        """Whether `target` now has proof that `peer` is gone: the peer's host answers, and no process listens there."""
+        """Return whether `target` can detect that `peer` is gone, because the peer's machine refuses connections."""
         return not self.alive(peer) and not self._link(peer, target).cut and not self._link(target, peer).cut
 
     def _link(self, source: str, target: str) -> _Link:
@@ -395,7 +395,7 @@ class MemoryTransport:
         with self._network.lock:
             if self._network.alive(self._name):
                 raise ConfigurationError(
-                    f"bind: {self._name!r} is already in this network; close the transport that holds the name first"
+                    f"bind: {self._name!r} is already in this network. Close the transport that uses the name first."
                 )
             self._network.attach(self._name, self)
             self._network.join(self._clock(), self._name)
@@ -466,10 +466,10 @@ class MemoryTransport:
         """Do nothing: this transport has no socket files."""
 
     def watch(self, fd: int, ready: Callable[[], None]) -> None:
-        raise NotImplementedError("nothing here has a descriptor")
+        raise NotImplementedError("MemoryTransport does not support file descriptors")
 
     def forget(self, fd: int) -> None:
-        raise NotImplementedError("nothing here has a descriptor")
+        raise NotImplementedError("MemoryTransport does not support file descriptors")
 
     def dropped(self) -> Mapping[str, int]:
         return self._dropped
@@ -486,11 +486,11 @@ class MemoryTransport:
             self._changed.notify_all()
 
     def abandon(self) -> None:
-        """A forked child has a copy of the whole network, whose lock may be held for ever; so nothing is touched."""
+        """Mark the transport as stopped in a forked child. Do not touch the network, whose lock may be held forever."""
         self._running = False
 
     def take(self, source: str, what: Delivery) -> None:
-        """Called by the network, under its lock, with what arrived."""
+        """Accept a frame or event. The network calls this while holding its lock."""
         if isinstance(what, PeerEvent):
             self._report(what)
         elif len(self._inbox) < self._queue_frames:
@@ -500,11 +500,11 @@ class MemoryTransport:
         self._changed.notify_all()
 
     def look_again(self) -> None:
-        """Called by the network, under its lock: something new is under way, and may be due before everything else."""
+        """Wake `poll`, because a new delivery may be due earlier. The network calls this while holding its lock."""
         self._changed.notify_all()
 
     def _report(self, event: PeerEvent) -> None:
-        """Keep `event` if it is about a peer and says something new: an UP may come twice, once from `set_peers`."""
+        """Queue `event` unless it is about an unknown peer or is a duplicate UP, which `set_peers` can cause."""
         if event.peer not in self._peers or (event.kind == UP and event.peer in self._up):
             return
         if event.kind == UP:

@@ -1,10 +1,10 @@
-"""Calls that never block, made without letting go of the interpreter.
+"""Non-blocking system calls that do not release the GIL.
 
-Python and pyzmq release the GIL around each such call. Beside a computing thread the caller then waits for a switch
-interval to get it back, a hundred times as long as the call took. `ctypes.PyDLL` makes the same calls and keeps it.
-Where ctypes or a library cannot be had, the usual call stands in.
+Python and pyzmq release the GIL around each such call. If another thread is CPU-bound, the caller then waits a full
+switch interval to reacquire it, which is a hundred times longer than the call. `ctypes.PyDLL` makes the same calls
+while holding the GIL. If ctypes or the library is unavailable, the standard call is used instead.
 
-What must not live here: a call that may block, since all threads would wait for it.
+Never add a call that may block, because it would stall all threads.
 """
 
 from __future__ import annotations
@@ -25,13 +25,16 @@ else:
 
 #: Bytes that one call moves at most, so that it takes microseconds.
 PIECE_BYTES = 128 << 10
-#: A peer that is gone must not end a host that does not ignore SIGPIPE.
+#: A closed peer must not kill an application that does not ignore SIGPIPE.
 NO_SIGNAL = int(getattr(socket, "MSG_NOSIGNAL", 0))
 
 
 def find(library: str | None, name: str) -> Any:
-    """That C function of the library, or of one that it is linked with; None if there is none. Its arguments are not
-    declared, which would double the cost of a call: pass bytes, ctypes' own types, and small positive numbers."""
+    """Return the C function `name` from `library` or its dependencies, or None if it is unavailable.
+
+    The argument types are not declared, because that would double the cost of a call. Pass only bytes, ctypes values
+    and small positive integers.
+    """
     if sys.platform != "linux" or not _HAS_CTYPES:
         return None
     try:
@@ -44,7 +47,7 @@ _write, _send, _receive = find(None, "write"), find(None, "send"), find(None, "r
 
 
 def write(fd: int, data: bytes) -> None:
-    """Write a few bytes to a descriptor that does not block; nothing if it is full."""
+    """Write a few bytes to a non-blocking file descriptor. If it is full, write nothing."""
     if _write is not None:
         _write(fd, data, len(data))
         return
@@ -53,7 +56,7 @@ def write(fd: int, data: bytes) -> None:
 
 
 def send(connection: socket.socket, data: bytes) -> int:
-    """Returns how many bytes the socket, which does not block, has taken; -1 if it is full or broken."""
+    """Send on a non-blocking socket. Return the number of bytes sent, or -1 if the socket is full or broken."""
     if _send is not None and len(data) <= PIECE_BYTES:
         sent: int = _send(connection.fileno(), data, len(data), NO_SIGNAL)
         return sent
@@ -64,8 +67,11 @@ def send(connection: socket.socket, data: bytes) -> int:
 
 
 def receiver() -> Callable[[socket.socket], bytes | None]:
-    """A function for one thread at a time. It returns what has arrived at a socket that does not block: None if nothing
-    has, b"" at the end. A broken connection gives None once, and then its end."""
+    """Return a function that reads from a non-blocking socket. Only one thread at a time may use it.
+
+    The function returns the available data, None if there is none, or b"" at EOF. A broken connection returns None
+    once, and then EOF.
+    """
     if _receive is None:
         return _receive_as_usual
     buffer: Any = ctypes.create_string_buffer(PIECE_BYTES)
@@ -85,5 +91,5 @@ def _receive_as_usual(connection: socket.socket) -> bytes | None:
 
 
 def pointer(address: int) -> Any:
-    """An address as an argument for what `find` has found."""
+    """Wrap a memory address as an argument for a function returned by `find`."""
     return ctypes.c_void_p(address)

@@ -1,7 +1,4 @@
-"""Where the sockets of a data directory are: in it; or, if it can hold none, in a directory of its user.
-
-What must not live here: the sockets themselves (`coord.transports.ipc`).
-"""
+"""Chooses the location of a data directory's sockets: the directory itself if possible, else a per-user directory."""
 
 from __future__ import annotations
 
@@ -15,17 +12,19 @@ import stat
 from coord.errors import ConfigurationError
 from coord.transports.address import IPC_PATH_BYTES_MAX
 
-#: One for each user, which all processes of the user find, whatever their environment says.
+#: The per-user directory. Its path is fixed, so that all of the user's processes find it in any environment.
 _OF_USER = "/tmp/coord-{uid}"
-#: Beside a socket may lie its lock file, whose name is this much longer.
+#: A socket may have a lock file next to it, whose name is this many bytes longer.
 _SUFFIX_BYTES = len(".lock")
-#: What a file system says that knows no sockets, as folders shared with the host of a virtual machine.
+#: The errors from file systems that do not support sockets, such as a virtual machine's shared directories.
 _NO_SOCKETS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
 
 
 def place_of(directory: str, name: str) -> str:
-    """The path of the socket `name`, as "attach.sock", of the data directory `directory`, which is absolute: the same
-    for every process of this user. ConfigurationError if there is no place for it."""
+    """Return the path of the socket `name`, such as "attach.sock", for the absolute data directory `directory`.
+
+    Every process of this user gets the same path. Raise ConfigurationError if there is no usable location.
+    """
     wanted = os.path.join(directory, name)
     if _fits(wanted) and (_is_socket(wanted) or _takes_sockets(directory)):
         return wanted
@@ -50,7 +49,7 @@ def _fits(path: str) -> bool:
     try:
         return len(path.encode()) + _SUFFIX_BYTES <= IPC_PATH_BYTES_MAX
     except UnicodeEncodeError:
-        return False  # libzmq takes text
+        return False  # libzmq requires a path that is valid UTF-8
 
 
 def _is_socket(path: str) -> bool:
@@ -61,10 +60,10 @@ def _is_socket(path: str) -> bool:
 
 
 def _takes_sockets(directory: str) -> bool:
-    """Try it. Where there is no directory yet, the one that will hold it tells."""
+    """Test whether `directory` supports sockets. If it does not exist yet, test its closest existing ancestor."""
     while not os.path.isdir(directory) and directory != os.path.dirname(directory):
         directory = os.path.dirname(directory)
-    # An empty data directory may hold files that begin so.
+    # A data directory still counts as empty if it contains only files with this prefix.
     path = f"{directory}/identity-{os.getpid()}.probe"
     if not _fits(path):
         return True
@@ -89,7 +88,7 @@ def _make_private(path: str) -> None:
         os.mkdir(path, 0o700)
     status = os.lstat(path)
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid() or status.st_mode & 0o077:
-        raise PermissionError(errno.EACCES, f"{path} is not this user's alone")
+        raise PermissionError(errno.EACCES, f"{path} is not a private directory of this user")
 
 
 def _directory_of_user(directory: str, name: str) -> str:
@@ -102,6 +101,7 @@ def _directory_of_user(directory: str, name: str) -> str:
         return found
     most = IPC_PATH_BYTES_MAX - _SUFFIX_BYTES - len(name) - 1
     raise ConfigurationError(
-        f"data_dir {directory!r} can hold no socket: its path is too long, or its file system has none; and there is "
-        f"no other place for {name}: {why}; give a data_dir of at most {most} bytes on a disk of this machine"
+        f"Cannot create a socket in data_dir {directory!r}: its path is too long, or its file system does not support "
+        f"sockets. The fallback location for {name} is also unusable: {why}. Use a data_dir of at most {most} bytes "
+        "on a local disk."
     )

@@ -1,8 +1,8 @@
-"""Sleeps until a file descriptor is ready or another thread wakes the sleeper, at little cost.
+"""A low-overhead poller that sleeps until a file descriptor is ready or another thread wakes it.
 
-It uses epoll, or else `poll(2)`, over descriptors, libzmq's included: that costs a fifth of `zmq_poll` over sockets.
-The price: libzmq's are edge-triggered, so each handler must drain its socket before the next sleep.
-What must not live here: sockets of any kind.
+It uses epoll, or else `poll(2)`, on file descriptors, including those of libzmq. This costs a fifth as much as
+`zmq_poll` on sockets. However, libzmq's descriptors are edge-triggered, so each handler must drain its socket before
+the next sleep.
 """
 
 from __future__ import annotations
@@ -26,12 +26,13 @@ _TIMEOUT_MAX = 3600.0
 class Poller:
     """One thread sleeps in `poll`; any thread may `wake` it.
 
-    A wake-up is a system call only while the owner sleeps. No wake-up is lost: the waker sets `_woken` and then looks
-    at `_parked`, the owner sets `_parked` and then looks at `_woken`, so at least one of them sees the other.
+    A wake-up makes a system call only while the owner sleeps. No wake-up is lost: the waker sets `_woken` and then
+    reads `_parked`, and the owner sets `_parked` and then reads `_woken`, so at least one of them sees the other's
+    write.
     """
 
     def __init__(self) -> None:
-        # gevent lets other greenlets go on in `poll(2)` only.
+        # gevent switches to other greenlets in `poll(2)`, but not in epoll.
         self._has_epoll = hasattr(select, "epoll") and not instead_of_threads()
         self._poll: Any = select.epoll() if self._has_epoll else select.poll()
         self._handlers: dict[int, Callable[[], None]] = {}
@@ -50,12 +51,12 @@ class Poller:
         self._handlers[fd] = handler
 
     def forget(self, fd: int) -> None:
-        """End the watch, if there is one. Call it before `fd` is closed."""
+        """Stop watching `fd`, if it is watched. Call this before closing `fd`."""
         if self._handlers.pop(fd, None) is not None:
             self._poll.unregister(fd)
 
     def poll(self, timeout: float) -> None:
-        """Sleep until something is ready or `wake`, at most `timeout` seconds; then run the handlers."""
+        """Sleep for up to `timeout` seconds, until a descriptor is ready or `wake` is called. Then run the handlers."""
         self._parked = True
         if self._woken or timeout < 0.0:
             timeout = 0.0
@@ -71,16 +72,17 @@ class Poller:
                 handler()
 
     def fileno(self) -> int:
-        """A descriptor that is readable when `poll` would return at once, after `park`; -1 if the system has none."""
+        """Return a descriptor that, after `park`, is readable whenever `poll` would not block. Return -1 without
+        epoll."""
         return int(self._poll.fileno()) if self._has_epoll else -1
 
     def park(self) -> bool:
-        """The owner goes to sleep elsewhere, where it watches `fileno`. False: it must not, as it was woken before."""
+        """Prepare to sleep in another poller that watches `fileno`. Return False if a wake-up is already pending."""
         self._parked = True
         return not self._woken
 
     def wake(self) -> None:
-        """End the current or next `poll` at once. From any thread or signal handler, also after `close`."""
+        """Interrupt the current or next `poll`. Safe in any thread or signal handler, even after `close`."""
         self._woken = True
         if self._parked:
             try:
@@ -95,7 +97,7 @@ class Poller:
             nonblocking.write(ends.write_fd, _ONE)  # if it is full, the sleeper cannot miss it
 
     def close(self) -> None:
-        """Let go of the descriptors. Idempotent."""
+        """Release the file descriptors. Idempotent."""
         self._parked = False
         self._ends = None
         self._handlers.clear()
@@ -103,7 +105,7 @@ class Poller:
             self._poll.close()
 
     def abandon(self) -> None:
-        """`close` in a forked child, where a thread that no longer exists may have been about to wake."""
+        """Close the poller in a forked child, even if a thread of the parent was in the middle of `wake`."""
         ends = self._ends
         self.close()
         if ends is not None:
@@ -116,11 +118,11 @@ class Poller:
 
 
 class _Ends:
-    """What a wake-up is written to and read from. Raises OSError.
+    """The read and write ends of the wake-up channel. The constructor may raise OSError.
 
-    Closed once nobody refers to it any more. Otherwise a late wake-up could write into a file that has since got the
-    number. A lock would prevent that, too, but whoever holds it may stand still, in a signal handler that waits for
-    what another thread can tell only by a wake-up.
+    The descriptors are closed when the last reference is dropped. Otherwise, a late wake-up could write to a file that
+    has reused the number. A lock would also prevent that, but could deadlock: its holder may be interrupted by a signal
+    handler that waits for a result, which another thread can deliver only through a wake-up.
     """
 
     read_fd = write_fd = -1
@@ -137,18 +139,20 @@ class _Ends:
 
 
 def wait_readable(descriptors: Sequence[int], seconds: float) -> list[int]:
-    """Returns the descriptors that can be read or have ended; none after `seconds` (infinity: waits for ever). For
-    threads without a poller; `select.select` does not take the descriptors of a process that has more than 1024."""
+    """Wait up to `seconds`, which may be infinite, and return the descriptors that are readable or at EOF.
+
+    This is for threads without a poller. `select.select` cannot handle descriptors numbered 1024 or higher.
+    """
     poll = select.poll()
     for descriptor in descriptors:
         poll.register(descriptor, select.POLLIN)
-    # Rounded up: otherwise it would wake just before the time, again and again.
+    # Round up, to avoid repeated wake-ups just before the deadline.
     timeout = None if seconds == math.inf else max(0, math.ceil(min(seconds, 1e6) * 1000))
     return [descriptor for descriptor, _ in poll.poll(timeout)]
 
 
 def _open_wake_fds() -> tuple[int, int]:
-    """The ends to read from and to write to: one eventfd where there is one, a pipe elsewhere. Raises OSError."""
+    """Return the read and write ends: an eventfd where available, otherwise a pipe. May raise OSError."""
     if sys.platform == "linux" and hasattr(os, "eventfd"):
         fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         return fd, fd

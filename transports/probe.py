@@ -1,8 +1,8 @@
-"""Asks the operating system whether a process listens at a target: the evidence for GONE.
+"""Checks whether a process is listening at a target, for the GONE event.
 
-libzmq's monitor says that an attempt to connect ended, not why (the value of its CLOSED event is a file descriptor), so
-a refusal looks like a time-out there. A plain connect of our own is unambiguous, and answers at once.
-What must not live here: when to ask, and what follows (`coord.transports.link`).
+libzmq's monitor reports that a connection attempt ended, but not why (the value of its CLOSED event is a file
+descriptor). A refusal is therefore indistinguishable from a timeout. A plain `connect` gives an immediate and
+unambiguous result.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from coord.system.descriptors import owned_socket
 from coord.transports.address import Target
 from coord.transports.nonblocking import NO_SIGNAL
 
-#: The answer is not there yet.
+#: The result is not known yet.
 PENDING = "pending"
-#: No process listens: the system of that host refused, or the socket's path no longer exists.
+#: No process is listening: the connection was refused, or the socket's path no longer exists.
 REFUSED = "refused"
-#: A process listens, or there is no telling (time-out, no route, no descriptor left here).
+#: A process is listening, or the result is inconclusive (timeout, no route, or no free file descriptor).
 NO_EVIDENCE = "no evidence"
 
 _REFUSALS = (errno.ECONNREFUSED, errno.ENOENT)
-#: The first bytes of a connection of libzmq's.
+#: The first bytes that libzmq sends on a connection.
 _HELLO = b"\xff" + bytes(7) + b"\x01\x7f"
-#: What follows them, and where a whole greeting names its security mechanism (ZMTP 3, rfc.zeromq.org/spec/23).
+#: The next byte, and the position of the security mechanism in a full greeting (ZMTP 3, rfc.zeromq.org/spec/23).
 _VERSION, _MECHANISM = b"\x03", slice(12, 32)
 
 
@@ -58,8 +58,8 @@ class _Attempt:
 
 
 class Probe(_Attempt):
-    """Whether a process listens at a target. Closed once the answer is known, so only one that begins PENDING is open.
-    A listener sees a connection that sends nothing."""
+    """Checks whether a process is listening at a target. The probe stays open only if its initial verdict is PENDING.
+    The listener sees a connection that sends nothing."""
 
     def __init__(self, target: Target) -> None:
         super().__init__(target)
@@ -68,24 +68,24 @@ class Probe(_Attempt):
             self.close()
 
     def decide(self) -> None:
-        """The descriptor is ready for writing: turn PENDING into an answer."""
+        """Set the verdict. Call this when the descriptor is writable."""
         assert self._socket is not None
         self.verdict = _judge(self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
 
 
 class Greeting(_Attempt):
-    """Whether libzmq answers at a target: it greets whoever connects, before that one has said anything."""
+    """Checks whether libzmq responds at a target. libzmq sends a greeting as soon as it accepts a connection."""
 
     _heard = b""
 
     @property
     def may_come(self) -> bool:
-        """Whether the connection is made, or on its way."""
+        """Whether the connection is established or in progress."""
         return self.is_open and self._code in (0, errno.EINPROGRESS)
 
     def introduce(self) -> bool:
-        """The descriptor is ready for writing: say what libzmq says first, as some proxies pass a connection on only
-        once its caller has spoken. False: there is no connection."""
+        """Send libzmq's first bytes, because some proxies forward a connection only after receiving data. Call this
+        when the descriptor is writable. Return False if there is no connection."""
         assert self._socket is not None
         try:
             return not self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) and self._socket.send(_HELLO) > 0
@@ -93,8 +93,11 @@ class Greeting(_Attempt):
             return False
 
     def mechanism(self) -> bytes | None:
-        """The descriptor is ready for reading. Returns the security mechanism that the greeting names, as b"CURVE";
-        None: more is to come; b"": that was no greeting. The other end is never told one, so it does not hang up."""
+        """Read the greeting when the descriptor is readable, and return its security mechanism, such as b"CURVE".
+
+        Return None if the greeting is incomplete, or b"" if the data is not a greeting. This end never sends a
+        mechanism, so the peer has no reason to close the connection.
+        """
         assert self._socket is not None
         try:
             piece = self._socket.recv(_MECHANISM.stop)
@@ -109,7 +112,7 @@ class Greeting(_Attempt):
 
 
 def somebody_listens(target: Target) -> bool:
-    """Whether a process listens at a Unix socket. Does not block."""
+    """Return whether a process listens at a Unix socket. Does not block."""
     assert target.family == socket.AF_UNIX
     with owned_socket(lambda: socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)) as dialler:
         dialler.setblocking(False)

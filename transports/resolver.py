@@ -1,7 +1,7 @@
-"""Looks names up off the loop, so that a name server that hangs for a minute delays only its own answer.
+"""Resolves names off the loop thread, so that a slow DNS server delays only the lookups.
 
-libzmq would look them up itself, but in the one thread that serves every connection, so a slow name server would stall
-them all. What must not live here: when to ask again (`coord.transports.link`).
+libzmq could resolve names itself, but it does so on the thread that serves every connection, so a slow DNS server would
+stall them all.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from coord.transports.address import Address, Target, look_up
 
 
 class Resolver:
-    """Looks addresses up one after the other, in a daemon thread that lives only while there is something to look up.
+    """Resolves addresses sequentially, on a daemon thread that runs only while lookups are pending.
 
-    At most one question per peer is waiting, so the queues are bounded by the number of peers. A lookup cannot be
-    interrupted: after `close` its answer is thrown away and the thread ends.
+    At most one lookup per peer is queued, so the queues are bounded by the number of peers. A lookup cannot be
+    interrupted. After `close`, its result is discarded and the thread exits.
     """
 
     def __init__(self, notify: Callable[[], None]) -> None:
@@ -25,13 +25,13 @@ class Resolver:
         self._notify = notify
         self._lock = threading.Lock()
         self._questions: deque[Address] = deque()
-        #: What `answers` will return.
+        #: Completed lookups, for `answers` to return.
         self.found: deque[tuple[Address, list[Target], str]] = deque()
         self._running = False
         self._closed = False
 
     def ask(self, address: Address) -> None:
-        """Look `address` up; the answer will be in `answers`. Never blocks."""
+        """Queue a lookup of `address` without blocking. `answers` will return the result."""
         with self._lock:
             if self._closed or address in self._questions:
                 return
@@ -49,14 +49,14 @@ class Resolver:
             self._notify()
 
     def answers(self) -> list[tuple[Address, list[Target], str]]:
-        """What was found since the last call: each address, its targets, and the reason if there are none."""
+        """Return the lookups completed since the last call, as (address, targets, reason if there are no targets)."""
         found = []
         while self.found:
             found.append(self.found.popleft())
         return found
 
     def close(self) -> None:
-        """Forget all questions. Does not wait for a lookup that hangs."""
+        """Discard all pending lookups, without waiting for a lookup that is in progress."""
         with self._lock:
             self._closed = True
             self._questions.clear()

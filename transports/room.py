@@ -1,5 +1,7 @@
-"""Whether this process may open more descriptors. libzmq ends the whole process if it lacks one at the wrong moment:
-while it makes a context, binds a TCP address, or accepts a connection on a Unix socket. So coord checks first.
+"""Checks whether this process can open more file descriptors.
+
+libzmq aborts the process if it runs out of descriptors while creating a context, binding a TCP address, or accepting a
+connection on a Unix socket, so coord checks first.
 """
 
 from __future__ import annotations
@@ -9,16 +11,16 @@ import errno
 import os
 import resource
 
-#: What a context takes, with its first sockets.
+#: The file descriptors needed for a context and its first sockets.
 CONTEXT = 12
-#: What binding a TCP address takes, including libzmq's lookup of the network interfaces.
+#: The file descriptors needed to bind a TCP address, including libzmq's lookup of the network interfaces.
 BIND = 2
-#: Below so many, the ROUTER's Unix socket is hidden until there are more.
+#: The ROUTER's Unix socket is hidden while fewer than this many file descriptors are free.
 _FEW = 32
 
 
 def check_room(count: int) -> None:
-    """OSError (EMFILE) unless this process can open so many descriptors now."""
+    """Raise OSError (EMFILE) unless this process can open `count` more file descriptors now."""
     with contextlib.ExitStack() as opened:
         for _ in range(count):
             opened.callback(os.close, _open_one())
@@ -29,13 +31,13 @@ def _open_one() -> int:
 
 
 def is_plenty(newest: int, share: float = 0.25) -> bool:
-    """Whether descriptors may be spent on speed alone, to judge by the newest one: less than `share` is used."""
+    """Return whether less than `share` of the file descriptor limit is in use, judging by the `newest` descriptor."""
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return limit == resource.RLIM_INFINITY or newest < limit * share
 
 
 def is_scarce() -> bool:
-    """Whether few descriptors are left. The system gives out the lowest free number, which tells how many are used."""
+    """Return whether few file descriptors are left. The lowest free number shows how many are in use."""
     try:
         lowest = _open_one()
     except OSError as error:

@@ -1,9 +1,7 @@
-"""The ROUTER at which a member listens: what arrives there, also in a flood, and replies.
+"""The ROUTER socket on which a member listens: receiving frames, handling floods, and sending replies.
 
-One weakness of libzmq remains: tiny frames can come faster than they can be thrown away here, and each takes 64 bytes
-of memory. Any process that can connect can do that, so without keys only loopback and ipc addresses may be bound.
-
-What must not live here: connections that do harm (`coord.transports.callers`), encryption (`coord.transports.curve`).
+One libzmq weakness remains. Tiny frames can arrive faster than they can be discarded, and each uses 64 bytes of memory.
+Any process that can connect can exploit this, so without keys, only loopback and ipc addresses may be bound by default.
 """
 
 from __future__ import annotations
@@ -23,17 +21,17 @@ from coord.transports.link import descriptor
 from coord.transports.poller import Poller
 from coord.transports.room import BIND, check_room
 
-#: Parts of malformed messages thrown away in one `receive`, for each frame asked for.
+#: The number of parts of malformed messages that one `receive` may discard, per requested frame.
 PARTS_PER_FRAME = 4
-#: One `receive` ends once it has taken in so many bytes, so that large frames are not all in memory at once.
+#: One `receive` stops after this many bytes, so that large frames are not all in memory at the same time.
 RECEIVE_BYTES = 16 << 20
-#: If more arrives than is taken in for FLOOD_AFTER seconds, there is a flood. One `receive` then takes FLOOD_SHARE
-#: frames of each connection, and throws away the rest unread, up to FLOOD_FRAMES in all, to save memory.
+#: A flood is assumed when input has exceeded the receive rate for FLOOD_AFTER seconds. To save memory, one `receive`
+#: then takes FLOOD_SHARE frames per connection and discards the rest unread, up to FLOOD_FRAMES in total.
 FLOOD_AFTER = 0.2
 FLOOD_SHARE = 64
 FLOOD_FRAMES = 8192
-#: Replies that wait for one connection, besides those in the system's buffers; further ones are dropped. All replies of
-#: one turn must fit. A process that does not read misses heartbeats too, so none waits longer than their timeout.
+#: The reply queue limit per connection, in addition to the kernel's buffers. Further replies are dropped. All replies
+#: of one loop iteration must fit. A peer that does not read also misses heartbeats, so their timeout bounds the wait.
 REPLIES_QUEUED = 1024
 
 _EVENTS, _POLLIN, _NOBLOCK = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.NOBLOCK)
@@ -41,7 +39,7 @@ _SEND_MORE, _RECEIVE_MORE = int(zmq.SNDMORE | zmq.NOBLOCK), int(zmq.RCVMORE)
 
 
 class Router:
-    """Uses a ROUTER, which its transport makes and closes."""
+    """Wraps a ROUTER socket, which the transport creates and closes."""
 
     def __init__(
         self,
@@ -54,15 +52,15 @@ class Router:
         dropped: dict[str, int],
         clock: Callable[[], float],
     ) -> None:
-        """longest: bytes of a frame at most. dropped: where frames are counted that are thrown away."""
+        """Configure the socket. `longest` is the frame size limit in bytes, and `dropped` counts discarded frames."""
         self._socket, self._callers, self._door = router, callers, door
         self._dropped, self._clock = dropped, clock
-        # Past pyzmq's own layer in Python, which takes longer than these calls do.
+        # Bypass pyzmq's Python layer, which takes longer than the calls themselves.
         plain: Any = super(zmq.Socket, router)
         self._receive, self._get = plain.recv, plain.get
-        #: It may hold something. Its descriptor is edge-triggered, so this stays true until all is read.
+        #: The socket may have input. Its descriptor is edge-triggered, so this stays true until the socket is drained.
         self.readable = True
-        #: Since when it has held more than was taken.
+        #: The time since which input has exceeded the receive rate.
         self._behind_since = math.inf
         #: In the middle of a message with too many parts.
         self._discarding = False
@@ -105,7 +103,7 @@ class Router:
         self.readable = True  # these calls may have cleared the descriptor's signal
 
     def receive(self, limit: int) -> list[Arrival]:
-        """Up to `limit` frames. Call it while `readable`."""
+        """Return up to `limit` frames. Call this while `readable` is true."""
         frames: list[Arrival] = []
         if self._clock() - self._behind_since > FLOOD_AFTER:
             return self._receive_flood(limit)
@@ -128,7 +126,7 @@ class Router:
                         size += len(data)
                         if len(frames) == limit or size >= RECEIVE_BYTES:
                             break
-                # Cheaper than running into Again, and without releasing the GIL.
+                # This is cheaper than catching Again, and does not release the GIL.
                 if not self._discarding and not get(_EVENTS) & _POLLIN:
                     self._all_read()
                     return frames
@@ -152,7 +150,7 @@ class Router:
         self._behind_since = math.inf
 
     def _receive_flood(self, limit: int) -> list[Arrival]:
-        """As `receive`, but with a share for each connection. Frames that are thrown away are not even copied."""
+        """Receive frames during a flood, with a quota for each connection. Discarded frames are not copied."""
         receive = self._receive
         frames: list[Arrival] = []
         taken: dict[bytes, int] = {}

@@ -1,10 +1,8 @@
-"""A client's side connection: a second direct one to its home, on which a caller's own thread asks and waits.
+"""A second direct connection from a client to its member, on which a caller's thread makes inline calls.
 
-A caller may be interrupted anywhere, or stand still in a signal handler. So it takes the connection away, and puts it
-back only after a whole exchange. Nobody waits for it, and one that does not come back is closed and dialled anew.
-
-What must not live here: what is asked (`coord.remote.side_calls`), the connections of the background thread
-(`coord.transports.direct`).
+A caller may be interrupted at any point, or paused in a signal handler. It therefore borrows the connection, and
+returns it only after a complete exchange. No thread waits for the connection. If it is not returned, it is closed and a
+new connection is dialled.
 """
 
 from __future__ import annotations
@@ -18,13 +16,13 @@ from collections.abc import Callable
 from coord.transports import nonblocking
 from coord.transports.direct import LENGTH, Connection, dial_side
 
-#: Seconds after the last call began before another connection is dialled. So there is one call at a time, and a home
-#: that was too slow is left to the background thread for a while.
+#: The minimum seconds from the start of the last call until another connection is dialled. This limits inline calls to
+#: one at a time, and leaves a slow member to the background thread for a while.
 REST = 1.0
 
 
 class SideConnection:
-    """Belongs to one thread at a time. Closed once nobody refers to it any more."""
+    """A connection for inline calls. One thread at a time owns it, and it closes when its last reference is dropped."""
 
     def __init__(self, connected: socket.socket, beside: Connection, longest: int, clock: Callable[[], float]) -> None:
         self._socket, self._longest, self._clock = connected, longest, clock
@@ -35,8 +33,8 @@ class SideConnection:
         self._poll.register(connected, select.POLLIN)
 
     def exchange(self, frame: bytes, seconds: float) -> bytes | None:
-        """Send a short frame, and return the one that comes back. None: none came within `seconds`, or the connection
-        has ended; it is of no more use then."""
+        """Send a short frame, and return the response. Return None if there is no response within `seconds` or the
+        connection has closed, after which the connection must not be reused."""
         data = LENGTH.pack(len(frame)) + frame
         if nonblocking.send(self._socket, data) < len(data):
             return None
@@ -63,17 +61,17 @@ class SideConnection:
 
 
 class Side:
-    """Lends a client's side connection. For any thread: each step is one call that is done as a whole."""
+    """Lends out a client's inline-call connection. It is thread-safe, because each step is a single atomic call."""
 
     def __init__(self, longest: int, clock: Callable[[], float]) -> None:
-        """longest: bytes of a frame at most."""
+        """Create the lender. `longest` is the frame size limit in bytes."""
         self._longest, self._clock = longest, clock
         self._spare: deque[SideConnection] = deque(maxlen=1)
         self._dial_at = -math.inf
         self._closed = False
 
     def take(self, beside: Connection, endpoint: str) -> SideConnection | None:
-        """A connection to the process that `beside` leads to, at that endpoint of libzmq; None if there is none now."""
+        """Borrow a connection to the same process as `beside`, at the libzmq `endpoint`. Return None if unavailable."""
         now, taken = self._clock(), None
         try:
             taken = self._spare.pop()
@@ -90,12 +88,12 @@ class Side:
             return None
 
     def put_back(self, connection: SideConnection) -> None:
-        """After a whole exchange."""
+        """Return a borrowed connection after a complete exchange."""
         self._spare.append(connection)
         if self._closed:
             self._spare.clear()
 
     def close(self) -> None:
-        """Also in a forked child, where it leaves the parent's connection as it is."""
+        """Close the spare connection. In a forked child, this does not affect the parent's connection."""
         self._closed = True
         self._spare.clear()

@@ -1,15 +1,11 @@
 """The transport over ZeroMQ: one bound ROUTER that receives, and for each peer one DEALER that sends.
 
-One-way links need no routing ids. With a stable id, a restarted peer's messages would be lost silently, or another
-process could take its place; so no peer sets one, and each frame names its sender. libzmq itself gives an id to each
-connection: these are the routes. Clients listen on no address, so they are answered over the connection they came by,
-until it ends. A member that is not who it claims to be is refused in the same way; a DEALER gets nothing else back, and
-there is no hurry.
+One-way links need no routing IDs. With a stable ID, a restarted peer's messages would be lost silently, or another
+process could take its place. Peers therefore set no ID, and each frame names its sender. libzmq assigns its own ID to
+each connection, which is called the route.
 
-What must not live here: what is inside a frame (`coord.wire.peer_codec`), one peer's connection
-(`coord.transports.link`), those that others made (`coord.transports.router`), the way past libzmq on one host
-(`coord.transports.direct`), a client's end (`coord.transports.dialer`), encryption (`coord.transports.curve`), the
-listening sockets (`coord.transports.listeners`).
+Clients do not listen, so replies go back over the client's connection while it lasts. A member with the wrong identity
+is rejected in the same way. A member's DEALER receives nothing but such rejections, which are not urgent.
 """
 
 from __future__ import annotations
@@ -40,12 +36,12 @@ from coord.transports.poller import Poller
 from coord.transports.resolver import Resolver
 from coord.transports.router import Router
 
-#: Earlier ones let an unauthenticated peer crash the process (CVE-2020-15166 and before).
+#: Earlier versions let an unauthenticated peer crash the process (CVE-2020-15166 and older issues).
 LIBZMQ_MIN = (4, 3, 3)
 HANDSHAKE_TIMEOUT_MS = 3000
 CONNECT_TIMEOUT_MS = 2000
-#: Only refusals of a few hundred bytes come back from a peer. How long they may be, how many may wait, seconds between
-#: two checks for them, and how many are taken from each peer at a check.
+#: A peer sends back only rejections of a few hundred bytes. These constants are their size limit, their queue limit,
+#: the seconds between checks, and the number read from each peer per check.
 DEALER_FRAME_BYTES_MAX = 4096
 ANSWERS_QUEUED = 256
 ANSWERS_PAUSE = 0.1
@@ -71,8 +67,8 @@ REASONS = (
     "descriptors",
 )
 
-#: Started and not closed. Kept alive here: pyzmq would end the context of a garbage-collected one in the middle of the
-#: host's work, and wait for its monitors for ever.
+#: Transports that are started and not closed. This reference prevents garbage collection, during which pyzmq would
+#: terminate the context on an application thread and wait forever for its monitors.
 _open: set[ZeroMQTransport] = set()
 #: Transports may share a context, in which each name is used once.
 _monitor_numbers = itertools.count()
@@ -83,14 +79,16 @@ _log = Log("coord.net")
 class ZeroMQTransport:
     """Implements `coord.transports.base.Transport`.
 
-    `bind`: address to listen on, None for an end that only sends. `attach`: a second one, ipc, for processes of this
-    host; frames that come by it are received, and answered, like all others. `keys`: without them nothing is encrypted,
-    and any process may connect; connections to `attach` need none. `name_of`: the sender's name in a frame; a frame is
-    dropped if its connection's key may not use that name. `max_frame_bytes`: longer frames are not sent, and a
-    connection that brings one is dropped. `queue_frames`: frames that may wait for one peer, which take at most
-    `queue_frames * max_frame_bytes`. Times are in seconds: a connection is dropped after `heartbeat_timeout` of
-    silence, and tried again after `reconnect_interval`, doubled each time up to `reconnect_interval_max`. `clock`
-    measures intervals only. `direct`: False has all frames go through libzmq, as they do between hosts.
+    bind: the address to listen on, or None for a transport that only sends.
+    attach: a second, ipc address for local processes. Its frames are received and answered like all others.
+    keys: the CURVE keys. Without them, nothing is encrypted and any process may connect. `attach` needs no key.
+    name_of: returns a frame's sender name. A frame is dropped if its connection's key may not use that name.
+    max_frame_bytes: longer frames are not sent, and a connection that delivers a longer frame is dropped.
+    queue_frames: the send queue limit per peer. The queue uses at most `queue_frames * max_frame_bytes` bytes.
+    heartbeat_timeout: the seconds of silence after which a connection is dropped.
+    reconnect_interval: the initial reconnect delay in seconds. It doubles up to `reconnect_interval_max`.
+    clock: used only to measure intervals.
+    direct: if False, all frames go through libzmq, as they do between machines.
 
     Construction checks the arguments (ConfigurationError) and does nothing else.
     """
@@ -119,7 +117,7 @@ class ZeroMQTransport:
         self._attach: Address | None = None if attach is None else parse_bind(attach, "attach")
         if self._attach is not None and not self._attach.path:
             raise ConfigurationError(
-                f"attach: {attach!r} is no path of this host; write for example ipc:///run/app/coord"
+                f"attach: {attach!r} is not an ipc address. Use an address such as ipc:///run/app/coord"
             )
         self._dropped = dict.fromkeys(REASONS, 0)
         self._door = Door(keys, name_of, self._dropped)
@@ -143,7 +141,7 @@ class ZeroMQTransport:
         self._callers: Callers | None = None
         self._links: dict[str, Link] = {}
         self._orphans: dict[str, Link] = {}
-        #: When a link has something to do at the earliest.
+        #: The earliest time at which a link's timer is due.
         self._links_due = math.inf
         #: When to check next for what peers sent back.
         self._answers_at = -math.inf
@@ -154,7 +152,7 @@ class ZeroMQTransport:
 
     @property
     def address(self) -> str:
-        """With the port the system chose for port 0; "" before `start` or without `bind`."""
+        """The listening address, including the port chosen for port 0. It is "" before `start` or without `bind`."""
         return self._address
 
     @property
@@ -166,11 +164,11 @@ class ZeroMQTransport:
     # Start and end.
 
     def start(self) -> None:
-        assert self._poller is None, "a transport starts once"
+        assert self._poller is None, "a transport can be started only once"
         assert not self._closed
         if zmq.zmq_version_info() < LIBZMQ_MIN:
             raise ConfigurationError(
-                f"libzmq {zmq.zmq_version()} lets strangers crash this process; install pyzmq with libzmq "
+                f"libzmq {zmq.zmq_version()} lets unauthenticated peers crash this process. Install pyzmq with libzmq "
                 f"{'.'.join(map(str, LIBZMQ_MIN))} or newer: pip install --upgrade pyzmq"
             )
         self._pid = os.getpid()
@@ -195,7 +193,7 @@ class ZeroMQTransport:
         except (OSError, zmq.ZMQError) as error:
             self.close()
             raise ConfigurationError(
-                f"cannot start the transport: {error}; free what it lacks, then start again"
+                f"cannot start the transport: {error}. Free the exhausted resource, then start again."
             ) from error
         except ConfigurationError:
             self.close()
@@ -211,7 +209,7 @@ class ZeroMQTransport:
     def _close_all(self) -> None:
         self._closed = True
         links, self._links = self._links, {}
-        # Sockets first: neither their context nor their paths can be given back before.
+        # Close the sockets first, because their context and paths cannot be released while they are open.
         steps: list[Callable[[], object]] = [link.close for link in links.values()]
         if self._resolver is not None:
             steps.append(self._resolver.close)
@@ -235,7 +233,7 @@ class ZeroMQTransport:
         _open.discard(self)
 
     def _take_context(self) -> zmq.Context[zmq.Socket[bytes]]:
-        """libzmq's threads, which do the sending and receiving."""
+        """Return the libzmq context, whose threads do the sending and receiving."""
         return new_context()
 
     def _end_context(self, context: zmq.Context[zmq.Socket[bytes]]) -> None:
@@ -284,7 +282,7 @@ class ZeroMQTransport:
     # Peers.
 
     def set_peers(self, addresses: Mapping[str, str]) -> None:
-        assert self._poller is not None, "start comes first"
+        assert self._poller is not None, "start() must be called first"
         if self._closed:
             return
         parsed, wrong = parse_peers(addresses)
@@ -324,7 +322,7 @@ class ZeroMQTransport:
         return self._direct.dial(target.endpoint, self._route_of(peer))
 
     def _route_of(self, peer: str) -> bytes:
-        """What a peer sends back has no route, so it cannot be replied to."""
+        """Return the route for frames that `peer` sends back. It is empty, because they cannot be replied to."""
         return b""
 
     def _resolve(self, address: Address) -> None:
@@ -340,7 +338,7 @@ class ZeroMQTransport:
                 continue
             link.take_targets(targets)
             if not targets:
-                self._log_unreachable(link.peer, f"{address.text}: {reason}; trying again")
+                self._log_unreachable(link.peer, f"{address.text}: {reason}. Retrying.")
 
     def _log_unreachable(self, peer: str, reason: str) -> None:
         if peer not in self._unreachable_logged:
@@ -358,7 +356,8 @@ class ZeroMQTransport:
         dealer.setsockopt(zmq.MAXMSGSIZE, DEALER_FRAME_BYTES_MAX)
         dealer.setsockopt(zmq.CONNECT_TIMEOUT, CONNECT_TIMEOUT_MS)
         dealer.setsockopt(zmq.IPV6, int(target.needs_ipv6))
-        # libzmq adds no jitter once there is a maximum. A spread by name keeps peers from connecting in step.
+        # libzmq adds no jitter once a maximum is set. Jitter derived from the name keeps peers from reconnecting
+        # together.
         spread = 1.0 + zlib.crc32(f"{self._address} {peer}".encode()) / (1 << 32) / 2
         dealer.setsockopt(zmq.RECONNECT_IVL, milliseconds(self._reconnect_interval * spread))
         dealer.setsockopt(zmq.RECONNECT_IVL_MAX, milliseconds(self._reconnect_interval_max * spread))
@@ -411,7 +410,7 @@ class ZeroMQTransport:
             self._links_due = min((link.due for link in self._links.values()), default=math.inf)
 
     def patience(self, timeout: float) -> float:
-        """Do what is due before a sleep. Returns how long that may be, `timeout` seconds at most."""
+        """Do the work that is due before sleeping. Return the allowed sleep time, at most `timeout` seconds."""
         assert self._direct is not None and self._listeners is not None
         now, router, callers = self._clock(), self._router, self._callers
         if self._door.locked and self._door.mind(now):
@@ -439,7 +438,7 @@ class ZeroMQTransport:
         return arrived
 
     def _receive_answers(self, limit: int) -> list[Arrival]:
-        """What peers sent back through libzmq."""
+        """Return the frames that peers sent back through libzmq."""
         self._answers_at = self._clock() + ANSWERS_PAUSE
         answers: list[Arrival] = []
         for link in self._links.values():

@@ -17,12 +17,12 @@ import zmq
 from coord.system import forks
 
 _EVENTFD, _EPOLL = "anon_inode:[eventfd]", "anon_inode:[eventpoll]"
-#: What libzmq opens, in order: for a context or a monitor; and for the two threads that start with the first socket.
+#: The descriptors that libzmq opens, in order: for a context or monitor, and for the threads of the first socket.
 _MAILBOX, _THREADS = (_EVENTFD,), (_EVENTFD, _EPOLL) * 2
 
 
 class _TrackedSocket(zmq.Socket[bytes]):
-    # pyzmq takes attributes that the class does not declare for socket options.
+    # pyzmq treats attributes that the class does not declare as socket options.
     descriptor = -1
     _of_monitor: frozenset[int] = frozenset()
     context: TrackedContext
@@ -87,7 +87,7 @@ def _recording(descriptors: set[int], kinds: tuple[str, ...]) -> Iterator[None]:
 
 
 def _are_of_libzmq(numbers: list[int], kinds: tuple[str, ...]) -> bool:
-    """The predicted numbers are also all taken if another thread has closed one event loop and opened another."""
+    """Check the descriptors' kinds and links. The numbers alone also match if another thread replaced an event loop."""
     return tuple(map(_kind, numbers)) == kinds and all(
         _watches(numbers[place], numbers[place - 1]) for place, kind in enumerate(kinds) if kind == _EPOLL
     )

@@ -1,4 +1,4 @@
-"""What a member and a client share on their background thread."""
+"""Background-thread code that members and clients share."""
 
 from coord.system.platforms import check_platform
 

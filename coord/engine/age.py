@@ -3,8 +3,6 @@
 The arrival of a message proves nothing about the present, because it may have waited in a socket for any length of
 time. Only a round trip does: if a request was sent at time `t` on this process's clock, and the answer names a log
 index, then a copy that has reached that index includes every write that was committed before `t`.
-
-What must not live here: how the round trips are made (`coord.member.freshness`, `coord.remote.connection`).
 """
 
 from __future__ import annotations

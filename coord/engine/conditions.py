@@ -1,7 +1,4 @@
-"""The requests that other threads make of a loop's thread: calls (`Loop.call`) and conditions (`Loop.when`).
-
-What must not live here: the loop itself (`coord.engine.loop`).
-"""
+"""Requests from other threads to the loop thread: calls (`Loop.call`) and conditions (`Loop.when`)."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ from coord.system.threads import Waiter
 #: this, `timeout=0` would expire before the thread could report what it already knows.
 RESPONSE_SECONDS = 0.5
 
-#: A function that returns None until the condition is true, and who waits for that.
+#: A function that returns None until the condition is true, and the waiter to wake at that point.
 Condition = tuple[Callable[[], Any], Waiter]
 
 

@@ -1,7 +1,4 @@
-"""What the parts that members and clients share, the session and the lock requests, may use of their member or client.
-
-What must not live here: anything that runs.
-"""
+"""The interfaces through which the session and the lock requests access their member or client."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from coord.wire.frame import Identity
 
 
 class Granted(Protocol):
-    """What a request holds."""
+    """The lock hold that was granted to a request."""
 
     @property
     def token(self) -> int: ...
@@ -30,7 +27,7 @@ class Granted(Protocol):
 
 
 class Locks(Protocol):
-    """What became of the requests of a session."""
+    """Looks up the current state of a session's lock requests."""
 
     def hold(self, session: int, request: int) -> Granted | None: ...
 
@@ -38,7 +35,7 @@ class Locks(Protocol):
 
 
 class State(Protocol):
-    """The part of the replicated state that concerns this process's own session, as far as it is known here."""
+    """The locally known part of the replicated state that concerns this process's session."""
 
     @property
     def locks(self) -> Locks: ...
@@ -51,7 +48,7 @@ class State(Protocol):
 
 
 class InSession(Protocol):
-    """The requests made in a session. They are told what becomes of it."""
+    """The requests made in a session, which are notified when the session changes state."""
 
     def lease_state(self, state: str) -> None: ...
 
@@ -61,7 +58,7 @@ class InSession(Protocol):
 
 
 class Context(Protocol):
-    """What the session, and the requests in it, may use of their member or client. On the loop's thread."""
+    """The member or client, as seen by its session and lock requests. Use it only on the loop thread."""
 
     now: float
 
@@ -97,17 +94,17 @@ class Context(Protocol):
     def requests(self) -> InSession: ...
 
     def submit(self, maker: Maker, arguments: tuple[Any, ...], done: Callable[[Any], None]) -> bool:
-        """Put a command on its way. False: there is no room now. It never expires."""
+        """Queue a command that never expires. Return False if the queue is full."""
         ...
 
     def defer(self, function: Callable[..., Any], *arguments: Any) -> None:
-        """Call it at the end of this turn."""
+        """Call `function` at the end of this loop iteration."""
         ...
 
     def restart_outbox(self) -> None:
-        """Send all that is unanswered again: to another leader, or in another session."""
+        """Resend all unanswered commands, after a change of leader or session."""
         ...
 
     def send_renewal(self, session: int, number: int) -> None:
-        """Tell the leader that the owner of `session` lives. The answer goes to `OwnSession.answered`."""
+        """Send a keepalive for `session` to the leader. The response is passed to `OwnSession.answered`."""
         ...

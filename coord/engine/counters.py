@@ -1,7 +1,7 @@
-"""What a node reports about itself: plain numbers, and the last few things worth telling.
+"""The counters and recent events that a member or client reports about itself.
 
-The loop thread writes, metrics and logs read. Reading takes no lock and never waits for the loop, so it also works
-while the loop is stuck, which is when it is wanted. What must not live here: a metrics or logging library, a clock.
+The loop thread writes them, and metrics and logs read them. Reading takes no lock and never waits for the loop, so it
+works even while the loop is stuck. This module must not use a clock, or a metrics or logging library.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from typing import NamedTuple
 from coord.raft.roles import CANDIDATE, LEADER
 from coord.wire.frame import REASONS as FRAME_REASONS
 
-#: How many notes are kept; older ones fall out.
+#: The number of recent events to keep. Older events are discarded.
 NOTES_MAX = 64
-#: Upper bounds of the buckets in seconds, 0.5 ms to 8.2 s: how long a disk, a network or a starved thread may take.
+#: Histogram bucket bounds in seconds (0.5 ms to 8.2 s), for disk, network and scheduling latencies.
 BOUNDS = tuple(0.0005 * 2**k for k in range(15))
-#: Likewise, 1 ms to 17 minutes: how long people wait for locks, and hold them.
+#: Histogram bucket bounds in seconds (1 ms to 17 minutes), for lock wait and hold times.
 LONG_BOUNDS = tuple(0.001 * 4**k for k in range(11))
 
 
@@ -30,14 +30,14 @@ LOSSES = ("expired", "superseded", "lapsed", "closed", "stopped", "gone", "ttl")
 #: The reasons that the application causes itself.
 _DELIBERATE_LOSSES = ("closed", "stopped")
 
-#: What can happen to a lock: it was granted after a wait; its hold ended; it was lost; a run of its job ended.
+#: Lock event kinds: granted after a wait, hold ended, lock lost, and job run succeeded or failed.
 GRANTED, ENDED, LOST, SUCCEEDED, FAILED = "granted", "ended", "lost", "succeeded", "failed"
-#: One of these, the name of the lock, and a duration in seconds.
+#: The event kind, the name of the lock, and a duration in seconds.
 Event = tuple[str, str, float]
 
 
 class Note(NamedTuple):
-    """One thing worth telling: a change of role, a membership, a first refused frame."""
+    """A notable event, such as a role change, a membership change or the first rejected frame."""
 
     #: Seconds, by the loop's clock.
     at: float
@@ -47,13 +47,13 @@ class Note(NamedTuple):
 
 
 class Durations:
-    """How long something took, counted in buckets. One thread calls `add`; any thread reads."""
+    """A histogram of durations. One thread calls `add`, and any thread may read it."""
 
     __slots__ = ("bounds", "buckets", "total")
 
     def __init__(self, bounds: tuple[float, ...] = BOUNDS) -> None:
         self.bounds = bounds
-        #: `buckets[i]` counts durations up to bounds[i], above bounds[i - 1]; the last one those above all bounds.
+        #: `buckets[i]` counts durations in (bounds[i - 1], bounds[i]]. The last bucket counts all longer durations.
         self.buckets = [0] * (len(bounds) + 1)
         #: Seconds.
         self.total = 0.0
@@ -69,31 +69,31 @@ def _long() -> Durations:
 
 @dataclass(slots=True, eq=False, repr=False)
 class Counters:
-    """Everything a node counts, from its start. Numbers only rise."""
+    """All counters of a member or client since it started. Counters never decrease."""
 
     #: Elections in which this member was a candidate. Pre-votes, which change nothing, are not counted.
     elections: int = 0
-    #: Times this member learned of another leader than the last one it knew.
+    #: The number of times this member observed a change of leader.
     leader_changes: int = 0
-    #: Times this member led and stopped leading.
+    #: The number of times this member stepped down as leader.
     step_downs: int = 0
     #: Membership changes that the role policy of an elastic group started while this member led.
     promotions: int = 0
     demotions: int = 0
     removals: int = 0
     frames_sent: int = 0
-    #: Frames the transport would not take; a part of `frames_sent`.
+    #: Frames that the transport rejected. They are included in `frames_sent`.
     frames_unsent: int = 0
     frames_received: int = 0
     #: Received frames that were refused, by reason. Every reason of `coord.wire.frame` is there from the start.
     frames_dropped: dict[str, int] = field(default_factory=lambda: dict.fromkeys(FRAME_REASONS, 0))
     #: Frames and connections that the transport itself dropped, by its own reasons. The transport counts them.
     transport_dropped: Mapping[str, int] = field(default_factory=dict)
-    #: What this member refused its clients, or dropped, by the reasons of `coord.member.clients.service`, which counts.
+    #: Client requests that this member rejected or dropped, by reason. `coord.member.clients.service` counts them.
     clients_shed: Mapping[str, int] = field(default_factory=dict)
-    #: This node can be reached from other machines, and asks for no keys.
+    #: This node is reachable from other machines and does not require CURVE keys.
     insecure: bool = False
-    #: Writes of this member's callers: how many were answered, and how many were given up before that.
+    #: Writes by this member's callers: the number answered, and the number abandoned without an answer.
     proposals_answered: int = 0
     proposals_given_up: int = 0
     entries_applied: int = 0
@@ -103,19 +103,19 @@ class Counters:
     snapshots_taken: int = 0
     snapshots_installed: int = 0
     snapshots_failed: int = 0
-    #: Times the disk was found too full for the log to go on.
+    #: The number of times the disk was too full to append to the log.
     disk_full: int = 0
-    #: Turns of the loop, and the longest delay with which one began, in seconds.
+    #: The number of loop iterations, and the longest delay before an iteration started, in seconds.
     turns: int = 0
     loop_lag_max: float = 0.0
-    #: How late the loop was at each of its timers. It is late on a busy host, or if other threads keep the interpreter.
+    #: The delay of each loop timer. Timers are late if the machine is busy or other threads hold the GIL.
     loop_lag: Durations = field(default_factory=Durations)
     #: From handing a write to the log until it is on disk.
     fsync: Durations = field(default_factory=Durations)
-    #: From proposing a batch until it is committed, on the leader. Measured between the starts of turns, so it is 0 in
-    #: a group of one, where one turn does both.
+    #: The time from proposing a batch to committing it, on the leader. It is measured between the starts of loop
+    #: iterations, so it is 0 in a single-member group, where one iteration does both.
     commit: Durations = field(default_factory=Durations)
-    #: Seconds in which the loop did something.
+    #: Seconds that the loop spent working.
     busy: float = 0.0
     #: Sessions of any member or client of the group that expired because no renewal came.
     sessions_expired: int = 0
@@ -128,14 +128,14 @@ class Counters:
     jobs: dict[str, int] = field(default_factory=lambda: dict.fromkeys(JOB_OUTCOMES, 0))
     #: Transactions with participants that this process ran, by outcome; "recovered": branches that it finished later.
     transactions: dict[str, int] = field(default_factory=lambda: dict.fromkeys(TRANSACTION_OUTCOMES, 0))
-    #: By the words of `coord.paxos.proposer.COUNTED`, which counts them, from the first register on.
+    #: Register operations by the labels in `coord.paxos.proposer.COUNTED`. Empty until a register is used.
     registers: Mapping[str, int] = field(default_factory=dict)
     #: Functions called by elections that raised an exception.
     hook_errors: int = 0
-    #: Values as of the last scrape, which reads them anew: see `coord.member.figures`.
+    #: Values as of the last scrape. Each scrape refreshes them: see `coord.member.figures`.
     figures: Mapping[str, float] = field(default_factory=dict)
     round_trips: Mapping[str, float] = field(default_factory=dict)
-    #: For the metrics by name, which replace this queue with one that has room: see `coord.metrics.by_name`.
+    #: Events for per-name metrics. `coord.metrics.by_name` replaces this queue with one that has capacity.
     events: deque[Event] = field(default_factory=lambda: deque(maxlen=0))
     #: Called with each job record or timetable that a caller reads or writes, on its thread, if the metrics need them.
     record_listener: Callable[[str, object], None] | None = None
@@ -150,17 +150,17 @@ class Counters:
     _last_leader: str | None = None
 
     def note(self, at: float, kind: str, text: str) -> None:
-        """Remember one thing worth telling."""
+        """Record a notable event."""
         self.recent = (*self.recent[1 - NOTES_MAX :], Note(at, kind, text))
 
     def dropped(self, reason: str) -> bool:
-        """Count a refused frame. True for the first one with this reason: only that one is logged."""
+        """Count a rejected frame. Return True if it is the first with this reason, because only the first is logged."""
         count = self.frames_dropped.get(reason, 0) + 1
         self.frames_dropped[reason] = count
         return count == 1
 
     def changed(self, *, urgent: bool = False) -> None:
-        """Report a change of what callers do. From any thread. urgent: the process may be about to exit."""
+        """Report a change in caller activity, from any thread. Set `urgent` if the process may be about to exit."""
         if (self.published or urgent) and self.listener is not None:
             self.published = False
             self.listener(urgent)
@@ -213,7 +213,7 @@ class Counters:
         self.loop_lag_max = max(self.loop_lag_max, seconds)
 
     def role_changed(self, at: float, role: str, term: int, leader: str | None, reason: str) -> None:
-        """Role, term or leader changed to these, for that reason."""
+        """Record the new role, term and leader, and the reason for the change."""
         leads = role == LEADER
         self.elections += role == CANDIDATE
         self.step_downs += self._led and not leads

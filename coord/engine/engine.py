@@ -1,7 +1,4 @@
-"""What runs on the background thread: a member, or a client.
-
-What must not live here: how it runs (`coord.engine.loop`).
-"""
+"""The interface of the member or client that runs on the background thread. `coord.engine.loop` drives it."""
 
 from __future__ import annotations
 
@@ -18,9 +15,9 @@ from coord.transports.base import Arrival, PeerEvent
 
 
 class Engine(Context, Protocol):
-    """What a `Loop` drives, turn by turn, and what handles ask of it."""
+    """A member or client, as used by the `Loop` that drives it and by API handles."""
 
-    #: Why it stopped for good.
+    #: The error that stopped the engine permanently, or None.
     failure: CoordError | None
 
     @property
@@ -34,17 +31,17 @@ class Engine(Context, Protocol):
 
     @property
     def unanswered(self) -> int:
-        """How many writes of this process have no answer yet."""
+        """The number of unanswered writes from this process."""
         ...
 
     @property
     def under_way(self) -> int:
-        """How much is expected soon that somebody waits for, here or elsewhere."""
+        """The number of in-flight operations that a local or remote caller is waiting for."""
         ...
 
     @property
     def reads_until(self) -> float:
-        """Until when a read of the local state is linearizable without a question to the group."""
+        """The time until which local reads are linearizable without contacting the group."""
         ...
 
     def turn(
@@ -55,37 +52,38 @@ class Engine(Context, Protocol):
         proposals: Sequence[Proposal] = (),
         reads: Sequence[Read] = (),
     ) -> float:
-        """Do all that follows from what arrived by `now`. Returns when the next turn is due at the latest."""
+        """Process all input received by `now`. Return the deadline for the next loop iteration."""
         ...
 
     def enqueue(self, proposals: Sequence[Proposal]) -> None:
-        """Take the proposals that callers began, before anything that these callers asked for later."""
+        """Queue the proposals that callers have started, ahead of any later requests from the same callers."""
         ...
 
     def disk_progressed(self) -> bool:
-        """Whether a turn is due because the disk has made progress. Any thread may ask."""
+        """Return whether disk progress requires a loop iteration. Any thread may call this."""
         ...
 
     def may_decide(self) -> bool:
-        """Whether an answer from the group can be expected soon."""
+        """Return whether an answer from the group can be expected soon."""
         ...
 
     def close_session(self) -> bool:
-        """End the session, and open no other. True while that is under way: call it again after a `turn`."""
+        """Close the session without opening another. Return True while the close is in progress, in which case the
+        caller must run `turn` and call this again."""
         ...
 
     def hand_over(self) -> bool:
-        """Begin to hand leadership over. False: this member does not lead, or no other member can take over."""
+        """Start a leadership transfer. Return False if this member is not the leader, or no member can take over."""
         ...
 
     def handed_over(self) -> str | None:
-        """How the transfer ended: "" if it worked, else the reason why not; None while it is under way."""
+        """Return "" if the transfer succeeded, the reason if it failed, and None while it is in progress."""
         ...
 
     def end(self, error: CoordError) -> None:
-        """No more turns. Callers that wait get `error`, or OutcomeUnknown if their command was sent."""
+        """Stop permanently. Waiting callers get `error`, or OutcomeUnknown if their command was sent."""
         ...
 
     def close(self, patience: float = 0.0) -> None:
-        """After `end`: close what is still open. `patience`: seconds for what makes the next start quicker."""
+        """Release the remaining resources after `end`. Spend up to `patience` seconds on speeding up the next start."""
         ...

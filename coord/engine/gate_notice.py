@@ -12,14 +12,14 @@ _log = Log("coord.session")
 
 
 class GateNotice:
-    """What the replies to a process's lock requests have said about the gate."""
+    """Tracks the gate's state, as reported in the replies to this process's lock requests."""
 
     def __init__(self) -> None:
         #: When the gate is expected to open, by this process's clock.
         self._opens_at = -math.inf
 
     def record(self, lock: str, reply: replies.Reply, now: float) -> None:
-        """Take the reply to a request for `lock`, and log a warning if it is the first to report this wait."""
+        """Record the reply to a request for `lock`, and log a warning if it is the first to report this wait."""
         was_closed, wait = now < self._opens_at, replies.gate_wait(reply)
         self._opens_at = now + wait / NANOSECONDS if wait else -math.inf
         if wait > NANOSECONDS and not was_closed:

@@ -1,13 +1,12 @@
-"""A session's lease as its owner sees it: until when it may rely on what it holds, whatever the rest of the group does.
+"""The owner's view of a session lease, which determines how long the owner may rely on its locks.
 
-The owner counts from when it *sent* the last acknowledged renewal, the leader from when it *received* that one, and a
-new leader counts anew. So however slow the network is, the owner stops first. (etcd's client counts from the reply, so
-two owners may overlap for as long as the reply was late.) Each caller compares the lease with the clock in its own
-thread: after a pause the lease is over at once, before anything else has run. No clock helps if a virtual machine was
-stopped and does not know it; only fencing tokens do.
+The owner counts from when it *sent* the last acknowledged renewal. The leader counts from when it *received* that
+renewal, and a new leader restarts the count. The lease therefore expires at the owner first, however slow the network
+is. (etcd's client counts from the reply, so two owners may overlap by the delay of the reply.)
 
-What must not live here: sending renewals (`coord.engine.session`), ending sessions (`coord.member.leader_tasks`,
-`coord.machine`).
+Each caller compares the lease with the clock on its own thread, so after a pause it sees the expiry before any other
+code has run. A clock cannot detect that a virtual machine was suspended without its knowledge. Only fencing tokens
+protect against that.
 """
 
 from __future__ import annotations
@@ -16,17 +15,17 @@ from typing import NamedTuple
 
 from coord.options import Options
 
-#: States of a session. VALID: all is well. JEOPARDY: no renewal was acknowledged for long; nobody else can be granted
-#: anything yet, so finish what must not overlap. SUSPENDED: the lease has run out, and the session may have ended or
-#: not. EXPIRED: the lease is over for good, and what was held is lost.
+#: Session states. VALID: renewals are being acknowledged. JEOPARDY: renewals are overdue, but the locks cannot be
+#: granted to another session yet, so finish any critical section. SUSPENDED: the lease has run out, and the session may
+#: or may not have ended. EXPIRED: the lease has ended permanently, and its locks are lost.
 VALID, JEOPARDY, SUSPENDED, EXPIRED = "VALID", "JEOPARDY", "SUSPENDED", "EXPIRED"
 
-#: Why a lease is over although its session may still be open: the owner gave it up.
+#: End reason: the owner abandoned the lease, although its session may still be open.
 LAPSED = "lapsed"
-#: Why a hold is lost although its session stands: its own lease ran out.
+#: Loss reason: the hold's own TTL expired, although its session is still valid.
 TTL = "ttl"
 
-#: The share of its ttl that a hold has left at least when its caller gets it, unless it had to be renewed for that.
+#: The minimum fraction of its TTL that a hold must have left when the caller receives it, unless it was just renewed.
 _FRESH = 0.75
 
 
@@ -37,11 +36,11 @@ class Lease:
 
     def __init__(self, session: int, options: Options) -> None:
         self.session = session
-        #: When the last acknowledged renewal was sent; before the first one, when the session was asked for.
+        #: When the last acknowledged renewal was sent. Before the first renewal, when the session was requested.
         self.confirmed_at = float("-inf")
-        #: The same, but at first the time when the session was found open. The grace counts from here.
+        #: Like `confirmed_at`, but initially the time when the session was seen open. The grace period starts here.
         self._heard_at = float("inf")
-        #: Why it is over for good; "" while it is not.
+        #: The reason why the lease ended permanently, or "" if it has not ended.
         self.ended = ""
         #: The loop's thread ran late, so its knowledge may be old: JEOPARDY until the next acknowledgement.
         self.late = False
@@ -50,26 +49,26 @@ class Lease:
         self._grace = options.session_grace
 
     def begin(self, asked_at: float, now: float) -> None:
-        """The session was found open; it was first asked for at `asked_at`."""
+        """Start the lease of a session that was first requested at `asked_at` and is now open."""
         self.confirmed_at = asked_at
         self._heard_at = now
-        self.late = False  # a start that applies a long log is late before there is anything to doubt
+        self.late = False  # replaying a long log at startup causes lag before the lease exists
 
     def confirm(self, sent_at: float) -> None:
-        """A renewal sent at `sent_at` was acknowledged."""
+        """Record that the renewal sent at `sent_at` was acknowledged."""
         self.confirmed_at = max(self.confirmed_at, sent_at)
         self._heard_at = max(self._heard_at, sent_at)
         self.late = False
 
     def remaining(self, now: float) -> float:
-        """Seconds for which nobody else can be granted what this session holds; 0 when that is not certain."""
+        """Return the seconds for which this session's locks cannot be granted to another session, or 0 if uncertain."""
         return 0.0 if self.ended else max(0.0, self.confirmed_at + self._length - now)
 
     def stands(self, now: float) -> bool:
         return not self.ended and now < self.confirmed_at + self._length
 
     def lapsed(self, now: float) -> bool:
-        """Whether no renewal was acknowledged for so long, lease and grace, that the owner may give it up."""
+        """Return whether both the lease and the grace period have passed without an acknowledged renewal."""
         return now >= self._heard_at + self._length + self._grace
 
     def state(self, now: float) -> str:
@@ -81,10 +80,10 @@ class Lease:
         return JEOPARDY if age < self._length else SUSPENDED
 
     def changes_at(self, now: float) -> float:
-        """When the lease next changes its state or lapses, if no renewal is acknowledged; infinite if never."""
+        """Return when the lease will next change state or lapse if no renewal is acknowledged, or infinity if never."""
         if self.ended:
             return float("inf")
-        # The times come in this order, because the session was found open after it was asked for.
+        # The times come in this order, because the session was found open after it was requested.
         at = self.confirmed_at + self._jeopardy
         if at <= now:
             at = self.confirmed_at + self._length
@@ -94,29 +93,30 @@ class Lease:
 
 
 class Renewal(NamedTuple):
-    """What the acquire of a hold, or a renewal, asks for."""
+    """The TTL requested when a hold is acquired or renewed."""
 
     number: int
     #: Seconds.
     ttl: float
-    #: Until when the holder may rely on it.
+    #: The time until which the holder may rely on the hold.
     until: float
 
 
 class HoldLease:
-    """The lease of one hold with a ttl, beside that of its session. The loop's thread writes, any thread reads.
+    """The lease of a hold with a TTL, separate from the session lease. The loop thread writes, any thread reads.
 
-    The group counts a ttl in cluster time, from the log entry of the grant or the renewal. The holder counts from
-    before it sent the command, so it stops first.
+    The group measures a TTL in cluster time, from the log entry of the grant or renewal. The holder measures it from
+    before it sent the command, so the TTL expires at the holder first.
 
-    Invariant: `until` is not after the end of the newest acknowledged renewal, nor of any later one, since the group
-    may have applied that. So a shorter ttl counts before it is sent, and a longer one once it is acknowledged.
+    Invariant: `until` is no later than the expiry of the newest acknowledged renewal, or of any later renewal, which
+    the group may have applied. A shorter TTL thus takes effect before it is sent, and a longer TTL once it is
+    acknowledged.
     """
 
     __slots__ = ("_acknowledged", "_count", "_drift", "unanswered", "until")
 
     def __init__(self, ttl: float, now: float, options: Options) -> None:
-        """ttl: of the acquire, which is not sent before `now`; infinite: it has none."""
+        """Create the lease for an acquire that is sent at `now` or later. An infinite `ttl` means no TTL."""
         self._drift, self._count = options.clock_drift, 0
         self._acknowledged = self._next(ttl, now)
         self.unanswered: list[Renewal] = []
@@ -130,14 +130,14 @@ class HoldLease:
         return self.until - now >= _FRESH * self.ttl
 
     def send(self, ttl: float, now: float) -> Renewal:
-        """A renewal is about to be sent, not before `now`."""
+        """Record and return a renewal that will be sent at `now` or later."""
         renewal = self._next(ttl, now)
         self.unanswered.append(renewal)
         self.until = min(self.until, renewal.until)
         return renewal
 
     def answered(self, renewal: Renewal, acknowledged: bool) -> None:
-        """Not `acknowledged`: it certainly had no effect."""
+        """Record the reply to `renewal`. If `acknowledged` is false, the renewal definitely had no effect."""
         if renewal not in self.unanswered:
             return
         self.unanswered.remove(renewal)

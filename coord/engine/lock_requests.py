@@ -1,12 +1,11 @@
-"""The lock requests of this process, from `acquire` to the end of the hold. Everything here runs on the loop's thread.
+"""Tracks this process's lock requests from `acquire` to the end of the hold, on the loop thread.
 
-A request is one acquire. Whether it waits or holds is looked up in the replicated table, never remembered from a reply:
-a grant may come in the same turn as the reply that the request has to wait. The commands of a request are numbered
-proposals, so each is done exactly once under any leader. When a session ends, the requests that still wait are asked
-again in the next one. Nothing is ever left behind: if a caller gives up, its request is cancelled, and the cancel is
-repeated until it is done or the session is over.
+A request represents one acquire call. Its state (waiting or held) is always read from the replicated lock table and
+never taken from a reply, because a grant may arrive in the same loop iteration as a WAITING reply. Commands are
+numbered proposals, so each is applied exactly once, even across leader changes.
 
-What must not live here: waiting and clocks (`coord.api.lock`), what a command means (`coord.machine`).
+When a session ends, waiting requests are resubmitted in the next session. Requests never leak: if a caller gives up,
+its request is cancelled, and the cancellation is retried until it is applied or the session ends.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ if TYPE_CHECKING:
     from coord.engine.context import Context
     from coord.engine.proposals import Maker
 
-#: The states of a request. LEAVING: its release or its cancel is under way.
+#: Request states. LEAVING means that a release or cancellation is in flight.
 NEW, ASKED, WAITING, HELD, LEAVING, OVER = "new", "asked", "waiting", "held", "leaving", "over"
 #: The outcomes of a request.
 GRANTED, DENIED, REFUSED = "granted", "denied", "refused"
@@ -41,10 +40,10 @@ _NOT_HELD: replies.Reply = (replies.NOT_HELD,)
 
 
 class Request:
-    """One acquire, from the call to its end. Its fields belong to the loop's thread until `notify` is called.
+    """The state of one acquire call. Its fields belong to the loop thread until `notify` is called.
 
-    `claim` decides a race that must have one winner: the loop takes it before it calls `notify`, the caller takes it
-    when it gives up. So a caller that gives up is never notified, and one that was notified may rely on the outcome.
+    `claim` resolves the race between the loop, which takes it before calling `notify`, and the caller, which takes it
+    when giving up. A caller that gives up is therefore never notified, and a notified caller can rely on the outcome.
     """
 
     __slots__ = (
@@ -89,11 +88,11 @@ class Request:
         notify: Callable[[Request], None],
         lost: Callable[[Request, str], None],
     ) -> None:
-        """The arguments are those of `commands.acquire`; `delay` in nanoseconds.
+        """Create a request with the arguments of `commands.acquire`. `delay` is in nanoseconds.
 
         notify: called once, on the loop's thread, when `outcome` is known.
-        lost: called once, on the loop's thread, if a granted lock of which the caller was told ends other than by its
-            release; with the reason, one of `Lease.ended`, or "gone".
+        lost: called once, on the loop's thread, if the caller was notified of a grant and the hold ends without a
+            release. It receives the reason, such as a value of `Lease.ended` or "gone".
         """
         self.name = name
         self.shared = shared
@@ -107,28 +106,28 @@ class Request:
         self.lost = lost
         self.claim = [True]
         self.state = NEW
-        #: (session, id) names the request in the group, once it is numbered; 0 before.
+        #: (session, id) identifies the request in the group. Both are 0 until the request is numbered.
         self.session = 0
         self.id = 0
         #: "granted", "denied", or "refused", with `error`; "" until `notify` is called.
         self.outcome = ""
         self.error: CoordError | None = None
-        #: The owner of the lock, if the request was denied; "" if nobody holds it.
+        #: The owner of the lock if the request was denied, or "" if the lock has no holder.
         self.holder = ""
         self.token = 0
         self.slot = 0
         self.lease: Lease | None = None
-        #: None: it has no ttl.
+        #: The lease of the hold itself, or None if the hold has no TTL.
         self.own_lease: HoldLease | None = None
-        #: The caller was told of the outcome.
+        #: Whether the caller has been notified of the outcome.
         self.told = False
-        #: When the caller first asked, and when it was told of the grant.
+        #: When the caller made the request, and when it was notified of the grant.
         self.asked_at = self.granted_at = 0.0
         #: Called when the release is done.
         self.done: Done | None = None
 
     def make(self, session: int, sequence: int, low_water: int) -> bytes:
-        """The command with this number. Made again if a new session begins before the answer."""
+        """Build the acquire command. It is rebuilt if a new session starts before the reply arrives."""
         self.session, self.id = session, sequence
         return commands.acquire(
             session,
@@ -147,12 +146,15 @@ class Request:
 
     @property
     def until(self) -> float:
-        """When its ttl runs out, by this process's clock."""
+        """The time when the hold's TTL expires, by this process's clock."""
         return float("inf") if self.own_lease is None else self.own_lease.until
 
     def give_up(self) -> bool:
-        """The caller stops waiting; from any thread. True: `notify` will not be called, and the caller must call
-        `Requests.abandon`. False: `notify` was called already, or is being called now, and every field is set."""
+        """Stop waiting for the lock. Any thread may call this.
+
+        Return True if `notify` will not be called, in which case the caller must call `Requests.abandon`. Return False
+        if `notify` has been or is being called, in which case every field is set.
+        """
         try:
             self.claim.pop()
         except IndexError:
@@ -163,30 +165,30 @@ class Request:
 class Requests:
     """All lock requests of one member or client.
 
-    Invariant: `_named` has exactly the requests that are WAITING or HELD, by (session, id); all of them are of the
-    present session.
+    Invariant: `_named` contains exactly the WAITING and HELD requests, keyed by (session, id). They all belong to the
+    current session.
     """
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        #: All that are not over, in the order in which they were first asked.
+        #: All unfinished requests, in the order in which they were made.
         self._live: dict[Request, None] = {}
         self._named: dict[tuple[int, int], Request] = {}
-        #: Commands for which there was no room yet: (request, maker, arguments, done).
+        #: Commands waiting for space in the proposal queue: (request, maker, arguments, done).
         self._backlog: deque[tuple[Request, Maker, tuple[Any, ...], Done]] = deque()
-        #: By the lock's name: functions to call when anything has happened to that lock, also through others' requests.
+        #: Callbacks by lock name. They run on any change to the lock, including changes made by other sessions.
         self._observers: dict[str, list[Callable[[], object]]] = {}
-        #: Why this member has stopped for good, or None.
+        #: The error that stopped this member permanently, or None.
         self._error: CoordError | None = None
         self.gate = GateNotice()
 
     def __len__(self) -> int:
-        """How many are not over."""
+        """Return the number of unfinished requests."""
         return len(self._live)
 
     @property
     def held(self) -> int:
-        """How many locks callers hold now. From any thread."""
+        """The number of locks that callers currently hold. Any thread may read this."""
         return sum(request.state == HELD and request.told for request in list(self._named.values()))
 
     def snapshot(self, now: float) -> tuple[list[tuple[str, float, bool]], list[str]]:
@@ -201,7 +203,7 @@ class Requests:
         return holds, waiting
 
     # ----------------------------------------------------------------------------------------------------------------
-    # What callers ask for, on the loop's thread, through `Loop.post`.
+    # Caller operations. They run on the loop thread, through `Loop.post`.
 
     def ask(self, request: Request) -> None:
         """Send the request to the group."""
@@ -216,11 +218,11 @@ class Requests:
         self._acquire(request)
 
     def abandon(self, request: Request) -> None:
-        """The caller no longer wants the lock: cancel the request, or end its hold. Harmless to repeat."""
+        """Cancel the request or end its hold, because the caller no longer wants the lock. Idempotent."""
         if request.state in (LEAVING, OVER):
             return
         if request.state == NEW or not request.id:
-            # Not asked yet, or not in the present session; or there was no room for it.
+            # The request has not been submitted in the current session, or is still in the backlog.
             self._over(request)
         elif request.state == ASKED and self._withdrawn(request):
             self._over(request)
@@ -228,8 +230,8 @@ class Requests:
             self._cancel(request)
 
     def release(self, request: Request, done: Done, successor: str = "") -> None:
-        """Release the lock. `done` is called with (OK, ...), with (NOT_HELD,) if the session ended first, or with an
-        exception. `successor`: the member whose first waiter is served next."""
+        """Release the lock. `done` receives (OK, ...), (NOT_HELD,) if the session ended first, or an exception.
+        `successor` names the member whose first waiter is served next."""
         if request.state != HELD:
             done(_NOT_HELD if self._error is None else self._error)
             return
@@ -240,7 +242,7 @@ class Requests:
         self._submit(request, commands.release, arguments, partial(self._released, request))
 
     def downgrade(self, request: Request, done: Done) -> None:
-        """From exclusive to shared. `done` is called with (GRANTED, token, slot), (NOT_HELD,), or an exception."""
+        """Downgrade the hold to shared. `done` receives (GRANTED, token, slot), (NOT_HELD,), or an exception."""
         self._while_held(request, commands.downgrade, (request.name, request.id, request.token), done)
 
     def set_value(self, request: Request, value: bytes, done: Done) -> None:
@@ -248,7 +250,7 @@ class Requests:
         self._while_held(request, commands.set_value, (request.name, request.id, request.token, value), done)
 
     def renew(self, request: Request, ttl: float, now: float, done: Done) -> None:
-        """Let the hold last for `ttl` seconds from `now`. `done` is called with the reply, or an exception."""
+        """Set the hold to expire `ttl` seconds from `now`. `done` is called with the reply, or an exception."""
         lease = request.own_lease = request.own_lease or HoldLease(float("inf"), now, self._context.options)
         renewed = partial(self._renewed, request, lease, lease.send(ttl, now), done)
         self._while_held(request, commands.renew_hold, (request.name, request.id, int(ttl * NANOSECONDS)), renewed)
@@ -260,7 +262,7 @@ class Requests:
         done(reply)
 
     def end_if_run_out(self, request: Request, now: float) -> None:
-        """A hold whose ttl has run out is lost for good, whatever is acknowledged later."""
+        """Mark the hold as lost if its TTL has expired. A later acknowledgement does not restore it."""
         if request.state == HELD and request.told and now >= request.until:
             self._lose(request, TTL)
 
@@ -271,11 +273,11 @@ class Requests:
             self._submit(request, maker, arguments, done)
 
     def observe(self, name: str, observer: Callable[[], object]) -> None:
-        """Have `observer` called, on the loop's thread, whenever anything has happened to the lock `name`."""
+        """Register `observer` to be called on the loop thread whenever the lock `name` changes."""
         self._observers.setdefault(name, []).append(observer)
 
     def unobserve(self, name: str, observer: Callable[[], object]) -> None:
-        """Stop calling `observer`. Harmless to repeat."""
+        """Stop calling `observer`. Idempotent."""
         observers = self._observers.get(name, [])
         if observer in observers:
             observers.remove(observer)
@@ -283,10 +285,10 @@ class Requests:
                 del self._observers[name]
 
     # ----------------------------------------------------------------------------------------------------------------
-    # What happens to the session and its locks. On the loop's thread, called by the engine and the session.
+    # Session and lock events. The engine and the session call these methods on the loop thread.
 
     def publish(self, events: Sequence[LockEvent]) -> None:
-        """After each step of the replicated state: tell callers and observers what it did to their locks."""
+        """Notify callers and observers of the lock changes from one step of the replicated state."""
         if self._backlog:
             self._drain()
         if not events:
@@ -300,7 +302,8 @@ class Requests:
             if event.name in observers:
                 observed[event.name] = None
         if observed:
-            # After the granted callers were told: an observer that sees this process lead must find that it does.
+            # Notify the granted callers first, so that this process is already leading when an observer sees it
+            # elected.
             self._context.defer(self._tell_observers, observed)
 
     def _tell_observers(self, names: Iterable[str]) -> None:
@@ -309,18 +312,18 @@ class Requests:
                 observer()
 
     def jumped(self) -> None:
-        """A snapshot skipped entries: look up every request again."""
+        """Recheck every request after a snapshot has skipped log entries."""
         for request in list(self._named.values()):
-            # The end of a session is told by `session_over`, which knows why.
+            # `session_over` reports the end of a session, because it knows the reason.
             if self._context.machine.has_session(request.session):
                 self._look(request, self._tell_later)
         self._tell_observers(list(self._observers))
 
     def session_over(self, lease: Lease) -> None:
-        """The session of `lease` has ended: its holds are lost, and its waiting requests are asked again in the next.
+        """Handle the end of the session of `lease`: mark its holds as lost, and resubmit its waiting requests.
 
-        An acquire without an answer needs nothing here: either it is numbered anew and sent again, or its answer or an
-        error comes at the end of this turn.
+        An unanswered acquire needs no handling here. It is either renumbered and resent, or it receives a reply or an
+        error at the end of this loop iteration.
         """
         for request in list(self._live):
             if request.session != lease.session:
@@ -337,7 +340,7 @@ class Requests:
                     self._context.defer(done, _NOT_HELD)
 
     def lease_state(self, state: str) -> None:
-        """The lease has run out or is valid again, or there is a new one."""
+        """Update the holds after the lease has run out, become valid again, or been replaced."""
         self._context.counters.changed()
         for request in list(self._named.values()):
             lease = request.lease
@@ -346,18 +349,19 @@ class Requests:
             if not request.told:
                 self._tell_later(request)
             elif lease.ended:
-                # The leader has said that the session is over. The log will say so too, but may take its time.
+                # The leader reported that the session has ended. Do not wait for the log to confirm it.
                 self._lose(request, lease.ended)
 
     def housekeep(self) -> None:
-        """Once a heartbeat."""
+        """Retry backlogged commands and pending grant notifications. Called once per heartbeat."""
         self._drain()
         for request in self._named.values():
             if request.state == HELD and not request.told:
                 self._tell_later(request)
 
     def end(self, error: CoordError) -> None:
-        """This member stops for good. Releases and cancellings that are under way are answered like all proposals."""
+        """Fail all requests because the engine has stopped. In-flight releases and cancellations are answered like any
+        other proposal."""
         self._error = error
         for request in list(self._live):
             if request.state == HELD and request.told:
@@ -382,7 +386,7 @@ class Requests:
             self._acquire(request)
 
     def _answered(self, request: Request, reply: Any) -> None:
-        """The reply to the acquire. Callers are being answered already, so this one is told at once."""
+        """Handle the reply to an acquire. Callers are already being answered, so notify this caller immediately."""
         if request.state != ASKED:
             return
         if not isinstance(reply, CoordError):
@@ -396,7 +400,7 @@ class Requests:
             self._refuse(request, reply)
         elif reply[0] in (replies.GRANTED, replies.WAITING):
             if request.session != self._context.lease.session:
-                # The session has ended since, in the same turn.
+                # The session has ended since, in the same loop iteration.
                 self._forget(request)
                 self._ask_again(request)
                 return
@@ -412,7 +416,7 @@ class Requests:
             self._refuse(request, refusal(request, reply))
 
     def _look(self, request: Request, tell: Callable[[Request], None]) -> None:
-        """Look up in the table what became of a request that was WAITING or HELD."""
+        """Update a WAITING or HELD request from the lock table."""
         locks = self._context.machine.locks
         hold = locks.hold(request.session, request.id)
         if hold is not None:
@@ -429,11 +433,12 @@ class Requests:
             self._context.defer(self._ask_again, request)
 
     def _tell_later(self, request: Request) -> None:
-        """Tell the caller at the end of the turn: by then it is known whether the lease stands."""
+        """Notify the caller at the end of the loop iteration, when it is known whether the lease is valid."""
         self._context.defer(self._tell, request)
 
     def _tell(self, request: Request, renewed: bool = False) -> None:
-        """Tell the caller of the grant if the lease stands; if not, `lease_state` tries again when it does."""
+        """Notify the caller of the grant if the lease is valid. Otherwise, `lease_state` retries when it becomes
+        valid."""
         if request.state != HELD or request.told or request.lease is None:
             return
         if self._in_present_session(request):
@@ -444,12 +449,12 @@ class Requests:
             if own is None or own.is_fresh(now) or (renewed and now < own.until):
                 self._announce(request, GRANTED)
             elif not own.unanswered:
-                # Its ttl has run since the grant, and all that is known here is that this came after the acquire.
+                # The TTL started at the grant, which may have happened at any time since the acquire was sent.
                 self.renew(request, own.ttl, now, partial(self._freshened, request))
 
     def _freshened(self, request: Request, reply: Any) -> None:
         if isinstance(reply, CoordError) or reply[0] == replies.NOT_HELD:
-            return  # the end of the hold, or of its session, has it asked for again
+            return  # the request is resubmitted when the hold or its session ends
         if reply[0] == replies.OK:
             self._tell(request, renewed=True)
         elif request.state == HELD and not request.told:
@@ -462,7 +467,7 @@ class Requests:
         self._announce(request, REFUSED)
 
     def _announce(self, request: Request, outcome: str) -> None:
-        """Tell the caller, unless it gave up; then its `abandon` is on its way."""
+        """Notify the caller of the outcome, unless it gave up, in which case its `abandon` call is pending."""
         request.outcome = outcome
         if request.give_up():
             request.granted_at = self._context.now
@@ -472,10 +477,10 @@ class Requests:
             request.notify(request)
 
     # ----------------------------------------------------------------------------------------------------------------
-    # Its end.
+    # Ending a request.
 
     def _withdrawn(self, request: Request) -> bool:
-        """Nobody waits for the acquire's reply any more. True: it was never sent, and never will be."""
+        """Stop waiting for the reply to the acquire. Return True if it was never sent and never will be."""
         proposal = self._context.numbering.end(request.id)
         return proposal is not None and proposal.give_up()
 
@@ -498,14 +503,14 @@ class Requests:
             return
         locks = self._context.machine.locks
         if not isinstance(reply, Exception) and locks.hold(request.session, request.id) is not None:
-            # The hold has another token than the release named: a downgrade was under way that nobody waited for.
+            # The release named an old token, because a downgrade that the caller abandoned was in flight.
             self._cancel(request)
             return
         done = self._over(request)
         if done is not None and isinstance(reply, Exception):
             done(reply)
         elif done is not None:
-            # After the next holder, if that is in this process: the lock is of no use until that one runs.
+            # Wake the next holder first if it is in this process, because the lock is idle until that holder runs.
             self._context.defer(done, reply)
 
     def _note_end(self, request: Request) -> None:
@@ -518,7 +523,7 @@ class Requests:
             # This process no longer holds the lock, but the group may think so, since the session may still be open.
             self._cancel(request)
         elif reason == TTL and request.own_lease is not None and request.own_lease.unanswered:
-            # A late renewal would keep the lock for nobody. A cancel would skip the lock-delay.
+            # A late renewal would keep the lock without a holder, and a cancellation would skip the lock-delay.
             self._leave(request)
             self._submit(request, commands.renew_hold, (request.name, request.id, 1), partial(self._cancelled, request))
         else:
@@ -526,13 +531,13 @@ class Requests:
         request.lost(request, reason)
 
     def _leave(self, request: Request) -> None:
-        """The request's release or cancel is under way: from now on nobody is told what the table says about it."""
+        """Mark the request as being released or cancelled. Later changes in the lock table are ignored."""
         request.state = LEAVING
         self._context.counters.changed()
         self._named.pop((request.session, request.id), None)
 
     def _forget(self, request: Request) -> None:
-        """Make the request new, to be asked again in another session."""
+        """Reset the request so that it can be resubmitted in another session."""
         self._named.pop((request.session, request.id), None)
         request.state = NEW
         request.session = request.id = 0
@@ -542,7 +547,7 @@ class Requests:
             request.own_lease.unanswered.clear()
 
     def _over(self, request: Request) -> Done | None:
-        """The request is over. Returns the function that waits for the end of its release, if any."""
+        """Finish the request, and return the callback that is waiting for its release, if any."""
         self._named.pop((request.session, request.id), None)
         self._live.pop(request, None)
         request.state = OVER
@@ -573,23 +578,23 @@ class Requests:
 
 
 def refusal(request: Request, reply: replies.Reply) -> CoordError:
-    """The exception that a reply to an acquire means."""
+    """Return the exception for a reply that rejects an acquire."""
     status, name = reply[0], request.name
     if status == replies.PERMITS_DIFFER:
         return ConfigurationError(
-            f"permits={request.permits} for lock {name!r}, which is in use with permits={reply[1]}; nothing was "
-            "changed. Give the same number everywhere, or another name"
+            f"Cannot acquire lock {name!r} with permits={request.permits}, because it is in use with "
+            f"permits={reply[1]}. Nothing was changed. Use the same number everywhere, or a different lock name."
         )
     if status == replies.QUEUE_FULL:
-        return QueueFull(f"{reply[1]} requests wait for lock {name!r} already (max_waiters); this one had no effect")
+        return QueueFull(f"Lock {name!r} already has {reply[1]} waiters (max_waiters). The request had no effect.")
     if too_long := ttl_refusal(reply):
         return QuotaExceeded(f"The request for lock {name!r} was refused and had no effect. {too_long}")
     if status == replies.QUOTA:
-        return QuotaExceeded(f"lock {name!r} would exceed the limit max_{reply[1]}={reply[2]}; nothing was changed")
+        return QuotaExceeded(f"lock {name!r} would exceed the limit max_{reply[1]}={reply[2]}. Nothing was changed.")
     if status == replies.NOT_ALLOWED:
         return not_allowed(reply[1])
     if to := replies.moved_to(reply):
         return moved(to)
     if replies.is_too_new(reply):
-        return CoordError(f"{name!r} can have a ttl once all members run a release that knows it; nothing was changed")
-    return CoordError(f"the group refused to be asked for lock {name!r}: {reply}; nothing was changed")
+        return CoordError(f"Cannot set a ttl on lock {name!r} until all members are upgraded. Nothing was changed.")
+    return CoordError(f"The group rejected the request for lock {name!r}: {reply}. Nothing was changed.")

@@ -1,11 +1,11 @@
-"""The background thread: the only place that reads the clock and drives transport, disk and engine.
+"""The background thread, which reads the clock and drives the transport, the disk and the engine.
 
-Other threads hand it work and wait with a deadline; no other thread touches what it owns. It sets everything up,
-reports that it is ready, and runs turn after turn until it is told to stop. Then it ends the session, hands leadership
-over and closes everything. It ends by itself when the disk fails. Other threads also read the clock and wait through
-the loop, so that a test can run one in virtual time (`coord.testing.virtual`).
+Other threads submit work and wait with a deadline. They never access the loop's state directly. The thread initializes
+everything, reports that it is ready, and runs loop iterations until it is stopped. It then ends the session, transfers
+leadership and closes its resources. A disk failure also stops the thread.
 
-What must not live here: what a turn does (`coord.member.replica`), what users see (`coord.node`).
+Other threads read the clock and wait through the loop too, so that tests can run it in virtual time
+(`coord.testing.virtual`).
 """
 
 from __future__ import annotations
@@ -52,20 +52,20 @@ from coord.transports.dialer import Dialer
 
 _log = logs.Log("coord.host")
 
-#: Frames taken in one turn.
+#: The maximum number of frames received in one loop iteration.
 _FRAMES_PER_TURN = 256
-#: A turn is due so long after the last one even when nothing happens. Only a turn that is due can be late, and by that
-#: a member notices that its host starves this thread; a follower that hears its leader has no other timers.
+#: The loop runs at least this often, even when idle. A member detects that its thread is starved by measuring timer
+#: delays, and a follower that is in contact with its leader has no other timers.
 _BEAT_SECONDS = 0.25
-#: Seconds between two rounds of `Loop.chores`, at least.
+#: The minimum interval between two runs of `Loop.chores`, in seconds.
 _CHORES_SECONDS = 0.9
-#: How long `stop` waits at most until the log handlers have everything that was logged.
+#: The maximum time that `stop` waits for pending log records to reach the handlers.
 _FLUSH_SECONDS = 0.5
-#: While stopping, how long a turn may sleep at most.
+#: The maximum sleep between loop iterations during shutdown.
 _LEAVING_SECONDS = 0.05
-#: Seconds until it is tried again to start a thread, if the system had none to give.
+#: The delay in seconds before retrying after a thread could not be started.
 _NO_THREAD_SECONDS = 0.5
-#: A turn that starts this much later than it was due is logged.
+#: A warning is logged if a loop iteration starts more than this many seconds late.
 _LATE_SECONDS = 0.5
 
 
@@ -80,44 +80,44 @@ class Loop:
         *,
         beat: float = _BEAT_SECONDS,
     ) -> None:
-        """beat: seconds for which the thread sleeps at most."""
+        """Create the loop. `beat` is the maximum number of seconds that the thread sleeps."""
         self.name = name
         self.transport = transport
         self.dispatcher = Dispatcher(f"coord-callbacks-{name}")
         self.started_at = 0.0
-        #: Seconds by which the last turn came after it was due.
+        #: The delay of the last loop iteration, in seconds.
         self.lag = 0.0
-        #: Seconds that the last turn took.
+        #: The duration of the last loop iteration, in seconds.
         self._worked = 0.0
-        #: When the next turn is due, while the thread sleeps; infinite while it does not.
+        #: The deadline of the next loop iteration while the thread sleeps, and infinity otherwise.
         self._due = math.inf
         self._beat, self._next_beat = beat, float("inf")
         self._build: Callable[[Loop, random.Random], Engine] | None = build
-        #: What has to live as long as the thread does, though nobody else may refer to it any more.
+        #: Keeps an object alive for as long as the thread runs, even if it has no other references.
         self.keeps: object = None
         self._engine: Engine | None = None
         self._proposals: deque[Proposal] = deque()
         self._reads: deque[Read] = deque()
         self._calls: deque[Callable[[], None]] = deque()
         self._conditions = Conditions()
-        #: (when, a number to tell equals apart, function). Only the loop's thread touches it.
+        #: (when, tiebreaker, function). Only the loop's thread touches it.
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._timer_numbers = itertools.count()
         self._executors: list[Dispatcher] = []
-        #: Called on the loop's thread about once a second, in a turn that happens anyway.
+        #: Called on the loop thread about once a second, without causing an extra wake-up.
         self.chores: list[Callable[[], None]] = []
         self._chores_due = -math.inf
         #: Called once on the loop's thread when it ends, or in a forked child.
         self.at_end: list[Callable[[], None]] = []
         self._ready = Event()
         self._ended = Event()
-        #: The thread has ended, or `stop` has left it behind.
+        #: Set when the thread has ended, or when `stop` has given up waiting for it.
         self._gone = Event()
         self._problem: BaseException | None = None
         self._stop_deadline: float | None = None
-        #: More frames may wait than one turn takes.
+        #: More frames may be waiting than one loop iteration can receive.
         self._flooded = False
-        #: So much is under way that nothing is gained by hurrying.
+        #: So many operations are in flight that lowering the GIL switch interval would not help.
         self._many = False
         self._closed = False
         self._end_session = True
@@ -126,12 +126,12 @@ class Loop:
         #: Held while the thread works. A fork waits for it, since the thread's locks would stay locked in the child.
         self._still = Guard()
         self._thread = threading.Thread(target=self._run, name=f"coord-{name}", daemon=True)
-        #: The loop is on the thread that clients share, which goes on without it; and it has had its last turn there.
+        #: `_shares`: the loop runs on the shared client thread, which outlives it. `_left`: its last iteration has run.
         self._shares = self._left = False
         self._bell = Bell()
 
     # ----------------------------------------------------------------------------------------------------------------
-    # How other threads tell the time and wait.
+    # Clocks and waiting, for other threads.
 
     clock = staticmethod(clock)
     #: Sleeps on a condition that the caller holds, until a predicate is true or a number of seconds has passed. Neither
@@ -143,11 +143,11 @@ class Loop:
         return time.time()
 
     def waiter(self) -> Waiter:
-        """Made before a request is sent. Unavailable on a thread that others wait for."""
+        """Create a waiter before sending a request. Raise Unavailable on coord's own threads, which must not block."""
         if is_awaited():
             raise Unavailable(
-                f"{self.name!r} was called on a thread of coord itself, as by a finalizer that the garbage collector "
-                "runs there; nothing was sent, as nobody may wait there; have another thread do it, or use put_async"
+                f"{self.name!r} was called on a thread of coord itself, for example by a garbage collector finalizer. "
+                "That thread must not block, so nothing was sent. Call it from another thread, or use put_async."
             )
         return Waiter()
 
@@ -158,21 +158,24 @@ class Loop:
         return LoopFuture(self.dispatcher)
 
     def back_off(self, longest: float) -> None:
-        """Let others go first, for a random time up to `longest` seconds."""
+        """Sleep for a random time of up to `longest` seconds, to reduce contention."""
         time.sleep(random.SystemRandom().uniform(0, max(0.0, longest)))
 
     # ----------------------------------------------------------------------------------------------------------------
     # For other threads.
 
     def start(self, timeout: float) -> None:
-        """Set up, and return once the member runs. Raises what went wrong; Unavailable when it took too long."""
+        """Start the thread, and wait until the engine is running. Raise any startup error, or Unavailable on
+        timeout."""
         refuse_eventlet()
         timeout = max(timeout, RESPONSE_SECONDS)
         deadline = self.clock() + timeout
         start_thread(self._thread, deadline)
         if not self._ready.wait(max(0.0, deadline - self.clock())):
             self.stop(0.0)
-            raise Unavailable(f"member {self.name!r} was not ready within {timeout:g} s: a slow disk, or a long log")
+            raise Unavailable(
+                f"Member {self.name!r} was not ready within {timeout:g} s. Its disk may be slow, or its log long."
+            )
         if self._problem is not None:
             self._thread.join()
             raise self._problem
@@ -192,10 +195,11 @@ class Loop:
         if engine is not None and engine.failure is not None:
             raise fresh(engine.failure)
         if self._closed or engine is None:
-            raise ClosedError(f"member {self.name!r} has been stopped; start a new one")
+            raise ClosedError(f"member {self.name!r} has been stopped. Start a new one.")
 
     def disown(self, error: CoordError) -> None:
-        """In a forked child, which lacks this loop's thread: let go of its sockets, and fail all calls with `error`."""
+        """Release the sockets in a forked child, where the loop thread does not exist, and fail all calls with
+        `error`."""
         if self._engine is not None:
             self._engine.failure = error
         self._closed = True
@@ -211,8 +215,8 @@ class Loop:
         patience: float,
         expires_at: float = float("inf"),
     ) -> Proposal | None:
-        """Put a command on its way; None when there is no room for more within `patience` seconds. See `Proposal` for
-        `done` and `expires_at`."""
+        """Queue a command. Return None if the queue is still full after `patience` seconds. See `Proposal` for `done`
+        and `expires_at`."""
         proposal = self.begin(maker, arguments, done, patience, expires_at)
         if proposal is not None:
             self._proposals.append(proposal)
@@ -227,7 +231,7 @@ class Loop:
         patience: float,
         expires_at: float = float("inf"),
     ) -> Proposal | None:
-        """`propose`, but the caller has to `send` the proposal, end it or give it up."""
+        """Create a proposal as `propose` does, without queuing it. The caller must `send`, end or abandon it."""
         engine = self._engine
         if engine is None or engine.failure is not None or self._closed:
             self.check()
@@ -254,7 +258,7 @@ class Loop:
         self._wake()
 
     def _wake(self) -> None:
-        """Have the thread look at what it was given; or answer that, if the thread has ended."""
+        """Wake the thread to process queued work. If the thread has ended, fail that work instead."""
         # In a forked child, no thread would restore the switch interval.
         if not self._many and not self._closed:
             hurry(self)
@@ -263,12 +267,12 @@ class Loop:
             self._sweep()
 
     def disk_progressed(self) -> None:
-        """Called by the thread that syncs the disk."""
+        """Wake the loop if disk progress requires it. Called by the thread that syncs the disk."""
         if self._engine is None or self._engine.disk_progressed():
             self.transport.wake()
 
     def give_up(self, proposal: Proposal) -> bool:
-        """The caller stops waiting. True: the command certainly never happens."""
+        """Stop waiting for `proposal`. Return True if the command will definitely never be applied."""
         unsent = proposal.give_up()
         self.post(partial(self.engine.numbering.give_up, proposal.sequence))
         return unsent
@@ -288,13 +292,17 @@ class Loop:
         self.post(call.run)
         if not call.wait(timeout):
             seconds = max(timeout, RESPONSE_SECONDS)
-            raise Unavailable(f"member {self.name!r} did not answer within {seconds:g} s: its thread is starved")
+            raise Unavailable(
+                f"Member {self.name!r} did not answer within {seconds:g} s, because its thread is starved."
+            )
         return call.result()
 
     def when(self, condition: Callable[[], Any], deadline: float) -> Any:
-        """Wait until `condition()` is not None, and return its value; None when `deadline` has passed. The loop's
-        thread calls it after each turn, at least once even if `deadline` is in the past. Raises the reason if the
-        member stops meanwhile."""
+        """Wait until `condition()` is not None and return its value, or return None at `deadline`.
+
+        The loop thread evaluates `condition` after each iteration, and at least once even if `deadline` has passed. If
+        the member stops during the wait, raise the error that stopped it.
+        """
         (value,) = self._await(lambda: (condition(),), max(deadline - self.clock(), RESPONSE_SECONDS)) or (None,)
         if value is not None or (left := deadline - self.clock()) <= 0:
             return value
@@ -312,36 +320,41 @@ class Loop:
         return waiter.answer
 
     def post(self, function: Callable[[], None]) -> None:
-        """Run `function` on the loop's thread soon, and wait for nothing. After the end, the caller itself runs it."""
+        """Schedule `function` on the loop thread without waiting. If the loop has ended, run it on the caller's
+        thread."""
         self._calls.append(function)
         self._wake()
 
     def later(self, seconds: float, function: Callable[[], None]) -> None:
-        """Like `post`, but `seconds` from now; never, if the loop ends before."""
+        """Schedule `function` on the loop thread after `seconds`. It never runs if the loop ends first."""
         entry = (self.clock() + seconds, next(self._timer_numbers), function)
         self.post(lambda: heapq.heappush(self._timers, entry))
 
     def executor(self, name: str) -> Dispatcher:
-        """A new dispatcher, which runs users' code one after the other, on its own thread from the first task on."""
+        """Return a new dispatcher that runs user code serially. Its thread starts with the first task."""
         executor = Dispatcher(f"coord-{name}")
         self._executors = [other for other in self._executors if not other.closed]
         self._executors.append(executor)
         return executor
 
     def stop(self, timeout: float, *, end_session: bool = True) -> None:
-        """End the session, hand leadership over, and close everything. Returns within about `timeout` whatever happens:
-        a thread that hangs in the disk is left behind, and ends once it wakes. Without `end_session`, the session stays
-        open until its ttl is over."""
+        """End the session, transfer leadership, and close all resources.
+
+        This always returns within about `timeout`. A thread that is stuck in disk I/O is abandoned, and exits when the
+        I/O completes. If `end_session` is false, the session stays open until its TTL expires.
+        """
         self.stop_soon(timeout, end_session=end_session)
         if not is_awaited() and not self._join(clock() + timeout + 2.0):
-            _log.warning("%s: its thread is still busy after %g s and is left behind", self.name, timeout + 2.0)
+            _log.warning(
+                "%s: the background thread is still busy after %g s. Stopping without it.", self.name, timeout + 2.0
+            )
         if self._stop_deadline is not None and not is_awaited():
             self.dispatcher.join(max(0.0, self._stop_deadline - self.clock()))
         logs.flush(_FLUSH_SECONDS)
         self._gone.set()
 
     def _join(self, deadline: float) -> bool:
-        """Wait for the last turn, and for the end of the thread unless other clients need it."""
+        """Wait for the last loop iteration, and for the thread to exit unless other clients still use it."""
         if not self._thread.is_alive() and not self._shares:
             return True
         if not self._bell.wait_for(lambda: self._left, deadline - clock()):
@@ -351,28 +364,32 @@ class Loop:
         return True
 
     def stop_soon(self, timeout: float, *, end_session: bool = True) -> None:
-        """`stop`, without waiting for it."""
+        """Start the shutdown that `stop` performs, without waiting for it to finish."""
         if not self._closed:
             self._end_session = end_session
             self._stop_deadline = self.clock() + timeout
             self._closed = True
-        # Also if it was told before: a signal handler may have interrupted that call just here.
+        # Wake the thread even on a repeated call, because a signal handler may have interrupted the first call here.
         self.transport.wake()
 
     def must_not_wait(self) -> bool:
-        """Whether the present thread is one of the loop's own, or runs an event loop."""
+        """Return whether the current thread belongs to this loop or runs an asyncio event loop."""
         if is_awaited() or threading.current_thread() is self.dispatcher.thread:
             return True
         asyncio = sys.modules.get("asyncio")
         return asyncio is not None and asyncio._get_running_loop() is not None
 
     def outlast(self, timeout: float | None = None) -> bool:
-        """Wait until the thread has ended, or `stop` has left it behind; None: for ever. `check` then says why."""
+        """Wait until the thread has ended or `stop` has abandoned it. A `timeout` of None waits forever. Afterwards,
+        `check` raises the reason for the stop."""
         return self._gone.wait(timeout)
 
     def background(self, task: Callable[[], Callable[[], None]]) -> None:
-        """Run `task` on a thread of its own, then what it returns on the loop's. A task that raises ends the member.
-        From the loop's thread. If the system has no thread to give now, the task waits until it has."""
+        """Run `task` on a new thread, then run the function that it returns on the loop thread.
+
+        Call this from the loop thread. An exception in the task stops the member. If no thread can be started, the
+        start is retried until it succeeds.
+        """
 
         def work() -> None:
             try:
@@ -389,7 +406,7 @@ class Loop:
             thread.start()
         except RuntimeError as error:
             self._workers.discard(thread)
-            _log.warning("%s: no thread can be started now: %s; trying again", self.name, error)
+            _log.warning("%s: cannot start a thread: %s. Retrying.", self.name, error)
             self.later(_NO_THREAD_SECONDS, partial(self.background, task))
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -435,11 +452,11 @@ class Loop:
                 for seconds in self._leave():
                     transport.poll((yield seconds))
         except GeneratorExit:
-            raise  # in a forked child, or at the interpreter's end: nothing here is its to close
+            raise  # in a forked child or at interpreter exit, where the resources must not be closed
         except BaseException as error:
-            # A bug in coord or below it: better a dead member than a half-alive one that still answers heartbeats.
+            # This is a bug in coord or a dependency. Stopping is safer than answering heartbeats in a broken state.
             _log.exception("%s: stopped by an internal error", self.name)
-            failure = CoordError(f"member stopped by an internal error, please report it: {error!r}")
+            failure = CoordError(f"member stopped by an internal error. Please report this bug: {error!r}")
             logs.clean_up(_log, partial(engine.end, failure))
         self._let_go()
 
@@ -447,9 +464,9 @@ class Loop:
         # Not seeded from anything shared: two members must not draw the same timeouts.
         rng = random.Random(int.from_bytes(random.SystemRandom().randbytes(16), "little"))
         self.transport.start()
-        assert self._build is not None, "it starts once"
+        assert self._build is not None, "a loop can be started only once"
         self._engine = self._build(self, rng)
-        # So that a client to which nobody refers any more can be told from one in use.
+        # Drop this reference, so that an unreferenced client can be garbage collected.
         self._build = None
         self._engine.counters.transport_dropped = self.transport.dropped()
         self.started_at = time.time()
@@ -457,12 +474,12 @@ class Loop:
         self._turn()
 
     def _turn(self) -> float | None:
-        """One turn of the engine. Returns the seconds to sleep at most; None: go on without a look at the transport."""
+        """Run one engine iteration. Return the maximum seconds to sleep, or None to continue without polling."""
         engine, began = self._engine, clock()
         assert engine is not None
         self.lag = 0.0
         if began > self._due or began > self._next_beat:
-            # The beat may have fallen due while the thread worked, and counts too.
+            # The idle timer may have expired while the thread was working. That also counts as lag.
             self._note_lag(began - min(self._due, self._next_beat))
         self._next_beat = beat = began + self._beat
         if not self._many:
@@ -474,7 +491,7 @@ class Loop:
         engine.counters.busy += worked
         if due is None:
             self._due = math.inf
-            # In a flood not only frames count: connections come and go. And other clients want their turn.
+            # Poll even under heavy load, to handle connection events and to let other clients on this thread run.
             return 0.0 if self._flooded or self._shares else None
         under_way = engine.under_way
         self._many = under_way > FEW
@@ -489,20 +506,20 @@ class Loop:
         self.lag = lag
         self.engine.counters.late(lag)
         if lag > _LATE_SECONDS:
-            cause = "the host keeps its interpreter or processor busy"
+            cause = "the application holds the GIL or the CPU is overloaded"
             if self._worked > lag / 2:
-                cause = f"its last turn took {self._worked:.2f} s: it had much to do, as with a long log, or {cause}"
-            _log.warning("%s: woke %.2f s late; %s", self.name, lag, cause)
+                cause = f"the last iteration took {self._worked:.2f} s, for example to replay a long log, or {cause}"
+            _log.warning("%s: the background thread woke %.2f s late. Likely cause: %s.", self.name, lag, cause)
 
     def _do_chores(self, now: float) -> None:
         self._chores_due = now + _CHORES_SECONDS
         for executor in (self.dispatcher, *self._executors):
-            executor.go_on()  # the system may have had no thread to give before
+            executor.go_on()  # an earlier attempt to start its thread may have failed
         for chore in self.chores:
             chore()
 
     def _work(self) -> float | None:
-        """Do all there is to do. Returns when the next turn is due at the latest; None: now."""
+        """Process all pending work. Return the deadline of the next loop iteration, or None to run it immediately."""
         engine, transport = self._engine, self.transport
         assert engine is not None
         while self._calls:
@@ -535,9 +552,9 @@ class Loop:
         return min(due, timers[0][0]) if timers else due
 
     def _leave(self) -> Iterator[float]:
-        """End the session and hand leadership over, as long as there is time. Yields seconds to sleep."""
+        """End the session and transfer leadership, within the stop timeout. Yield the seconds to sleep."""
         engine = self.engine
-        # What callers asked for before the stop goes first.
+        # Process the requests that callers made before the stop first.
         self._turn()
         yield 0.0
         if self._end_session:
@@ -546,7 +563,7 @@ class Loop:
             yield from self._turn_until(lambda: engine.handed_over() is not None)
 
     def _turn_until(self, over: Callable[[], bool]) -> Iterator[float]:
-        """Run turns until `over()`, but stop when time is up or the group cannot be expected to answer."""
+        """Run loop iterations until `over()` is true, the stop timeout expires, or the group appears unavailable."""
         assert self._stop_deadline is not None
         while not over() and self.engine.may_decide() and self.clock() < self._stop_deadline:
             seconds = self._turn()
@@ -560,7 +577,7 @@ class Loop:
             if engine.failure is None and self._stop_deadline is not None:
                 patience = self._stop_deadline - self.clock()
             logs.clean_up(_log, partial(engine.end, ClosedError(f"member {self.name!r} has been stopped")))
-        # From here on, callers' threads themselves run what they post.
+        # From here on, posted functions run on the caller's thread.
         self._ended.set()
         for worker in list(self._workers):
             worker.join(2.0)
@@ -570,7 +587,7 @@ class Loop:
         self._gone.set()
 
     def _sweep(self) -> None:
-        """Answer what came too late. Nothing of it was sent, except as a side call."""
+        """Fail the requests that arrived after the loop ended. None of them was sent, except as an inline call."""
         error = (self._engine and self._engine.failure) or ClosedError(f"member {self.name!r} has been stopped")
         # The loop's thread and late callers may come here at the same time.
         with self._sweeping:
@@ -590,7 +607,7 @@ def _raise(error: Exception) -> None:
 
 
 def _drain(items: deque[Any]) -> list[Any]:
-    """Everything queued now; what other threads add meanwhile waits for the next turn."""
+    """Remove and return the queued items. Items that other threads add meanwhile stay for the next loop iteration."""
     if len(items) == 1:
         return [items.popleft()]
     return [items.popleft() for _ in range(len(items))]

@@ -1,4 +1,4 @@
-"""The error with which a closed group tells its callers where to go."""
+"""Builds the error that redirects callers from a closed group to its new address."""
 
 from __future__ import annotations
 
@@ -6,4 +6,4 @@ from coord.errors import Moved
 
 
 def moved(to: str) -> Moved:
-    return Moved(f"the group is closed for its move to {to}; nothing was changed; connect to that address", to=to)
+    return Moved(f"The group is closed for its move to {to}. Nothing was changed. Connect to that address.", to=to)

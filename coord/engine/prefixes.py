@@ -1,7 +1,4 @@
-"""Finds the watches or caches whose prefix matches a key, at a cost that does not depend on how many others there are.
-
-What must not live here: what a watch or a cache does with a change.
-"""
+"""Finds the watches or caches whose prefix matches a key, at a cost independent of their total number."""
 
 from __future__ import annotations
 

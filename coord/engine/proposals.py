@@ -1,11 +1,8 @@
-"""The commands that this process proposes, from the call to the reply: in order, exactly once, under any leader.
+"""Tracks this process's proposals, so that each is applied in order and exactly once across leader changes.
 
-A proposal is numbered within the session when it is made. A member answers it when it applies the first copy that
-commits, whichever leader appended that copy. So it is safe to send a proposal again whenever the leader changes, and
-the reply needs no message of its own.
-
-What must not live here: threads and waiting (`coord.engine.loop`), the meaning of commands and replies
-(`coord.machine`).
+Each proposal gets a sequence number within the session when it is created. A member answers the proposal when it
+applies the first committed copy, whichever leader appended that copy. Resending a proposal after a leader change is
+therefore safe, and the reply needs no separate message.
 """
 
 from __future__ import annotations
@@ -24,19 +21,19 @@ from coord.raft.batch import encode_entry
 from coord.system.clock import clock
 from coord.system.threads import Waiter
 
-#: (session, sequence, low water, ...) -> the command's bytes: the makers of `coord.machine.commands`.
+#: A constructor from `coord.machine.commands`: (session, sequence, low-water mark, ...) -> the command's bytes.
 Maker = Callable[..., bytes]
 
 
-#: Answers to a proposal whose time is up. EXPIRED: it may have happened. WITHDRAWN: it has not, and never will.
+#: Results of a proposal that timed out. EXPIRED: it may have been applied. WITHDRAWN: it will never be applied.
 EXPIRED, WITHDRAWN = object(), object()
 
 
 class Proposal:
-    """One command on its way.
+    """A command that is in flight.
 
-    `claim` decides a race that must have one winner: the loop takes it before it sends, the caller takes it when it
-    gives up. So a caller that gives up knows for certain whether anything was sent.
+    `claim` resolves the race between the loop, which takes it before sending, and the caller, which takes it when
+    giving up. A caller that gives up therefore knows for certain whether the command was sent.
     """
 
     __slots__ = (
@@ -67,14 +64,14 @@ class Proposal:
         self.arguments = arguments
         #: Called once, on the loop thread, with the machine's reply, an exception, EXPIRED or WITHDRAWN.
         self.done = done
-        #: When the loop answers EXPIRED or WITHDRAWN, if nothing came before; infinite when the caller itself waits.
+        #: The deadline at which the loop answers EXPIRED or WITHDRAWN. Infinite if the caller enforces its own timeout.
         self.expires_at = expires_at
         #: The session `entry` was encoded in.
         self.session = 0
         self.entry = b""
         #: Which command it is, once encoded: `commands.PUT` and so on.
         self.kind = 0
-        self.claim = bytearray(1)  # not a list, which the garbage collector would go through
+        self.claim = bytearray(1)  # not a list, which the garbage collector would have to traverse
         #: `queued`: the loop has taken it. `sent`: it was given to some leader.
         self.queued = False
         self.sent = False
@@ -86,7 +83,7 @@ class Proposal:
         self.kind, self.entry = kind_of(command), encode_entry(command)
 
     def may_be_sent(self) -> bool:
-        """Claim the proposal for sending: from here on it may have happened. False: the caller gave up before."""
+        """Claim the proposal for sending, after which it may take effect. Return False if the caller has given up."""
         if self.abandoned:
             return False
         if not self.sent:
@@ -102,10 +99,12 @@ class Proposal:
         # Checking `sent` would race with etcd's writer thread, which may be about to send the proposal.
         if self.give_up():
             return error
-        return OutcomeUnknown(f"on its way when this happened: {error}; read before repeating it")
+        return OutcomeUnknown(
+            f"The write was in flight when coord stopped ({error}). Check whether it took effect before retrying."
+        )
 
     def give_up(self) -> bool:
-        """The caller stops waiting. True: it was never sent and never will be."""
+        """Stop waiting for the proposal. Return True if it was never sent and never will be."""
         self.abandoned = True
         try:
             self.claim.pop()
@@ -115,27 +114,28 @@ class Proposal:
 
 
 class Numbering:
-    """Session, sequence numbers and low water. Callers begin proposals; most else is for the loop's thread.
+    """Allocates a session's sequence numbers and tracks its low-water mark.
 
-    Nothing here waits for a lock: a signal handler that calls the API may have interrupted `begin` anywhere, on the
-    thread that the loop would wait for. So each step that callers take is one call that is done as a whole.
+    Callers create proposals on their own threads. Most other methods are for the loop thread. The class takes no locks,
+    because a signal handler that calls the API may interrupt `begin` at any point, on a thread that the loop would then
+    wait for. Each step that a caller performs is therefore a single atomic call.
 
-    Invariant: the low water never passes a number that was drawn and has not ended, so no command that may still be on
-    its way is below it.
+    Invariant: the low-water mark never passes an allocated number that has not ended, so no in-flight command is below
+    it.
     """
 
     def __init__(self, session: int) -> None:
         self.session = session
         self._numbers = itertools.count(1)
-        #: The last number that is known to be drawn.
+        #: The last sequence number known to be allocated.
         self._drawn = 0
         self._open: dict[int, Proposal] = {}
-        #: Numbers that have ended above the low water.
+        #: Numbers above the low-water mark that have ended.
         self._ended: set[int] = set()
         self._low_water = 0
-        #: Callers who wait for room.
+        #: Callers waiting for space in the queue.
         self._crowd: deque[Waiter] = deque()
-        #: How many were ended before they had an answer.
+        #: The number of proposals that were abandoned without an answer.
         self.given_up = 0
 
     def begin(
@@ -149,28 +149,31 @@ class Numbering:
         patience: float,
         expires_at: float,
     ) -> Proposal | None:
-        """A new proposal, encoded; from any thread. When `most` are open, or the session's window is used up, it waits
-        for room, at most `patience` seconds; then None. QuotaExceeded when it takes more than `max_bytes`. Have the
-        loop's thread call `advance` if there is no proposal, and `lags`."""
+        """Create and encode a proposal. Any thread may call this.
+
+        If `most` proposals are open or the session's window is full, wait up to `patience` seconds for space, then
+        return None. Raise QuotaExceeded if the entry exceeds `max_bytes`. If no proposal is returned and `lags` is
+        true, the caller must schedule `advance` on the loop thread.
+        """
         deadline = clock() + patience
         is_full = len(self._open) >= most or self._drawn - self._low_water >= WINDOW
         if is_full and not self._wait_until(partial(self._has_room, most), deadline):
             return None
         drawn: list[int] = []
         try:
-            # Drawn and noted in one step, or an exception in between, as from Ctrl-C, would leave it open for ever.
+            # Allocate and record the number atomically. Otherwise, an exception such as Ctrl-C could leak it.
             drawn.extend(islice(self._numbers, 1))
             sequence = self._drawn = drawn[0]
             proposal = self._open[sequence] = Proposal(sequence, maker, arguments, done, expires_at)
-            # Others may have drawn the last numbers of the window at the same time.
+            # Other threads may have allocated the last numbers of the window concurrently.
             if sequence - self._low_water > WINDOW and not self._wait_until(partial(self._fits, sequence), deadline):
                 self._drop(drawn)
                 return None
             proposal.encode(self.session, self._low_water)
             if len(proposal.entry) > max_bytes:
                 raise QuotaExceeded(
-                    f"the write takes {len(proposal.entry)} bytes, more than max_batch_bytes={max_bytes}; nothing was "
-                    "sent; write less at once"
+                    f"The write is {len(proposal.entry)} bytes, more than max_batch_bytes={max_bytes}. Nothing was "
+                    "sent. Split it into smaller writes."
                 )
         except BaseException:
             self._drop(drawn)
@@ -192,15 +195,15 @@ class Numbering:
         while not there_is_room():
             waiter = Waiter()
             self._crowd.append(waiter)
-            # Room that was made before it stood in the crowd wakes nobody.
+            # Check again, because space that was freed before the waiter was queued causes no wake-up.
             if not there_is_room() and not waiter.wait(deadline - clock()):
-                with suppress(ValueError, IndexError):  # it was woken in this very moment, or another one was
+                with suppress(ValueError, IndexError):  # waiters were woken concurrently
                     self._crowd.remove(waiter)
                 return False
         return True
 
     def end(self, sequence: int) -> Proposal | None:
-        """The proposal is answered, or given up: nobody will ask for its reply again."""
+        """Remove and return a proposal that was answered or abandoned. Its reply will not be requested again."""
         proposal = self._open.pop(sequence, None)
         if proposal is not None:
             if sequence == self._low_water + 1:
@@ -212,12 +215,12 @@ class Numbering:
         return proposal
 
     def is_oldest(self, proposal: Proposal) -> bool:
-        """Whether all earlier proposals have ended. From any thread."""
+        """Return whether all earlier proposals have ended. From any thread."""
         return proposal.sequence == self._low_water + 1
 
     def end_oldest(self, proposal: Proposal) -> None:
-        """`end` a proposal that `is_oldest`, on its caller's thread, if the loop's thread was never given it: nobody
-        else can raise the low water now. Have the loop's thread call `advance` if it `lags` then."""
+        """End a proposal that `is_oldest` and was never passed to the loop thread. This is safe on the caller's thread,
+        because no other thread can raise the low-water mark now. If `lags` is true afterwards, schedule `advance`."""
         self._low_water = proposal.sequence
         del self._open[proposal.sequence]
 
@@ -227,7 +230,7 @@ class Numbering:
         return self._low_water + 1 in self._ended or bool(self._crowd)
 
     def advance(self) -> None:
-        """Raise the low water to the oldest open number, and wake those who wait for room."""
+        """Raise the low-water mark to the oldest open number, and wake the callers that are waiting for space."""
         while (following := self._low_water + 1) in self._ended:
             self._low_water = following
             self._ended.discard(following)
@@ -235,17 +238,17 @@ class Numbering:
             self._crowd.popleft().done(None)
 
     def give_up(self, sequence: int) -> None:
-        """`end` a proposal that got no answer in time."""
+        """End a proposal that timed out."""
         if self.end(sequence) is not None:
             self.given_up += 1
         self.advance()  # its caller may have been interrupted after `end_oldest`
 
     def find(self, sequence: int) -> Proposal | None:
-        """The open proposal of that number."""
+        """Return the open proposal with this sequence number, or None."""
         return self._open.get(sequence)
 
     def renew(self, session: int) -> list[Proposal]:
-        """The session ended: go on in the new `session`. Every open proposal the loop has seen is encoded anew."""
+        """Switch to the new `session`, and re-encode every open proposal that the loop has received."""
         self.session = session
         queued = self.unanswered()
         for proposal in queued:
@@ -257,7 +260,7 @@ class Numbering:
         proposal.encode(self.session, self._low_water)
 
     def unanswered(self) -> list[Proposal]:
-        """The open proposals that the loop has seen, oldest first."""
+        """Return the open proposals that the loop has seen, oldest first."""
         if not self._open:
             return []
         return sorted((proposal for proposal in list(self._open.values()) if proposal.queued), key=_sequence)
@@ -267,7 +270,7 @@ class Numbering:
 
     @property
     def waiting(self) -> int:
-        """How many callers wait for room."""
+        """The number of callers waiting for space in the queue."""
         return len(self._crowd)
 
 
@@ -276,24 +279,25 @@ def _sequence(proposal: Proposal) -> int:
 
 
 class Outbox:
-    """The proposals that the present leader has not taken yet. Only the loop's thread uses it.
+    """The proposals that the current leader has not accepted yet. Only the loop thread uses this class.
 
-    Entries for a remote leader are numbered from 0 in a stream, which a random number names. The leader takes a
-    stream's entries in order and without a gap, and says how many it has; lost entries are sent again from there. If a
-    leader says fewer than before, it has forgotten entries: a new stream begins, with everything unanswered.
+    Entries for a remote leader are numbered from 0 within a stream, which has a random ID. The leader accepts a
+    stream's entries in order and without gaps, and reports how many it has. Lost entries are resent from that point. If
+    the reported count decreases, the leader has lost entries, so all unanswered entries are resent in a new stream.
     """
 
     def __init__(self, mint_stream: Callable[[], int], retry_after: float, max_bytes: int) -> None:
         self._mint_stream = mint_stream
         self._retry_after = retry_after
         self._max_bytes = max_bytes
-        #: Not yet sent to this term's leader, in order. Bytes: what opens the session, or a command of a client.
+        #: Entries not yet sent to this term's leader, in order. A bytes item opens the session or is a client's
+        #: command.
         self._waiting: deque[Proposal | bytes] = deque()
         self._stream = mint_stream()
-        #: Sent in this stream and not yet taken: `_taken` is the number of the first.
+        #: Entries sent in this stream but not yet accepted. `_taken` is the number of the first entry.
         self._sent: deque[bytes] = deque()
         self._taken = 0
-        #: How many of `_sent` are on their way now.
+        #: The number of entries in `_sent` that are in flight.
         self._on_the_way = 0
         #: When to send `_sent` again. Only the leader's progress postpones this. New entries must not: the leader
         #: rejects everything after a gap, so steady writes would prevent the retry forever.
@@ -316,7 +320,7 @@ class Outbox:
         self._waiting = deque(item for item in self._waiting if isinstance(item, bytes) or not item.abandoned)
 
     def restart(self, first: list[bytes], proposals: list[Proposal]) -> None:
-        """For another term or another session: send `first`, then everything unanswered again, oldest first."""
+        """Start a new stream for a new term or session. Queue `first`, followed by the unanswered `proposals`."""
         self._waiting = deque([*first, *proposals])
         self._stream = self._mint_stream()
         self._sent.clear()
@@ -324,14 +328,14 @@ class Outbox:
         self._retry_at = float("inf")
 
     def local(self, propose: Callable[[list[bytes]], int]) -> None:
-        """This member leads: give everything to its own core. What it refuses stays, in order."""
+        """Propose all entries to the local Raft core, on the leader. Rejected entries stay queued in order."""
         assert not self._sent
         entries = self._take(len(self._waiting))
         if entries and not propose(entries):
             self._waiting.extendleft(reversed(entries))
 
     def remote(self, now: float) -> tuple[int, int, list[bytes]] | None:
-        """(stream, number of the first, entries) to send to the leader now, or None."""
+        """Return (stream, first entry number, entries) to send to the leader now, or None."""
         if now >= self._retry_at:
             self._on_the_way = 0
         if not self._waiting and self._on_the_way == len(self._sent):
@@ -353,7 +357,8 @@ class Outbox:
         return self._stream, number, fresh
 
     def taken(self, stream: int, expected: int, now: float) -> bool:
-        """The leader has all of `stream` numbered below `expected`. False: it has lost entries, so start over."""
+        """Record that the leader has all entries of `stream` below `expected`. Return False if the leader has lost
+        entries, in which case the stream must be restarted."""
         if stream != self._stream:
             return True
         if expected < self._taken:
@@ -371,7 +376,8 @@ class Outbox:
         return self._retry_at
 
     def _take(self, most: int) -> list[bytes]:
-        """Take up to `most` entries that nobody gave up, to send them: from here on they may have happened."""
+        """Dequeue up to `most` entries for sending, skipping abandoned ones. From now on, the entries may take
+        effect."""
         taken: list[bytes] = []
         waiting = self._waiting
         while waiting and len(taken) < most:

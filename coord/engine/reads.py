@@ -1,7 +1,6 @@
-"""This member's linearizable reads, from the call until the local state is new enough (Raft, section 8).
+"""Tracks this member's linearizable reads until the local state is up to date (Raft paper, section 8).
 
-All reads that arrive in one turn share one question to the core. What must not live here: how the question is answered
-(`coord.raft.read_index`), threads and waiting (`coord.engine.loop`).
+All reads that arrive in one loop iteration share one ReadIndex request, which `coord.raft.read_index` answers.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from typing import Any
 
 
 class Read:
-    """A caller's request: tell me when the local state is as new as the group's was when I asked."""
+    """A request to be notified once the local state includes all writes committed before the request."""
 
     __slots__ = ("abandoned", "done")
 
@@ -23,29 +22,29 @@ class Read:
 
 
 class Confirmation(Read):
-    """A leader's own question: does a quorum still follow me? It is answered at once, within the turn, and never asked
-    again: if the core cannot tell, the answer is REFUSED."""
+    """A leader's check that a quorum still follows it. The answer is delivered immediately, within the loop iteration.
+    The check is never retried: if the core cannot confirm leadership, the answer is REFUSED."""
 
     __slots__ = ()
 
 
-#: Tells a Confirmation that the core could not confirm the leadership.
+#: The result of a Confirmation when the core could not confirm leadership.
 REFUSED = object()
 
 
 class Reads:
-    """Each read is in one of three places: gathered, asked about, or known to need an index not yet applied."""
+    """Pending reads. Each read is queued, waiting for its read index, or waiting for that index to be applied."""
 
     def __init__(self) -> None:
         self.gathered: list[Read] = []
         self._asked: dict[int, list[Read]] = {}
-        #: (log index, reads). Indexes never fall, because a later question gets no lower index.
+        #: (log index, reads). The indexes never decrease, because a later request never gets a lower index.
         self.ready: deque[tuple[int, list[Read]]] = deque()
         self._number = 0
         self._not_before = 0.0
 
     def __len__(self) -> int:
-        """How many callers wait."""
+        """Return the number of waiting callers."""
         waiting = [self.gathered, *self._asked.values(), *(reads for _, reads in self.ready)]
         return sum(type(read) is not Confirmation for reads in waiting for read in reads)
 
@@ -53,8 +52,8 @@ class Reads:
         self.gathered += reads
 
     def ask(self, now: float) -> int | None:
-        """Begin a question to the core for all gathered reads, and return its number. None: there are no reads, or the
-        last question was refused too recently."""
+        """Start a ReadIndex request for all queued reads, and return its number. Return None if there are no reads, or
+        if the last request was refused too recently."""
         if not self.gathered or now < self._not_before:
             return None
         self._number += 1
@@ -63,17 +62,17 @@ class Reads:
         return self._number
 
     def due(self) -> float:
-        """When there is something to ask; infinite when there is not."""
+        """Return when the next ReadIndex request is due, or infinity if no reads are queued."""
         return self._not_before if self.gathered else float("inf")
 
     def answered(self, numbers: Sequence[int], index: int) -> None:
-        """The core has answered these questions: their reads need a state that includes log index `index`."""
+        """Record that the reads of these requests can be served once log index `index` is applied."""
         for number in numbers:
             self.ready.append((index, self._asked.pop(number, [])))
 
     def refused(self, numbers: Sequence[int], again_at: float) -> list[Confirmation]:
-        """The core could not answer these questions. Their reads are asked again, not before `again_at`; confirmations
-        are not, and are returned."""
+        """Requeue the reads of requests that the core refused, for a retry at `again_at` or later. Return the
+        confirmations among them, which are not retried."""
         confirmations = []
         for number in numbers:
             for read in self._asked.pop(number, []):

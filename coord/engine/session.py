@@ -1,9 +1,7 @@
-"""This process's own session: the log opens it, renewals keep it open, and a new one follows when it ends.
+"""Manages this process's session: opens it through the log, renews it, and opens a new session when it ends.
 
-A renewal is one message to the leader and one back, once in a while, and nothing in the log. The leader acknowledges it
-only after a quorum has confirmed its leadership. Everything here runs on the loop's thread. What must not live here:
-how long a lease lasts (`coord.engine.lease`), how the leader ends sessions (`coord.member.leader_tasks`), what was held
-in the session (`coord.engine.lock_requests`).
+A renewal is a periodic round trip to the leader, and writes nothing to the log. The leader acknowledges a renewal only
+after a quorum has confirmed its leadership. All code in this module runs on the loop thread.
 """
 
 from __future__ import annotations
@@ -25,43 +23,43 @@ if TYPE_CHECKING:
     from coord.engine.context import Context
     from coord.engine.proposals import Proposal
 
-#: How many unanswered renewals are remembered.
+#: The maximum number of unanswered renewals to track.
 _SENT_MAX = 32
 #: The longest delay, in seconds, before a session that was refused is requested again. Callers wait for that attempt.
 _RETRY_SECONDS = 1.0
 
 _LOST = (
-    "its session ended before this process was told what became of it, so whether the write happened is not known; "
-    "read before repeating it"
+    "The session ended before this process received the result of the write; "
+    "check whether the write took effect before retrying"
 )
-#: Why a lease is over, by what happened to its session.
+#: Maps a session event to the reason why the lease ended.
 _REASONS = {
     sessions.EXPIRED: "expired",
     sessions.SUPERSEDED: "superseded",
     sessions.CLOSED: "closed",
     sessions.ENDED: "expired",
 }
-#: For log messages: why a lease gets old, which is no fault of the group if this process did not run.
+#: Log text for an ageing lease. If this process was paused, the group is not the cause.
 _UNANSWERED = "no renewal was acknowledged for %.1f s"
-_STOOD_STILL = "this process stood still, and no renewal was acknowledged for %.1f s"
+_STOOD_STILL = "this process was paused, and no renewal was acknowledged for %.1f s"
 #: For log messages: what a state means, or why the session's last lease ended.
 _MEANINGS = {
     VALID: "it can hold locks",
-    JEOPARDY: f"{_UNANSWERED}; locks held here are lost in %.1f s unless one is",
-    SUSPENDED: f"{_UNANSWERED}, so nothing counts as held here until one is",
-    EXPIRED: "what it held is lost",
+    JEOPARDY: f"{_UNANSWERED}. This process will lose its locks in %.1f s unless a renewal succeeds",
+    SUSPENDED: f"{_UNANSWERED}. This process's locks are not valid until a renewal succeeds",
+    EXPIRED: "its locks are lost",
     "closed": "this process has closed it",
-    "superseded": "another process of this name has one, and what this one held is lost",
+    "superseded": "another process with the same name opened a session, so this process has lost its locks",
 }
 
 _log = Log("coord.session")
 
 
 class OwnSession:
-    """Invariant: `lease.session` is the session that proposals are numbered in."""
+    """This process's session. Invariant: proposals are numbered in `lease.session`."""
 
     def __init__(self, context: Context, rng: random.Random, *, alone: bool) -> None:
-        """`alone`: no older process of this member can be alive, so the locks it held are free without a lock-delay."""
+        """Set `alone` if no older process of this member can be alive, so that its locks need no lock-delay."""
         self._context = context
         self._options = context.options
         self._rng = rng
@@ -71,21 +69,21 @@ class OwnSession:
         self.is_open = False
         #: Why the last attempt to open the session was refused: a new object for each attempt. None once it is open.
         self.refusal: QuotaExceeded | None = None
-        #: This member stops: its session is being closed, and no other opened.
+        #: This member is stopping. Its session is being closed, and no new session will be opened.
         self.leaving = False
         self._closing = False
-        #: When the open of the present session was first given to a leader.
+        #: When the command that opens the current session was first sent to a leader.
         self._asked_at: float | None = None
-        #: The older session of this member that the new one is to replace, as far as is known here.
+        #: The last known session of this member, which the new session replaces.
         self._replaces = 0
-        #: When to try again to open a session that had to wait; and the time before which none is opened.
+        #: When to retry opening a delayed session, and the earliest time at which a session may be opened.
         self._ask_again_at = float("inf")
         self._not_before = float("-inf")
         self._number = 0
         self._sent: dict[int, float] = {}
         self._renew_at = float("-inf")
         self._interval = context.options.keepalive
-        #: Renewals stop at this time, unless a sign of life from the host has moved it on. Any thread writes it.
+        #: Renewals stop at this time, unless a heartbeat from the application extends it. Any thread may write it.
         self.beat_by = float("inf")
         self._told = SUSPENDED
         #: Called as fn(lease, state) when the state has changed.
@@ -99,12 +97,13 @@ class OwnSession:
     # -- opening
 
     def wait_until(self, time: float) -> None:
-        """Open no session before `time`: until then, programs may rely on locks of the session that it replaces."""
+        """Delay opening a session until `time`, because programs may rely on the previous session's locks until
+        then."""
         if time > self._context.now:
             self._not_before = self._ask_again_at = time
 
     def opening(self) -> list[bytes]:
-        """The command that opens the session, if it is to be opened now. It goes to a leader before all others."""
+        """Return the command that opens the session, if it is due. It must be sent before all other commands."""
         if self.is_open or self.leaving or self._context.now < self._not_before:
             return []
         if self._asked_at is None:
@@ -116,10 +115,10 @@ class OwnSession:
         return [encode_entry(opening)]
 
     def opened(self, reply: replies.Reply) -> None:
-        """The reply to the command that opens the session."""
+        """Handle the reply to the command that opens the session."""
         status, context = reply[0], self._context
         if status == replies.OWNER_IN_USE:
-            # This member has another session than was known here.
+            # The group has a session for this member that this process did not know about.
             self._replaces = reply[1]
             context.restart_outbox()
         elif status == replies.QUOTA:
@@ -143,7 +142,7 @@ class OwnSession:
             _log.warning("%s", self.refusal)
 
     def applied(self) -> None:
-        """After each step of the replicated state: the session may have been opened, or ended, or both at once."""
+        """Check whether the last step of the replicated state opened the session, ended it, or both."""
         machine, session = self._context.machine, self.lease.session
         events = machine.take_session_events()
         if self.is_open and not events and machine.has_session(session):
@@ -156,7 +155,7 @@ class OwnSession:
         elif is_open and not self.is_open:
             # From now on, an older session of this name may be one of this process, which is alive.
             self._alone = False
-            assert self._asked_at is not None, "a session that nobody asked for"
+            assert self._asked_at is not None, "the session is open but was never requested"
             self.lease.begin(self._asked_at, self._context.now)
             self._renew_at = self._context.now
             self.is_open, self.refusal = True, None
@@ -176,7 +175,7 @@ class OwnSession:
         return self.is_open and not self.leaving and self.lease.ended in ("", LAPSED)
 
     def renew_now(self) -> None:
-        """Renew in this turn. What an older leader was sent is lost, and a new one counts from its own beginning."""
+        """Schedule an immediate renewal, because renewals sent to a previous leader are lost."""
         self._renew_at = self._context.now
 
     def renew_every(self, seconds: float) -> None:
@@ -186,7 +185,7 @@ class OwnSession:
 
     @property
     def renewable_at(self) -> float:
-        """From when on the next renewal may go with a heartbeat, which spares it a turn of its own."""
+        """The earliest time at which the next renewal may be sent along with a heartbeat, to save a wake-up."""
         early = min(self._options.heartbeat, self._options.keepalive / 4)
         return self._renew_at - early
 
@@ -206,7 +205,7 @@ class OwnSession:
         return session == self.lease.session and number in self._sent
 
     def answered(self, session: int, number: int, alive: bool) -> None:
-        """The leader's answer to renewal `number`."""
+        """Handle the leader's response to renewal `number`."""
         lease = self.lease
         sent_at = self._sent.pop(number, None)
         if session != lease.session or not self._renews or sent_at is None:
@@ -217,23 +216,28 @@ class OwnSession:
                 self.lease.begin(sent_at, self._context.now)
             self.lease.confirm(sent_at)
         else:
-            # The log will say so too, and the rest is done then.
+            # The remaining cleanup happens when the log confirms the expiry.
             lease.ended = "expired"
 
-    # -- its end
+    # -- ending
 
     def give_up_if_lapsed(self) -> None:
-        """If no renewal was acknowledged for the whole grace, give the lease up: all that the session held is lost. The
-        session may still be open, and writes may wait for it, since only the group can end it. If a renewal is
-        acknowledged later, it goes on with a new lease."""
+        """Abandon the lease and its locks if no renewal was acknowledged within the grace period.
+
+        Only the group can end the session, so it may still be open, and writes may still be pending in it. If a renewal
+        is acknowledged later, the session continues with a new lease.
+        """
         lease = self.lease
         if self.is_open and not lease.ended and lease.lapsed(self._context.now):
             lease.ended = LAPSED
             self._tell(lease, EXPIRED)
 
     def renew(self, event: str) -> None:
-        """The group ended the session, so nothing sent in it can happen any more. Unanswered commands were not done, or
-        this member would have seen them applied. So they are sent again, in a new session."""
+        """Start a new session after the group has ended the current one, and resend the unanswered commands.
+
+        Commands from the old session can no longer take effect. The unanswered commands were not applied, or this
+        member would have seen their results.
+        """
         context, lease = self._context, self.lease
         lease.ended = lease.ended or _REASONS.get(event, event)
         self.is_open = False
@@ -243,7 +247,9 @@ class OwnSession:
         self._tell(lease, EXPIRED)
         context.requests.session_over(lease)
         if self.leaving:
-            closed = ClosedError(f"{shown(context.identity.name)!r} was stopped first; the write had no effect")
+            closed = ClosedError(
+                f"{shown(context.identity.name)!r} was stopped before the write was applied; the write had no effect"
+            )
             for proposal in context.numbering.unanswered():
                 context.numbering.end(proposal.sequence)
                 context.defer(proposal.done, closed)
@@ -252,34 +258,35 @@ class OwnSession:
         context.restart_outbox()
 
     def jumped(self) -> None:
-        """A snapshot skipped entries that may have answered our proposals. If the session is still open, it remembers
-        those replies, and they were taken before this call. If it is over, they are lost."""
+        """Handle a snapshot that skipped entries, which may have included our proposals. If the session is still open,
+        it stores their replies, which were collected before this call. If it has ended, the replies are lost."""
         context, session = self._context, self.lease.session
         if not context.machine.has_session(session):
             if self.is_open:
                 self.lose_sent()
             elif not self.leaving:
-                # Never opened, or opened and ended in skipped entries: asking again tells which, and does no harm.
+                # The session was never opened, or it opened and ended in the skipped entries. A retry is safe and shows
+                # which.
                 context.restart_outbox()
 
     def lose_sent(self) -> None:
-        """Answer the commands sent in the ended session: they may have happened, and their replies are lost."""
+        """Fail the commands sent in the ended session with OutcomeUnknown, because their replies are lost."""
         for proposal in self._context.numbering.unanswered():
             if proposal.sent:
                 self.lose(proposal)
 
     def lose(self, proposal: Proposal) -> None:
-        """The same for one command."""
+        """Fail one command with OutcomeUnknown."""
         self._context.numbering.end(proposal.sequence)
         self._context.defer(proposal.done, OutcomeUnknown(_LOST))
 
     def close(self) -> bool:
-        """End the session now instead of letting its ttl run out, and open no other. True while this is under way: give
-        the member a turn, then call this again."""
+        """Close the session without waiting for its TTL, and do not open another. Return True while the close is in
+        progress, in which case the caller must run a loop iteration and call this again."""
         context = self._context
         if not self.leaving:
             self.leaving = True
-            # Before the group is asked: it may grant to others what was held here before this member hears of it.
+            # End the lease first, because the group may grant our locks to others before its reply arrives.
             self.lease.ended = self.lease.ended or "closed"
             self._tell(self.lease, EXPIRED)
         if not self.is_open:
@@ -292,7 +299,7 @@ class OwnSession:
         return True
 
     def stop(self, error: CoordError) -> None:
-        """The member stops for good: it holds nothing any longer."""
+        """End the lease and all lock requests, because the member has stopped permanently."""
         self.lease.ended = self.lease.ended or "stopped"
         self._tell(self.lease, EXPIRED)
         self._context.requests.end(error)
@@ -300,7 +307,7 @@ class OwnSession:
     # -- watchers of the state
 
     def tell(self) -> None:
-        """Tell the watchers, if the state has changed."""
+        """Notify the watchers if the state has changed."""
         self._tell(self.lease, self.lease.state(self._context.now))
 
     def _tell(self, lease: Lease, state: str) -> None:
@@ -313,7 +320,7 @@ class OwnSession:
 
     def _log_change(self, lease: Lease, state: str) -> None:
         if lease.confirmed_at == float("-inf"):
-            return  # it has not begun
+            return  # the lease has not started
         say = _log.info if state == VALID or lease.ended in ("closed", "stopped") else _log.warning
         meaning = _MEANINGS.get(lease.ended or state, _MEANINGS[state])
         if lease.late:
@@ -324,7 +331,7 @@ class OwnSession:
         say(f"%s: its session is %s: {meaning}", self._context.identity.name, state, *times, **fields)
 
     def deadline(self) -> float:
-        """When `when_due` or `tell` has something to do again."""
+        """Return when `when_due` or `tell` next needs to run."""
         now = self._context.now
         due = min(self.lease.changes_at(now), self._ask_again_at)
         if self._renews and self._context.can_send and now < self.beat_by:

@@ -1,9 +1,8 @@
-"""One thread for all clients of a process, which may have hundreds of them.
+"""Runs all clients of a process on one thread, because a process may have hundreds of clients.
 
-Each client is set up on a thread of its own. That thread then leaves the client to the shared one and ends, or becomes
-the shared one. So callers' threads never come here, where a signal handler could interrupt them.
-
-What must not live here: what a turn does (`coord.engine.loop`).
+Each client is initialized on its own thread. That thread then either hands the client to the shared thread and exits,
+or becomes the shared thread. This code therefore never runs on a caller's thread, where a signal handler could
+interrupt it.
 """
 
 from __future__ import annotations
@@ -24,23 +23,24 @@ from coord.system.clock import clock
 from coord.transports.dialer import Dialer
 from coord.transports.poller import Poller
 
-#: A loop from its start to its end. After each turn it yields how many seconds it wants to sleep in its transport's
-#: `poll`, and is sent how many it may.
+#: A generator that runs a loop. After each iteration, it yields the seconds that it wants to sleep in its transport's
+#: `poll`, and receives the seconds that it is allowed to sleep.
 Turns = Generator[float, float, None]
 
 
 @dataclass(slots=True, eq=False, repr=False)
 class Guest:
-    """A loop that has had its first turn."""
+    """A loop that has completed its first iteration and runs on the shared thread."""
 
     turns: Turns
     transport: Dialer
-    #: Called on the shared thread: when that takes the loop over; and after the last turn, with whether it ends, too.
+    #: Called on the shared thread: `moved` when it adopts the loop, and `ended` after the last iteration. The argument
+    #: of `ended` is whether the thread exits too.
     moved: Callable[[], None]
     ended: Callable[[bool], None]
-    #: What the loop calls before it closes its transport.
+    #: Callbacks that the loop runs before it closes its transport.
     at_end: list[Callable[[], None]]
-    #: When its next turn is due.
+    #: The deadline of the loop's next iteration.
     due: float = -math.inf
 
 
@@ -48,17 +48,17 @@ class _Shared:
     def __init__(self) -> None:
         #: Guards `poller` and `arrivals`.
         self.lock = threading.Lock()
-        #: What the thread sleeps in; None while there is no thread.
+        #: The poller that the thread sleeps in, or None if there is no shared thread.
         self.poller: Poller | None = None
         self.arrivals: deque[Guest] = deque()
         self.guests: dict[Guest, None] = {}
         self._ready: dict[Guest, None] = {}
-        #: (when, a number to tell equals apart, whose). Out of date unless the guest is still due then.
+        #: (deadline, tiebreaker, guest). An entry is stale unless it matches the guest's current deadline.
         self._timers: list[tuple[float, int, Guest]] = []
         self._numbers = itertools.count()
 
     def admit(self, guest: Guest) -> Poller | None:
-        """From the guest's own thread. Returns a poller if that thread has to `serve`. Raises OSError."""
+        """Add a guest, from its own thread. Return a poller if that thread must call `serve`. May raise OSError."""
         with self.lock:
             first = self.poller is None
             poller, fd = self.poller or Poller(), guest.transport.fileno()
@@ -68,20 +68,20 @@ class _Shared:
             self.arrivals.append(guest)
             poller.wake()
             for other in list(self.guests)[:1]:
-                other.transport.wake()  # where the thread sleeps if that is the only one
+                other.transport.wake()  # with a single guest, the thread sleeps in that guest's transport
             return poller if first else None
 
     def serve(self, poller: Poller) -> None:
-        """Until there is no guest left."""
+        """Run the guests' loops until none is left."""
         while self.poller is poller:
             while self.arrivals:
                 guest = self.arrivals.popleft()
                 guest.moved()
                 self.guests[guest] = None
-                # One that was alone has no timer here.
+                # A guest that ran alone until now has no entry in `_timers`.
                 self._ready.update(self.guests if len(self.guests) == 2 else {guest: None})
             if len(self.guests) == 1 and not self.arrivals:
-                # It sleeps in its own transport, which saves a call into the kernel, and a wait for the interpreter.
+                # A single guest sleeps in its own transport, which saves a system call and a wait for the GIL.
                 (guest,) = self.guests
                 self._run(poller, guest, guest.due - clock())
             else:
@@ -112,7 +112,7 @@ class _Shared:
             self._ready[guest] = None
 
     def _run(self, poller: Poller, guest: Guest, seconds: float) -> bool:
-        """Let it sleep for so long at most, and have a turn. False: it has ended."""
+        """Let the guest sleep for up to `seconds`, then run one iteration. Return False if its loop has ended."""
         with suppress(StopIteration):
             guest.due = guest.turns.send(seconds) + clock()
             return True
@@ -137,8 +137,8 @@ _shared: dict[int, _Shared] = {}
 
 
 def share(guest: Guest) -> bool:
-    """Have the shared thread run the loop. If there is none, this one becomes it, and returns when all loops have
-    ended. False: the loop needs this thread for itself, as on systems without epoll."""
+    """Run the loop on the shared thread. If there is none, the current thread takes that role, and returns when all
+    loops have ended. Return False if the loop needs a dedicated thread, for example on systems without epoll."""
     if guest.transport.fileno() < 0:
         return False
     shared = _shared.setdefault(os.getpid(), _Shared())

@@ -38,16 +38,16 @@ class Turn(ABC):
     outbox: SendQueue
     own: OwnSession
     now: float
-    #: Why this member or client stopped for good, or None.
+    #: The error that stopped this member or client permanently, or None.
     failure: CoordError | None
     #: Parts of an engine may append to this list, so it is never replaced.
     _answers: Answers
-    #: A command was submitted while callers were answered, so this turn has more to send.
+    #: A callback submitted a command, so this loop iteration has more to send.
     _submitted: bool
 
     @property
     def lease(self) -> Lease:
-        """The lease of the present session."""
+        """The lease of the current session."""
         return self.own.lease
 
     @property
@@ -56,18 +56,18 @@ class Turn(ABC):
 
     @property
     def unanswered(self) -> int:
-        """How many writes of this process have no answer yet."""
+        """The number of unanswered writes from this process."""
         return len(self.numbering)
 
     def enqueue(self, proposals: Sequence[Proposal]) -> None:
-        """Take the proposals that callers began, before anything that these callers asked for later."""
+        """Queue the proposals that callers have started, ahead of any later requests from the same callers."""
         for proposal in proposals:
             if proposal.session != self.numbering.session:
                 self.numbering.encode_again(proposal)
             self.outbox.add(proposal)
 
     def submit(self, maker: Maker, arguments: tuple[Any, ...], done: Callable[[Any], None]) -> bool:
-        """Put a command on its way, on the loop's thread. False: there is no room now. It never expires."""
+        """Queue a command that never expires, on the loop thread. Return False if it cannot be queued now."""
         if self.failure is not None:
             return False
         proposal = self.numbering.begin(
@@ -85,12 +85,12 @@ class Turn(ABC):
         return proposal is not None
 
     def defer(self, function: Callable[..., Any], *arguments: Any) -> None:
-        """Call it at the end of this turn."""
+        """Call `function` at the end of this loop iteration."""
         self._answers.append((lambda _: function(*arguments), None))
 
     def close_session(self) -> bool:
-        """End the session now instead of letting its ttl run out, and open no other. True while this is under way: run
-        a `turn`, then call this again."""
+        """Close the session without waiting for its TTL, and do not open another. Return True while the close is in
+        progress, in which case the caller must run `turn` and call this again."""
         return self.own.close()
 
     def disk_progressed(self) -> bool:
@@ -138,7 +138,7 @@ class Turn(ABC):
             self._answer()
 
     def _answer(self) -> None:
-        """Wake callers last: each one woken may take the interpreter from this thread."""
+        """Deliver the answers. This runs last, because each woken caller may take the GIL from this thread."""
         while self._answers:
             answers = self._answers.copy()
             self._answers.clear()

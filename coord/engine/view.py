@@ -1,10 +1,8 @@
-"""How handles read the replicated state: one small interface, for members and for clients.
+"""The interface through which handles read the replicated state, on both members and clients.
 
-A member has the state in its process, and answers in the caller's thread, at once (`coord.api.local_view`). A client
-has to ask a member (`coord.api.remote_view`), so any of these calls may block there, for `default_timeout` unless it
-says otherwise, and raise Unavailable. Methods that are called on the loop's thread say so, and never block.
-
-What must not live here: the handles that users see (`coord.api.config_map`, `coord.api.lock`, `coord.api.leadership`).
+A member has the state in memory, and answers immediately on the caller's thread (`coord.api.local_view`). A client must
+query a member (`coord.api.remote_view`), so any call may block and raise Unavailable. The timeout is `default_timeout`
+unless stated otherwise. Methods that are documented as running on the loop thread never block.
 """
 
 from __future__ import annotations
@@ -23,7 +21,7 @@ if TYPE_CHECKING:
     from coord.machine.transaction_rows import Row
 
 
-#: The answer to a `coord.paxos.operations.Call`; and what waits for it, until a deadline. None: it has not come.
+#: The answer to a `coord.paxos.operations.Call`, and a function that waits for it and returns None on timeout.
 Answered = tuple[int, int, Any, int]
 Later = Callable[[float], Answered | None]
 #: The leader of an election, as members send it: (owner, token, encoded value, nanoseconds since it was elected).
@@ -31,11 +29,11 @@ LeaderRow = tuple[str, int, bytes, int]
 
 
 class Reader(Protocol):
-    """Reads the config map, from any thread; `ConfigStore` is one."""
+    """Thread-safe read access to the config map. `ConfigStore` implements it."""
 
     @property
     def revision(self) -> int:
-        """The revision of the newest change; 0: there was none."""
+        """The revision of the latest change, or 0 if there has been no change."""
         ...
 
     def __len__(self) -> int: ...
@@ -43,32 +41,32 @@ class Reader(Protocol):
     def get(self, key: str) -> Record | None: ...
 
     def value(self, key: str) -> bytes | None:
-        """The encoded value of `key`, as it is stored."""
+        """Return the encoded value of `key`, as it is stored."""
         ...
 
     def range(self, prefix: str = "") -> tuple[int, list[tuple[str, Record]]]:
-        """A revision, and all the keys with `prefix` in order, as they are at that one revision."""
+        """Return a revision and a sorted, consistent snapshot of the keys with `prefix` at that revision."""
         ...
 
     def keys(self, prefix: str = "") -> list[str]:
-        """Those keys alone."""
+        """Return the keys with `prefix`, without their records."""
         ...
 
 
 class LockFacts(NamedTuple):
-    """What the replicated state says of one lock."""
+    """The replicated state of one lock."""
 
-    #: Cluster time of these facts, nanoseconds; `granted_at` and the like count by the same clock.
+    #: The cluster time of this state, in nanoseconds. Fields such as `granted_at` use the same clock.
     time: int
     #: Whether the group can grant anything yet.
     ready: bool
-    #: How many may hold the lock at a time; 0: nobody has asked for it.
+    #: The maximum number of concurrent holders, or 0 if the lock has not been requested.
     permits: int
-    #: The one that has held it longest comes first.
+    #: The holders, oldest first.
     holders: Sequence[Hold]
     #: The next to be served comes first.
     queue: Sequence[Waiting]
-    #: By slot; some of these delays may have passed.
+    #: Lock-delays by slot. Some may have expired.
     delays: Mapping[int, Delay]
     #: Number of waiters that `queue` omits, because they did not fit into the member's message.
     unlisted: int = 0
@@ -82,11 +80,11 @@ class LockFacts(NamedTuple):
 
 
 class Sighting(NamedTuple):
-    """The leader of an election, as the replicated state has it."""
+    """The leader of an election, according to the replicated state."""
 
     name: str
     token: int
-    #: What it published, encoded.
+    #: The encoded value that the leader published.
     value: bytes
     #: Seconds since it was elected.
     since: float
@@ -109,7 +107,7 @@ class Following(Protocol):
         ...
 
     def includes(self, revision: int) -> bool:
-        """Whether `store` includes the change at that revision."""
+        """Return whether `store` includes the change at that revision."""
         ...
 
     def close(self) -> None:
@@ -118,25 +116,25 @@ class Following(Protocol):
 
 
 class View(Protocol):
-    """What one coordinator sees of its group."""
+    """A coordinator's view of its group."""
 
     @property
     def config(self) -> Reader:
-        """For plain reads: they never go back to an older state, and include what this coordinator wrote."""
+        """The reader for plain reads, which are monotonic and include this coordinator's own writes."""
         ...
 
     def config_as_of(
         self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
     ) -> Reader:
-        """For reads of `ConfigMap.get` with these arguments, which are checked already."""
+        """Return a reader that satisfies these already validated arguments of `ConfigMap.get`."""
         ...
 
     def is_ready(self) -> bool:
-        """On the loop's thread: whether a leader is known, and `config` was up to date once since the start."""
+        """Return whether a leader is known and `config` has caught up at least once. Runs on the loop thread."""
         ...
 
     def lacks_majority(self) -> bool:
-        """Whether it is known that nothing can be decided now. From any thread; never blocks."""
+        """Return whether the group is known to have no quorum. Any thread may call this, and it never blocks."""
         ...
 
     def age(self) -> float:
@@ -144,7 +142,7 @@ class View(Protocol):
         ...
 
     def group_time(self) -> int:
-        """Cluster time as it is known here, nanoseconds; it may be a renewal behind. 0: not known yet."""
+        """Return the last known cluster time in nanoseconds, or 0 if unknown. It may lag by one renewal interval."""
         ...
 
     def local_member(self) -> str | None:
@@ -152,23 +150,26 @@ class View(Protocol):
         ...
 
     def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:
-        """Give `watch` the changes from now on, as `ConfigMap.watch` says. Compacted if some are not known any more."""
+        """Start sending changes to `watch`, as described in `ConfigMap.watch`. Raise Compacted if some of the requested
+        changes are no longer available."""
         ...
 
     def unwatch(self, watch: Watch) -> None:
-        """Give `watch` no more changes. Never blocks; harmless to repeat."""
+        """Stop sending changes to `watch`. This is idempotent and never blocks."""
         ...
 
     def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> Following:
-        """On the loop's thread: follow the keys with `prefix`. `changed` is called there when the copy is complete and
-        after each change, never in the middle of a step of the state. `ended` is called with the reason when this
-        coordinator has stopped."""
+        """Keep a copy of the keys with `prefix`. Runs on the loop thread, as do the callbacks.
+
+        `changed` is called when the copy is complete and after each change, but never while a state update is partly
+        applied. `ended` is called with the reason when this coordinator stops.
+        """
         ...
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts: ...
 
     def lock_names(self, prefix: str) -> list[str]:
-        """The names of the locks in use that start with `prefix`, in order."""
+        """Return the names of the locks in use that start with `prefix`, in order."""
         ...
 
     def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
@@ -176,44 +177,48 @@ class View(Protocol):
         ...
 
     def sighting(self, name: str) -> Sighting | None:
-        """Who leads the election whose lock is `name`."""
+        """Return the leader of the election whose lock is `name`, or None."""
         ...
 
     def observe(
         self, name: str, news: Callable[[Sighting | None], None], ended: Callable[[CoordError], None]
     ) -> Callable[[], None]:
-        """On the loop's thread: call `news` there with the present leader, and again whenever that may have changed;
-        call `ended` with the reason when this coordinator has stopped. Returns a function that ends this, also for the
-        loop's thread, and harmless to repeat."""
+        """Observe an election, and return an idempotent function that cancels the observation.
+
+        `news` is called with the current leader, and again whenever the leader may have changed. `ended` is called with
+        the reason when this coordinator stops. This method, the callbacks and the returned function all run on the loop
+        thread.
+        """
         ...
 
     def stands(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
-        """Whether exactly this hold exists in the group."""
+        """Return whether exactly this hold exists in the group."""
         ...
 
     def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
-        """(transaction, slot, shared) for each hold of the lock `name` that an unfinished transaction has required."""
+        """Return (transaction, slot, shared) for each hold of the lock `name` that an unfinished transaction has
+        required."""
         ...
 
     def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
-        """What the ids of the transactions of `session` begin with, None if it is not open; and the version in
-        force."""
+        """Return the transaction ID prefix of `session` (None if it is not open) and the cluster protocol version."""
         ...
 
     def transaction(self, id: str, timeout: float) -> Row:
-        """What the group knows of a transaction; linearizable."""
+        """Return the state of a transaction. The read is linearizable."""
         ...
 
     def transactions(self, after: str, timeout: float) -> Sequence[Row]:
-        """A page of the unfinished transactions; linearizable."""
+        """Return a page of unfinished transactions. The read is linearizable."""
         ...
 
     def await_decision(self, id: str, deadline: float) -> bool:
-        """Wait until this transaction is no intent any more, and so holds no key. False: not by `deadline`."""
+        """Wait until the transaction is no longer an intent, and so locks no keys. Return False at `deadline`."""
         ...
 
     def operate(self, kind: int, key: str, value: bytes, number: int, deadline: float) -> tuple[Answered | None, Later]:
-        """Make a call on a register. No answer: it is a write that may have been sent."""
+        """Run a register operation. The answer is None if the operation is an unanswered write that may have been
+        sent."""
         ...
 
     def saw(self, revision: int) -> None:
@@ -221,28 +226,29 @@ class View(Protocol):
         ...
 
     def leader(self) -> str | None:
-        """Name of the group's leader, as far as is known here. Never blocks."""
+        """Return the name of the group's last known leader. Never blocks."""
         ...
 
     def history(self, timeout: float | None) -> list[tuple[float | None, int, str, str]]:
-        """The group's leaders, oldest first: (seconds since it began to lead, or None; term; name; reason)."""
+        """Return the group's leaders, oldest first, as (seconds since the election or None, term, name, reason)."""
         ...
 
     def transfer(self, to: str | None, timeout: float | None) -> None:
-        """Have the leader hand over to `to`, or to the best follower; Unavailable if it did not."""
+        """Transfer leadership to `to`, or to the best follower. Raise Unavailable if the transfer fails."""
         ...
 
     def change(self, kind: str, name: str, address: str, learner: bool, force: bool, timeout: float | None) -> None:
-        """Have the membership changed; errors as for `Cluster.add`."""
+        """Change the membership. Raises the same errors as `Cluster.add`."""
         ...
 
     def no_answer(self, unsent: bool, seconds: float) -> CoordError:
-        """Why a call had no answer within `seconds`, as far as is known here. unsent: it certainly had no effect."""
+        """Return the error for a call that timed out after `seconds`. Set `unsent` if the call definitely had no
+        effect."""
         ...
 
 
 class HoldName(NamedTuple):
-    """Identifies one hold, worldwide and for ever."""
+    """A globally and permanently unique identifier of a hold."""
 
     #: 32 hexadecimal digits.
     cluster: str
@@ -254,13 +260,14 @@ class HoldName(NamedTuple):
 
 
 def late(unsent: bool, seconds: float, why: str, leader: str | None) -> CoordError:
-    """The error for `View.no_answer`, unless it is known that no answer can ever come."""
+    """Return the timeout error for `View.no_answer`, for cases in which a retry may succeed."""
+    # Transactions drop the advice after the first "; ", because it does not apply to them.
     if unsent:
         return Unavailable(
-            f"no answer within {seconds:g} s: {why}; it had no effect, and may be repeated", leader=leader
+            f"no answer within {seconds:g} s: {why}; the request had no effect and is safe to retry", leader=leader
         )
     return OutcomeUnknown(
-        f"no answer within {seconds:g} s: {why}; it may have happened or may not, so read before repeating it",
+        f"no answer within {seconds:g} s: {why}; check whether the request took effect before retrying",
         leader=leader,
     )
 

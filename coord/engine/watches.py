@@ -1,11 +1,8 @@
-"""Watches: each gives one reader the changes of the config map, in order, without a gap.
+"""Watches, which deliver config map changes to a reader in order and without gaps.
 
-The loop's thread puts events into each watch and never waits for a reader. So what a watch holds is bounded: one event
-for each key when it conflates, a fixed number when it does not. If the reader of a watch that does not conflate falls
-too far behind, it gets `Compacted`; no event is skipped silently.
-
-What must not live here: where changes come from (`coord.machine.history`), threads that run callbacks
-(`coord.api.watching`).
+The loop thread adds events to each watch and never waits for a reader, so each watch has a bounded buffer. A conflating
+watch keeps one event per key, and any other watch keeps a fixed number of events. If the reader of a non-conflating
+watch falls too far behind, it gets `Compacted`. Events are never skipped silently.
 """
 
 from __future__ import annotations
@@ -23,24 +20,24 @@ from coord.system.threads import Bell, WaitFor, wait_for
 
 PUT, DELETE = "put", "delete"
 
-#: Events a watch that does not conflate holds for its reader.
+#: The maximum number of events that a non-conflating watch buffers.
 BACKLOG = 10_000
 
 
 @dataclass(slots=True, frozen=True)
 class Event:
-    """One key changed. `value` is None for a delete, and yours to keep."""
+    """A change to one key. `value` is None for a delete. Otherwise, it is a copy that you may keep or modify."""
 
     #: "put" or "delete".
     kind: str
     key: str
     value: Any
-    #: The revision of the change; for a key that was there when the watch began, that of its last write.
+    #: The revision of the change. For a key that existed when the watch started, the revision of its last write.
     revision: int
 
 
 class Change(Protocol):
-    """What the replicated state says of one change."""
+    """A change in the replicated state."""
 
     @property
     def key(self) -> str: ...
@@ -49,11 +46,12 @@ class Change(Protocol):
 
 
 class Watch:
-    """An iterator of events, and a context manager; `close` ends it, also from another thread.
+    """An iterator of events that is also a context manager. Any thread may call `close` to end it.
 
-    Without a callback, iterate: it blocks until there is an event, and stops after `close`, or after `timeout` seconds
-    without one. It raises `Compacted` when it does not conflate and fell too far behind, `ClosedError` when its member
-    was stopped. With a callback there is nothing to iterate: each event is passed to it, on a thread for callbacks.
+    If the watch has no callback, iterate over it. Iteration blocks until an event arrives, and stops after `close` or
+    after `timeout` seconds without an event. It raises `Compacted` if a non-conflating watch falls too far behind, and
+    `ClosedError` if the member was stopped. If the watch has a callback, do not iterate over it. Each event is passed
+    to the callback on a callback thread.
     """
 
     def __init__(
@@ -78,19 +76,19 @@ class Watch:
         self.drains = notify is not None
         self._on_close = on_close
         self._wait_for = wait_for
-        #: No lock guards what follows: one thread puts changes in, and each step of those that take them is whole.
+        #: The following fields need no lock, because only one thread adds changes, and each read step is atomic.
         self._bell = Bell()
         self._latest: OrderedDict[str, Any] = OrderedDict()
         self._backlog: deque[Any] = deque()
-        #: What comes before both of them. `chain` gives each to one reader only, without a lock.
+        #: The initial events, which precede both buffers. `chain` gives each event to only one reader, without a lock.
         self._first: Iterator[Any] = iter(())
         self._error: CoordError | None = None
         self._closed = False
         #: `notify` was called, and `take` has not returned None since.
         self._notified = False
-        #: Older changes are left out; 0: none are.
+        #: Changes before this revision are skipped. 0 means that none are skipped.
         self.first_revision = 0
-        #: Why it is over, once it is; the first counts. And who is still to be told so.
+        #: The reason why the watch ended (only the first entry counts), and the callbacks still to be notified.
         self._over: list[CoordError | None] = []
         self._when_over: list[Callable[[CoordError | None], None]] = []
 
@@ -129,7 +127,7 @@ class Watch:
     # For coord itself, not for users.
 
     def when_over(self, tell: Callable[[CoordError | None], None]) -> None:
-        """Call `tell` once, on any thread, with the error that has ended the watch, or None; also if it is over now."""
+        """Call `tell` once, on any thread, when the watch ends or if it has already ended. Pass the error, or None."""
         self._when_over.append(tell)
         if self._over:
             self._finish(self._over[0])
@@ -144,21 +142,21 @@ class Watch:
         tell(self._over[0])
 
     def begin_at(self, revision: int) -> None:
-        """Leave out changes before `revision`, even those that are still to come."""
+        """Skip changes before `revision`, including those that have not arrived yet."""
         self.first_revision = revision
 
     def begin_with(self, changes: Iterator[Any]) -> None:
-        """Before anything is put: the keys that are there when the watch begins, too many to be put at once. `changes`
-        must be safe to read from several threads."""
+        """Set the initial keys, when there are too many to `put` in one call. Call this before the first `put`.
+        `changes` must be thread-safe."""
         self._first = changes
         self._tell()
 
     def would_miss(self, before: int) -> bool:
-        """Whether the difference between revision `before` and a later one would hide changes from this watch."""
+        """Return whether the difference from revision `before` to a later one would hide changes from this watch."""
         return not self._conflate or before + 1 < self.first_revision
 
     def put(self, changes: Iterable[Any], *, bounded: bool = True) -> None:
-        """Add changes, oldest first. Not `bounded`: the keys that are there when the watch begins, however many."""
+        """Add changes, oldest first. Pass `bounded=False` for the initial keys, which may exceed the buffer limit."""
         if self._closed or self._error is not None:
             return
         for change in changes:
@@ -167,13 +165,13 @@ class Watch:
             if self._exact and change.key != self.prefix:
                 continue
             if self._conflate:
-                # Moved to the end, so that revisions never fall.
+                # Moved to the end, so that revisions never decrease.
                 self._latest.pop(change.key, None)
                 self._latest[change.key] = change
             elif bounded and len(self._backlog) >= BACKLOG:
                 self._error = Compacted(
-                    f"the watch of {self.prefix!r} fell more than {BACKLOG} events behind; read the present state, "
-                    "then watch from its revision",
+                    f"The watch of {self.prefix!r} fell more than {BACKLOG} events behind. Read the current state, "
+                    "then watch from its revision.",
                     revision=change.revision,
                 )
                 break
@@ -211,11 +209,11 @@ class Watch:
         return self._notify is not None
 
     def take(self) -> Event | None:
-        """The next event, for a callback. None: there is none now, and `notify` will be called for the next one. When
-        nothing is left, raises the error that ended the watch."""
+        """Return the next event for a callback. If there is none, return None and call `notify` when one arrives. Once
+        all events have been taken, raise the error that ended the watch, if any."""
         change = self._next()
         if change is None:
-            # Whatever comes from now on is told anew; so look once more for what came just before.
+            # Later changes trigger a new notification. Check again for a change that arrived just before this point.
             self._notified = False
             error = self._error
             change = self._next()
@@ -228,8 +226,8 @@ class Watch:
         return self._decode(change)
 
     def _tell(self) -> None:
-        """Wake readers. Call `notify` once until everything is taken: however slow the callback, there is one task for
-        it."""
+        """Wake the readers. Call `notify` only once until the buffer is drained, so that a slow callback never has more
+        than one pending task."""
         self._bell.ring()
         if self._notify is not None and not self._notified:
             self._notified = True
@@ -241,7 +239,7 @@ class Watch:
         change = None
 
         def has_news() -> bool:
-            # Takes the change at once: another reader of this watch may be quicker, and this one then waits on.
+            # Take the change immediately. If another reader takes it first, this reader keeps waiting.
             nonlocal change
             if change is None:
                 change = self._next()
@@ -253,7 +251,7 @@ class Watch:
         return change
 
     def _next(self) -> Any:
-        """The oldest change not yet read. Order of reading is order of revision."""
+        """Return the oldest unread change, or None. Changes are read in revision order."""
         if not self._closed:
             for change in self._first:
                 if self._exact and change.key != self.prefix:
@@ -270,12 +268,11 @@ class Watch:
 class Watches:
     """All watches of one member. Only the loop's thread touches them, except for `discard`.
 
-    A watch without a callback is useless once nobody iterates it, so it is not kept alive:
-    `for event in cfg.watch(): break` leaves nothing behind.
+    A watch without a callback is held by a weak reference, so `for event in cfg.watch(): break` does not leak it.
     """
 
     def __init__(self) -> None:
-        #: By id. No lock guards it, see `coord.system.threads`: each access from another thread is one step.
+        #: Watches by ID. No lock is needed, because each access from another thread is atomic (`coord.system.threads`).
         self._watches: dict[int, Callable[[], Watch | None]] = {}
         self._index: PrefixIndex[int] = PrefixIndex()
         #: (prefix, id) of watches that were discarded, for the loop's thread to remove from `_index`.
@@ -319,18 +316,21 @@ class Watches:
                 watch.put(some)
 
     def jumped(self, before: int, after: int) -> None:
-        """A snapshot took the state from revision `before` to `after`, and watches get the difference between the two.
-        That is not enough for a watch that wants every change, nor for one that was to begin later than `before`: its
-        reader may know keys that this member never had, and would never hear that they are gone. These watches end."""
+        """End the watches that cannot follow a snapshot's jump from revision `before` to `after`.
+
+        Watches receive only the difference between the two states. That is not enough for a watch that needs every
+        change. It is also not enough for a watch that starts after `before`, whose reader may know keys that this
+        member never had and would miss their deletion.
+        """
         for look_up in tuple(self._watches.values()):
             watch = look_up()
             if watch is not None and watch.first_revision <= after and watch.would_miss(before):
                 self.discard(watch)
                 watch.end(
                     Compacted(
-                        f"not all changes since revision {max(before + 1, watch.first_revision)} are known: this "
-                        f"member had fallen behind, and a snapshot took it to {after}; read the present state, then "
-                        "watch from its revision",
+                        f"Some changes since revision {max(before + 1, watch.first_revision)} are unavailable, because "
+                        f"this member fell behind and installed a snapshot at revision {after}. Read the current "
+                        "state, then watch from its revision.",
                         revision=after,
                     )
                 )

@@ -1,1 +1,1 @@
-"""The engine of a client: it holds no copy of the state, and works through one member."""
+"""The client engine, which keeps no replica of the state and sends its requests through one member."""

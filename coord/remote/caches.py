@@ -4,9 +4,7 @@ Each copy receives its changes separately from the other copies and from the ans
 them. A plain read must not return an older state than an earlier read did, whichever keys the two read. So no copy is
 read until it includes the *floor*: the newest revision that a read has shown. Some answers, such as "absent", name no
 revision and hold as of a log index. A copy may never reach that index, because not every entry changes the map, so the
-home is asked for the map's revision at that index. Until then the copies are *in doubt*.
-
-What must not live here: keeping a copy up to date (`coord.remote.subscriptions`), reading it (`coord.api.remote_view`).
+attached member is queried for the map's revision at that index. Until it responds, the copies are *in doubt*.
 """
 
 from __future__ import annotations
@@ -49,7 +47,7 @@ class Cache:
         self.age.advance(self.mirror.told)
 
     def _ended(self, error: CoordError) -> None:
-        """The copy is never read again, so it no longer counts for the age. Reads ask the home, or raise."""
+        """Exclude the ended copy from the age. Later reads query the attached member, or raise an error."""
         self.age.confirm(math.inf)
 
 
@@ -74,7 +72,7 @@ class Caches:
         self._is_asking = False
 
     def begin(self, remote: Remote) -> None:
-        """Start to keep the copies. Called once, on the loop's thread."""
+        """Start maintaining the copies. Called once, on the loop's thread."""
         if not self._caches:
             return
         self._remote, self._has_begun = remote, True
@@ -132,7 +130,7 @@ class Caches:
         return index > self._dated_to and any(cache.mirror.told < index for cache in self._caches)
 
     def _ask_revision(self) -> None:
-        """End a doubt, with one query at a time."""
+        """Query the revision that resolves a doubt. Only one such query is in flight at a time."""
         if self._is_in_doubt() and not self._is_asking:
             self._is_asking = True
             self._remote.queries.add(Query("revision", (), self._on_revision, min_index=self._answered_at.value))
@@ -154,7 +152,8 @@ class Caches:
             self._catch_up(cache, revision)
 
     def _may_lag_silently(self, cache: Cache, revision: int) -> bool:
-        """Whether the copy lacks `revision` and may not be sent it: the home does not report changes of other keys."""
+        """Return whether the copy lacks `revision` and may never receive it, because changes of other keys are not
+        sent."""
         subscription = cache.subscription
         is_idle = subscription is not None and subscription.is_answered
         return is_idle and bool(cache.prefix) and 0 <= cache.mirror.told < revision
@@ -173,7 +172,7 @@ class Caches:
             self._succeeded(proposal, reply)
 
     def _succeeded(self, proposal: Proposal, reply: replies.Reply) -> None:
-        """A write that concerns no cached key leaves the copies readable."""
+        """Record a successful write. If it involves no cached key, the copies stay readable."""
         kind, arguments, index = proposal.kind, proposal.arguments, self._index
         compares = arguments[0] if kind == commands.TRANSACTION else ()
         if kind == commands.RENEW_KEY:

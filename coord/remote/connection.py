@@ -1,7 +1,6 @@
-"""A client and its home: which member that is, whether it lives and is of use, and how messages reach it.
+"""A client's connection to its attached member (`home` in the code): the handshake, health checks and messages.
 
-What must not live here: when which address is tried (`coord.remote.member_selector`), what a client tells its home and
-why (`coord.remote.engine`).
+`coord.remote.member_selector` decides which addresses to try, and `coord.remote.engine` decides what to send.
 """
 
 from __future__ import annotations
@@ -45,15 +44,15 @@ from coord.wire.version import OLDEST
 
 _log = Log("coord.net")
 
-#: How many pings, or renewals, a home may leave unanswered.
+#: The maximum number of pings or renewals that the attached member may leave unanswered.
 _UNANSWERED_MAX = 3
-#: A home is of little use if its copy of the state is older than this many of the longest election timeouts.
+#: The attached member is considered lagging if its state is older than this many maximum election timeouts.
 _TIMEOUTS_BEHIND = 2
 #: How many unanswered pings are remembered.
 _PINGS_MAX = 8
-#: What became of a connection.
-_WHY = {GONE: "nobody listens there", DOWN: "the connection ended"}
-#: The age of a copy that never was up to date; nanoseconds.
+#: Descriptions of connection events.
+_WHY = {GONE: "nothing is listening at this address", DOWN: "the connection ended"}
+#: The age, in nanoseconds, reported for a copy that has never been up to date.
 NEVER = 1 << 62
 
 
@@ -95,20 +94,20 @@ class HomeConnection:
         send: Callable[[str, bytes], bool],
         set_peers: Callable[[Mapping[str, str]], None],
     ) -> None:
-        """The other arguments are those of `Remote`."""
+        """Create the connection. See `Remote` for the arguments other than `owner`."""
         self._owner = owner
         self.identity = identity
-        #: Where requests go: `selector.home` once that member has reported the state of the present session, else None.
+        #: The destination of requests: `selector.home` once that member has reported the session's state, else None.
         self.address: str | None = None
-        #: This process, for a home on the same host.
+        #: The identity of this process, which is sent to an attached member on the same machine.
         self.process: Process | None = None
         self.selector = selector
-        #: What the present home said of itself: its name, and what clients must know of its options.
+        #: The attached member's name, and the options that it shares with clients.
         self.home_name = ""
         self.settings: dict[str, int] = {}
-        #: The version of the protocol in which the home last spoke: it is in force.
+        #: The cluster protocol version, taken from the attached member's last message.
         self.protocol = OLDEST
-        #: The group, as last told: its leader's name, "" if unknown, and its members.
+        #: The last reported leader ("" if unknown) and members of the group.
         self.leader = ""
         self.members: list[tuple[str, str, bool]] = []
         #: Addresses at which another group answered.
@@ -122,19 +121,19 @@ class HomeConnection:
         self._group_hash = group_hash(group)
         self._send_frame = send
         self._set_peers = set_peers
-        #: When each ping that has no answer yet was sent. `_unheard`: how many were sent since the home was last heard.
+        #: The send time of each unanswered ping. `_unheard` counts the pings since the member's last message.
         self._pings: dict[int, float] = {}
         self._ping_number = PINGS
         self._ping_at = float("inf")
         self._unheard = 0
         self._renewals_sent = 0
-        #: Its number, and when it was sent.
+        #: The number and send time of the last renewal.
         self._last_renewal = 0, owner.now
-        #: The answer to the last renewal told all that a ping would, so the next renewal goes without one.
+        #: The last renewal response included the data of a ping response, so the next ping is skipped.
         self._spares_ping = False
-        #: How old the home's copy was when the home last told that; nanoseconds.
+        #: The last reported age of the attached member's state, in nanoseconds.
         self._home_age = 0
-        #: The config map's newest revision in an answer to a ping: from the present home, and from any home.
+        #: The newest config revision in a ping response: from the attached member, and from any member.
         self._home_revision = self._pinged_revision = 0
 
     def age(self, now: float) -> float:
@@ -143,13 +142,13 @@ class HomeConnection:
 
     def confirm(self, revision: int, time: float) -> None:
         """Record that `revision` includes every write that was committed before `time`."""
-        self._owner.seen.raise_to(revision)  # first: the next home may be behind this one
+        self._owner.seen.raise_to(revision)  # do this first, because the next member may be behind this one
         self._fresh_at = max(self._fresh_at, time)
         if self.confirmed is not None:
             self.confirmed(revision, time)
 
     def run_timers(self) -> None:
-        """Ping the attached member, and dial others if it is missing or of little use."""
+        """Ping the attached member, and dial other members if none is attached or it is unhealthy."""
         selector, now = self.selector, self._owner.now
         if now >= self._ping_at:
             self._look_after_home()
@@ -165,24 +164,24 @@ class HomeConnection:
         return min(self.selector.deadline(), self._ping_at)
 
     def _look_after_home(self) -> None:
-        """Check whether the home still answers, and is of use."""
+        """Check that the attached member still responds and is healthy."""
         now = self._owner.now
         if self._unheard >= _UNANSWERED_MAX:
-            self._lose_home(f"{self.home_name!r} says nothing any more")
+            self._lose_home(f"{self.home_name!r} stopped responding")
             return
         if self._renewals_sent > _UNANSWERED_MAX or self._home_is_behind():
-            # The home answers, but may be cut off from the group, or have no room on its disk to follow it.
+            # The member responds, but may be partitioned from the group or out of disk space.
             self.selector.look_further(now)
         self._ping(now)
         # A renewal is due as often, so both are sent in one loop iteration.
         self._owner.own.renew_now()
 
     def _home_is_behind(self) -> bool:
-        """Whether the home does not keep up. It may still renew sessions, but commands through it get no answer."""
+        """Return whether the attached member is lagging. It may still renew sessions, but it cannot answer commands."""
         return self._home_age > _TIMEOUTS_BEHIND * self._owner.options.election_timeout[1] * NANOSECONDS
 
     def _ping(self, now: float) -> None:
-        """Ask the home how old its copy is."""
+        """Query the age of the attached member's state."""
         self._ping_at = now + self._owner.options.keepalive
         self._unheard += 1
         if self._spares_ping:
@@ -203,8 +202,8 @@ class HomeConnection:
         if address in self.selector.dialled:
             self.selector.dialled[address][0] = self._owner.now
         elif address == self.selector.home:
-            # This is a new connection to the home: messages on their way over the old one are lost.
-            self._lose_home("the connection was made anew", first=address)
+            # The transport reconnected, so messages in flight on the old connection are lost.
+            self._lose_home("the connection was re-established", first=address)
 
     def on_down(self, event: PeerEvent) -> None:
         """Handle a transport connection that ended or could not be made."""
@@ -217,14 +216,14 @@ class HomeConnection:
             self.selector.failed(address, why, self._owner.now)
 
     def go_to(self, name: str) -> None:
-        """Make the member `name` the home, if it can be reached."""
+        """Switch to the member `name`, if it is reachable."""
         address = self.selector.address_of(name)
         if address is not None and self.selector.home is not None and self.home_name != name:
-            self._lose_home(f"{name!r} is to be asked", first=address)
+            self._lose_home(f"the request must be sent to {name!r}", first=address)
 
     def _lose_home(self, why: str, *, first: str | None = None) -> None:
         """Leave the attached member and search for another, starting at the address `first`."""
-        _log.info("%s: lost its home %s: %s", self.identity.name, self.selector.home, why)
+        _log.info("%s: detached from the member at %s: %s", self.identity.name, self.selector.home, why)
         self.send(Bye())
         self.selector.lost(why, self._owner.now, first=first)
         self._ping_at, self._pings, self._unheard = float("inf"), {}, 0
@@ -249,16 +248,16 @@ class HomeConnection:
             if address != selector.home and message.group_hash == self._group_hash:
                 selector.declined(address, message, self._owner.now)
         elif address != selector.home:
-            # With the reason HELLO, it answers a message from before it knew this client, whose Hello is in flight.
+            # A HELLO reason refers to a message sent before the member knew this client. The Hello is in flight.
             if type(message) is Busy and message.reason != HELLO:
-                selector.failed(address, f"it takes no more: {message.reason}", self._owner.now)
+                selector.failed(address, f"the member is overloaded: {message.reason}", self._owner.now)
         elif type(message) is not Busy:
             self._unheard, self.protocol = 0, version_of(frame)
             if not self.identity.group_number:
                 self.identity = self.identity._replace(group_number=sender.group_number)
             return message
         elif message.reason in (HELLO, CLIENTS):
-            self._lose_home("it does not know this client any more", first=address if message.reason == HELLO else None)
+            self._lose_home("the member dropped this client", first=address if message.reason == HELLO else None)
         else:
             return message
         return None
@@ -291,14 +290,14 @@ class HomeConnection:
     def _on_bad_frame(self, address: str, error: BadFrame) -> None:
         if error.reason == "cluster" and address == self.selector.home and not self.identity.group_number:
             # The member belonged to no group when it accepted this client, and has joined one since.
-            self._lose_home("it was taken into a group", first=address)
+            self._lose_home("the member joined a group", first=address)
             self.identity = self.identity._replace(fingerprint=0)
             return
         if self._owner.counters.dropped(error.reason):
-            _log.warning("%s: dropped a frame: %s (first of its kind)", self.identity.name, error)
+            _log.warning("%s: dropped a frame: %s (only the first occurrence is logged)", self.identity.name, error)
         if error.reason == "cluster":
             self.strangers.add(address)
-            self.selector.failed(address, "a member of another group, or of this one founded anew", self._owner.now)
+            self.selector.failed(address, "a member of another group, or the group was recreated", self._owner.now)
 
     def _on_welcome(self, address: str, sender: Identity, message: Welcome) -> None:
         selector, now = self.selector, self._owner.now
@@ -313,16 +312,18 @@ class HomeConnection:
             return
         if selector.home is not None:
             if not message.leader:
-                selector.failed(address, f"{sender.name!r} knows no leader either", now)
+                selector.failed(address, f"{sender.name!r} has no leader either", now)
                 return
             if selector.restless:
-                behind = f"{self.home_name!r} does not keep up with the group"
-                unheard = f"through {self.home_name!r} no renewal of the session was acknowledged"
+                behind = f"{self.home_name!r} is lagging behind the group"
+                unheard = f"no session renewal sent through {self.home_name!r} was acknowledged"
                 self._lose_home(behind if self._home_is_behind() else unheard)
             elif self._owner.may_move(message.index):
-                self._lose_home(f"{sender.name!r}, its own, serves again")
+                self._lose_home(f"the preferred member {sender.name!r} is available again")
             else:
-                selector.failed(address, f"{sender.name!r} is behind, or this client is busy elsewhere", now)
+                selector.failed(
+                    address, f"{sender.name!r} is behind, or this client has a request that cannot be moved", now
+                )
                 return
         number = sender.group_number or self.identity.group_number
         self.identity = self.identity._replace(fingerprint=sender.fingerprint, group_number=number)
@@ -332,7 +333,7 @@ class HomeConnection:
         self.denied.discard(address)
         self.home_name, self.settings = sender.name, message.settings
         self.learn(message.leader, message.members)
-        _log.info("%s: its home is %s, %s", self.identity.name, self.home_name, address)
+        _log.info("%s: attached to member %s at %s", self.identity.name, self.home_name, address)
         self._ping_at, self._renewals_sent, self._home_age, self._spares_ping = now, 0, 0, False
         self._home_revision = 0
         if self.process is not None:

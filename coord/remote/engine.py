@@ -1,12 +1,10 @@
-"""A client without a thread, a socket or a clock: the counterpart of `coord.member.replica`, driven turn by turn too.
+"""The sans-I/O client engine, which is the counterpart of `coord.member.replica`.
 
-Of the group's state it keeps only what concerns its own session. Everything else it asks its *home*, the one member
-that it is attached to at a time. What the home has not answered is kept here, and goes to the next home when this one
-is lost; the session ensures that each command is still done exactly once. So a home may die at any moment, and that
-costs nothing but time.
+A client stores only the state of its own session. For everything else, it queries the one member that it is attached to
+(`home` in the code). Unanswered requests are kept here and resent to the next member after a failure. The session
+ensures that each command is still applied exactly once, so losing the attached member only causes a delay.
 
-What must not live here: waiting, threads, sockets, reading a clock; the choice of a home
-(`coord.remote.member_selector`, `coord.remote.connection`).
+This module must not block, use threads or sockets, or read a clock.
 """
 
 from __future__ import annotations
@@ -58,14 +56,14 @@ from coord.wire.client_messages import (
 )
 from coord.wire.frame import Identity
 
-#: How many entries the client's own member may be behind for the client to go back: applied in a moment.
+#: A client returns to its preferred member only if that member lags by at most this many entries.
 _BEHIND_MAX = 1000
-#: Submits sent in one go.
+#: The maximum number of Submit messages sent in one batch.
 _SUBMITS = 4
 #: After this many Attach messages in a row that brought no missing reply, everything is sent again.
 _FRUITLESS_MAX = 3
-#: After so long the caller of a side call must stand still, as in a signal handler. Its write is taken over, since the
-#: session's window would fill up behind it.
+#: An inline call that takes longer than this means that its caller is paused, for example in a signal handler. The loop
+#: then takes over the write, because the session's window would otherwise fill up.
 _SIDE_CALL_SECONDS = 0.25
 
 
@@ -88,7 +86,7 @@ class Remote(Turn):
         rng: random.Random,
         now: float,
     ) -> None:
-        """identity: the client's, with fingerprint and group number 0; its name is the owner of its sessions."""
+        """Create the engine. The fingerprint and group number of `identity` are 0, and its name owns the sessions."""
         self.options = options
         self.counters = Counters()
         self.now = now
@@ -99,15 +97,15 @@ class Remote(Turn):
         #: The newest log index this client has heard of: all later answers must include it.
         self.seen = Highest()
         #: Called with each command of this client and its reply, once `seen` includes that and before the caller is
-        #: answered. On the caller's own thread after a side call.
+        #: answered. For an inline call, it runs on the caller's thread.
         self.replied: Callable[[Proposal, replies.Reply], None] | None = None
-        #: Called when the home says that this client holds a lock, before the caller is told.
+        #: Called when the attached member reports a lock grant, before the caller is notified.
         self.granted: Callable[[], None] | None = None
         #: Called when this client leaves its group for a recovered or new one.
         self.group_changed: Callable[[], None] | None = None
-        #: Writes that callers have sent as side calls, and when.
+        #: Writes that callers have sent as inline calls, with their send times.
         self.side_writes: dict[Proposal, float] = {}
-        #: Why the home last refused something, and until when it is sent no commands.
+        #: The reason for the member's last rejection, and the time until which no commands are sent.
         self.shed_reason = ""
         self._hold_until = 0.0
 
@@ -125,7 +123,7 @@ class Remote(Turn):
         self._events: list[LockEvent] = []
         self._parts: list[Attached] = []
         self._parked: dict[int, Any] = {}
-        #: The session that is attached at the home, or 0; and when to send Attach again.
+        #: The session that is attached at the member (0 if none), and when to resend Attach.
         self._attached_to = 0
         self._attach_at = float("inf")
         #: The sequence of the oldest command that was sent and has no reply, or 0; and since when it is the oldest.
@@ -138,7 +136,7 @@ class Remote(Turn):
         self._answers = []
 
     # ----------------------------------------------------------------------------------------------------------------
-    # Inputs, on the loop's thread: as `Replica`'s.
+    # Inputs, on the loop thread. They match those of `Replica`.
 
     def turn(
         self,
@@ -148,7 +146,7 @@ class Remote(Turn):
         proposals: Sequence[Proposal] = (),
         reads: Sequence[Read] = (),
     ) -> float:
-        """Do all that follows from what arrived by `now`. Returns when the next turn is due at the latest."""
+        """Process all input received by `now`. Return the deadline for the next loop iteration."""
         self.now = now
         self.counters.turns += 1
         if now > self._due + LATE_HEARTBEATS * self.options.heartbeat:
@@ -183,7 +181,8 @@ class Remote(Turn):
         return self._due
 
     def enqueue(self, proposals: Sequence[Proposal]) -> None:
-        """A proposal that is sent already was a side call. Only its own session can tell whether it was done."""
+        """Queue proposals. If a proposal was already sent as an inline call, it can be retried only in the same
+        session."""
         for proposal in proposals:
             if proposal.sent and (self.own.leaving or proposal.session != self.numbering.session):
                 self.own.lose(proposal)
@@ -191,11 +190,11 @@ class Remote(Turn):
                 super().enqueue((proposal,))
 
     def take_back(self, proposal: Proposal) -> bool:
-        """From any thread: whether this one has to see to the end of a write that was sent as a side call."""
+        """Claim a write that was sent as an inline call. Return whether the calling thread must complete it."""
         return self.side_writes.pop(proposal, None) is not None
 
     def restart_outbox(self) -> None:
-        """For another home or another session: send everything unanswered again."""
+        """Resend all unanswered commands, after a change of member or session."""
         if self.numbering.session != self._attached_to:
             self.connection.address = None
             if self.connection.selector.home is not None:
@@ -221,11 +220,11 @@ class Remote(Turn):
 
     @property
     def under_way(self) -> int:
-        """How many answers are expected soon."""
+        """The number of in-flight requests."""
         return 0 if self.connection.address is None else self.unanswered + len(self.queries)
 
     def close(self, patience: float = 0.0) -> None:
-        """Nothing to close: the loop closes what a client has open."""
+        """Do nothing, because the loop owns and closes a client's resources."""
 
     @property
     def watches(self) -> Subscriptions:
@@ -234,7 +233,10 @@ class Remote(Turn):
 
     def _end_parts(self, error: CoordError) -> None:
         for question in self.queries.end(error):
-            unknown = OutcomeUnknown(f"asked for when this happened: {error}; look before repeating it")
+            unknown = OutcomeUnknown(
+                f"The request was in flight when the client stopped ({error}). "
+                "Check whether it took effect before retrying."
+            )
             self._answers.append((question.done, unknown if question.once and question.sent is not None else error))
         self.own.stop(error)
         self.subscriptions.end(error)
@@ -242,7 +244,7 @@ class Remote(Turn):
         self.connection.address = None
 
     # ----------------------------------------------------------------------------------------------------------------
-    # What comes in.
+    # Incoming messages.
 
     def _on_busy(self, message: Busy) -> None:
         self.shed_reason = message.reason
@@ -278,10 +280,10 @@ class Remote(Turn):
         if message.session != known.session or message.index < known.news:
             return
         if message.after > known.news:
-            # Some news was lost on the way.
+            # An earlier update was lost.
             self._attach()
             return
-        # News that comes twice does no harm: it says how the requests stand, not what was done to them.
+        # Duplicate updates are harmless, because they contain the state of each request and not a delta.
         self.seen.raise_to(message.index)
         known.news = message.index
         known.told(message.index)
@@ -302,7 +304,7 @@ class Remote(Turn):
     def _on_renewed(self, message: Renewed) -> None:
         self.connection.on_renewed(message)
         self.own.answered(message.session, message.number, message.alive)
-        # It may fall: a leader that has just started goes on from the last entry of its log.
+        # The time may decrease, because a newly started leader continues from the last entry of its log.
         self.cluster_time = message.time
         if message.session == self.machine.session and (message.news > self.machine.news or not message.alive):
             self._attach()
@@ -322,7 +324,7 @@ class Remote(Turn):
         self.subscriptions.on_sighted(message, self.defer)
 
     # ----------------------------------------------------------------------------------------------------------------
-    # The session at the home.
+    # Attaching the session to a member.
 
     def on_connected(self) -> None:
         self._attach()
@@ -351,7 +353,7 @@ class Remote(Turn):
         self.own.renew(sessions.ENDED)
 
     def _attach(self) -> None:
-        """Ask how the session stands, and what was answered in it."""
+        """Request the state of the session, and any missing replies, from the attached member."""
         session = self.numbering.session
         if self.machine.session != session:
             self.machine.begin(session)
@@ -379,7 +381,7 @@ class Remote(Turn):
         self.seen.raise_to(index)
         if message.state == OVER:
             if known.opened_at and index > known.opened_at:
-                # The replies went with the session, so commands sent in it may have happened.
+                # The replies were discarded with the session, so the outcome of its commands is unknown.
                 self.own.lose_sent()
                 known.ended()
         else:
@@ -409,12 +411,12 @@ class Remote(Turn):
         else:
             self._fruitless += 1
             if self._fruitless % _FRUITLESS_MAX == 0:
-                # The home has lost commands that it had taken, and the message that said so was lost, too.
+                # The member lost commands that it had accepted, and the message that reported the loss was dropped.
                 self.restart_outbox()
 
     def _settle(self, sequence: int, reply: replies.Reply, *, sure: bool) -> None:
-        """A command was answered. `sure`: the home has already told everything that holds and waits as of this reply,
-        so the reply says nothing new about that."""
+        """Handle the reply to a command. `sure` means that the member has already reported all holds and waiters as of
+        this reply, so the reply contains no new lock state."""
         known, locks = self.machine, self.machine.locks
         if sequence == 0:
             if reply[0] == replies.OK:
@@ -423,9 +425,9 @@ class Remote(Turn):
             return
         proposal = self.numbering.find(sequence)
         if proposal is None or not proposal.queued:
-            return  # that of a side call is its caller's to end
+            return  # the caller of an inline call ends its own proposal
         if reply[0] == replies.SESSION_ENDED:
-            # No answer for the caller: the command had no effect. Ask the home what has become of the session.
+            # The command had no effect, so do not answer the caller yet. Query the state of the session.
             if self.own.is_open:
                 self._attach_at = min(self._attach_at, self.now)
             return
@@ -450,7 +452,7 @@ class Remote(Turn):
         self._answers.append((proposal.done, reply))
 
     def _fetch(self, sequence: int, reply: replies.Reply) -> None:
-        """A conflict whose value was too large to come with the reply: fetch it before the caller is answered."""
+        """Fetch a value that was too large to include in a conflict reply, then answer the caller."""
 
         def fetched(answer: Any) -> None:
             proposal = self.numbering.end(sequence)
@@ -469,16 +471,16 @@ class Remote(Turn):
         self.queries.add(Query("get", (reply[1],), fetched, min_index=self.seen.value))
 
     # ----------------------------------------------------------------------------------------------------------------
-    # One turn.
+    # The steps of a loop iteration.
 
     def _publish(self) -> None:
-        """Tell the session and the lock requests what has become of them."""
+        """Notify the session and the lock requests of state changes."""
         self.own.applied()
         events, self._events = self._events, []
         self.requests.publish(events)
 
     def _work(self) -> None:
-        """Send the home commands, questions and subscriptions."""
+        """Send pending commands, queries and subscriptions to the attached member."""
         if self.connection.address is None or self.failure is not None:
             return
         if self.now >= self._hold_until:
@@ -493,7 +495,7 @@ class Remote(Turn):
         self.subscriptions.to_send(self.now)
 
     def _confirm(self, read: Read) -> None:
-        """Ask a linearizable question that reads nothing: every later answer is at least as new."""
+        """Send an empty linearizable query as a read barrier. Every later answer is at least as recent."""
 
         def done(answer: Any) -> None:
             if not read.abandoned:
@@ -502,7 +504,7 @@ class Remote(Turn):
         self.queries.add(Query("confirm", (), done, linearizable=True, min_index=self.seen.value))
 
     def _housekeep(self) -> None:
-        """Once a heartbeat, while there is something under way."""
+        """Expire and retry pending requests. Runs once per heartbeat while requests are in flight."""
         self._housekeeping_due = self.now + self.options.heartbeat
         for proposal, sent_at in self.side_writes.copy().items():
             if self.now >= sent_at + _SIDE_CALL_SECONDS and self.take_back(proposal) and not proposal.abandoned:

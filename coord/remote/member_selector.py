@@ -1,18 +1,16 @@
-"""How a client finds a home: which addresses it tries, in which order, how soon, and what came of it.
+"""Selects the member that a client attaches to (`home` in the code).
 
-Each client draws one of the addresses it was given as its *own*, one on this host if there is any, so that clients
-spread over the members. It tries that one first, then the others at random. It dials one after the other, a moment
-apart, so that an address that does not answer costs no more than that moment. The first member that answers with
-Welcome becomes the home. If a whole round fails, the client waits before the next one, longer each time, and never in
-step with other clients.
+Each client picks one of its configured addresses at random as its *preferred* address, so that clients spread across
+the members. It picks an address on the same machine if there is one. The client tries the preferred address first, then
+the others in random order. Attempts are staggered, so an unresponsive address causes only a short delay. The client
+attaches to the first member that responds with Welcome. If a whole round fails, it retries with exponential backoff and
+jitter.
 
-A client whose home is at another address than its own goes back once its own serves again. So a member that was down
-gets its clients back, a few at a time; and when all members are well, no client looks for anything.
+A client that is attached elsewhere returns to its preferred address once that member is available again. A recovered
+member thus regains its clients gradually. While all members are healthy, no client searches.
 
-With a DNS name, the client also tries the addresses that the name lists. It resolves the name only while it searches,
-and none of those addresses is its own, because they change.
-
-What must not live here: frames and sockets, what a client tells its home (`coord.remote.engine`).
+With a DNS name, the client also tries the addresses that the name resolves to. It resolves the name only while
+searching, and never prefers those addresses, because they change.
 """
 
 from __future__ import annotations
@@ -28,10 +26,10 @@ from coord.wire.client_messages import Declined
 STAGGER, PATIENCE = 0.15, 1.5
 #: Seconds after which Hello is sent again.
 HELLO_AGAIN = 0.5
-#: Seconds from a failed round to the next: at first, and at most.
+#: The initial and maximum backoff after a failed round, in seconds.
 REST_MIN, REST_MAX = 0.1, 2.0
-#: Seconds from one try to go back to the client's own address to the next: at first, and at most. They double with each
-#: try, and never fall again, so that a member that comes and goes does not take its clients with it each time.
+#: The initial and maximum delay between attempts to return to the preferred address, in seconds. The delay doubles with
+#: each attempt and is never reset, so that clients do not keep returning to a flapping member.
 BACK_MIN, BACK_MAX = 20.0, 320.0
 
 NO_ANSWER = "no answer"
@@ -40,9 +38,9 @@ _REPORTED_MAX = 10
 
 
 class MemberSelector:
-    """Invariant: while the home is the client's own and of use, nothing is being dialled."""
+    """Chooses the addresses to dial. Invariant: none is dialled while the preferred member is attached and healthy."""
 
-    #: How long it waits before it tries to go back: see BACK_MIN, BACK_MAX.
+    #: The delay range for returning to the preferred address. See BACK_MIN and BACK_MAX.
     back = BACK_MIN, BACK_MAX
     #: This is a worker of an elastic group's host, and has never been attached: the group may not exist yet.
     awaits_group = False
@@ -55,7 +53,7 @@ class MemberSelector:
         prefer_leader: bool = False,
         dns: Callable[[bool], Answer] | None = None,
     ) -> None:
-        """dns: as `Seeds.dns`. With it, `addresses` may be empty."""
+        """Create the selector. `dns` is described in `Seeds.dns`. If it is set, `addresses` may be empty."""
         self._dns = dns
         #: The addresses of the last successful lookup, and why there is no newer one.
         self._listed: tuple[str, ...] = ()
@@ -64,42 +62,42 @@ class MemberSelector:
         self._rng = rng
         self._prefer_leader = prefer_leader
         near = [address for address in self._given if address.startswith("ipc:")]
-        #: The client's own address; None: it prefers the leader, or has only a DNS name.
+        #: The preferred address, or None if the client prefers the leader or has only a DNS name.
         self._own = None if prefer_leader or not self._given else rng.choice(near or self._given)
-        #: Addresses of the members, by name, as the group last told them, and who leads.
+        #: The last reported member addresses by name, and the leader's name.
         self._members: dict[str, str] = {}
         self._leader = ""
         #: Addresses of members, from the last host that declined this client.
         self._referred: tuple[str, ...] = ()
-        #: The address of the present home, or None.
+        #: The address of the attached member, or None.
         self.home: str | None = None
-        #: There is a home, but it is of little use: it is kept until another one is found.
+        #: The attached member is unhealthy. The client stays attached until it finds another member.
         self.restless = False
-        #: Why each address did not become the home, or was lost as the home, when it was last tried.
+        #: The reason for the last failed attempt or disconnection, by address.
         self.why: dict[str, str] = {}
         #: Addresses being dialled: when to send Hello next, and when to give up.
         self.dialled: dict[str, list[float]] = {}
-        #: A whole round was tried since there was a home, and no member answered with Welcome.
+        #: Every address has been tried since the client was last attached, and no member responded with Welcome.
         self.round_failed = False
         self._round: deque[str] | None = None
         self._next_at = 0.0
         self._rest = self._back = 0.0
         #: The addresses that were being dialled at the end of the last `look`.
         self._looked_at: set[str] = set()
-        #: Tried after all others: it was the home until now, or sent this client away.
+        #: The address to try last, because the client has just left it or was rejected by it.
         self._last: str | None = None
 
     def learn(self, members: Iterable[tuple[str, str, bool]], leader: str) -> None:
-        """What a home said of the group."""
+        """Record the members and the leader that the attached member reported."""
         self._members = {name: address for name, address, _ in members if address}
         self._leader = leader
 
     def addresses(self) -> list[str]:
-        """All known addresses, those given at the start first."""
+        """Return all known addresses, with the configured addresses first."""
         return list(dict.fromkeys((*self._given, *self._members.values(), *self._referred, *self._listed)))
 
     def look(self, now: float) -> bool:
-        """Move on to further addresses if it is time. True: `dialled` has other addresses than after the last call."""
+        """Dial further addresses if they are due. Return whether `dialled` has changed since the last call."""
         if self.settled and not self._looked_at:
             return False
         late = [address for address, (_, until) in self.dialled.items() if now >= until]
@@ -136,7 +134,7 @@ class MemberSelector:
                 self._round.extendleft(new)
 
     def failed(self, address: str, why: str, now: float) -> None:
-        """The member at `address` cannot be the home now."""
+        """Record that the attempt to attach to `address` failed."""
         self.why[address] = why
         if self.dialled.pop(address, None) is None:
             return
@@ -147,7 +145,7 @@ class MemberSelector:
             self._wait(now)
 
     def declined(self, address: str, message: Declined, now: float) -> None:
-        """The host at `address` serves no clients. If a search is running, the members that it names are tried next."""
+        """Record that the host at `address` serves no clients. During a search, try the members that it lists next."""
         if address in self.dialled and message.addresses:
             new = [other for other in message.addresses if other not in self.addresses()]
             self._referred = tuple(message.addresses)
@@ -166,7 +164,7 @@ class MemberSelector:
         return ""
 
     def _wait(self, now: float) -> None:
-        """Wait before the next round: longer each time, and not in step with others."""
+        """Schedule the next round, with exponential backoff and jitter."""
         if self.away and not self.restless:
             shortest, longest = self.back
             wait = self._back = min(longest, 2 * self._back or shortest)
@@ -175,7 +173,7 @@ class MemberSelector:
         self._round, self._next_at = None, now + wait * self._rng.uniform(0.5, 1.0)
 
     def found(self, address: str, now: float) -> list[str]:
-        """The member at `address` is the home. Returns the other addresses that were being dialled."""
+        """Record that the client has attached to `address`. Return the other addresses that were being dialled."""
         others = [other for other in self.dialled if other != address]
         self.home, self._rest, self.round_failed = address, 0.0, False
         self.why.pop(address, None)
@@ -183,8 +181,8 @@ class MemberSelector:
         return others
 
     def lost(self, why: str, now: float, *, first: str | None = None) -> None:
-        """The home is lost. `first`: the address to be tried first."""
-        assert self.home is not None, "there is none to lose"
+        """Record the loss of the attached member and start a search, beginning with the address `first` if given."""
+        assert self.home is not None, "no member is attached"
         address, self.home, self.restless = self.home, None, False
         self.why[address] = why
         self._last = None if first == address else address
@@ -194,21 +192,21 @@ class MemberSelector:
 
     @property
     def away(self) -> bool:
-        """There is a home, and it is not this client's own."""
+        """Whether the client is attached to a member other than its preferred member."""
         return self.home is not None and self._own not in (None, self.home)
 
     @property
     def settled(self) -> bool:
-        """There is no need to look for another home."""
+        """Whether the client is attached and has no reason to search for another member."""
         return self.home is not None and not self.restless and self._own in (None, self.home)
 
     def look_further(self, now: float) -> None:
-        """The home is of little use: see whether another one is there."""
+        """Start searching for another member, because the attached member is unhealthy."""
         if not self.restless:
             self.restless, self._round, self._next_at = True, None, now
 
     def stay(self, now: float) -> None:
-        """The home is of use again."""
+        """Stop searching, because the attached member is healthy again."""
         if self.restless:
             self._settle(now)
 
@@ -219,18 +217,18 @@ class MemberSelector:
             self._wait(now)
 
     def address_of(self, name: str) -> str | None:
-        """The address of the member `name`, if it is known."""
+        """Return the address of the member `name`, if it is known."""
         return self._members.get(name)
 
     def deadline(self) -> float:
-        """When `look` has something to do, or Hello is to be sent."""
+        """Return when `look` next needs to run, or when the next Hello is due."""
         if self.settled:
             return float("inf")
         due = min((min(times) for times in self.dialled.values()), default=float("inf"))
         return due if self._round is not None and not self._round else min(due, self._next_at)
 
     def report(self) -> str:
-        """For error messages: each address, and why it is not the home."""
+        """Return each address with the reason why it failed, for use in error messages."""
         parts = [f"{address}: {self.why.get(address, 'not tried yet')}" for address in self.addresses()]
         if self._dns is not None and len(parts) > _REPORTED_MAX:
             parts[_REPORTED_MAX:] = [f"and {len(parts) - _REPORTED_MAX} more"]

@@ -1,10 +1,7 @@
-"""The questions of a client's callers to its home: each is kept until it is answered, by this home or a later one.
+"""Tracks a client's queries until the attached member, or a later member, answers them.
 
-Most questions change nothing, so they are asked again, of the same home or of the next one. The few that do change
-something (the membership, or who leads) are asked once, and the caller learns whether the question was sent. Everything
-here runs on the loop's thread.
-
-What must not live here: how callers wait for an answer (`coord.api.remote_view`), bytes.
+Most queries are read-only, so they can be retried on any member. Queries that change the membership or the leader are
+sent at most once, and the caller learns whether the query was sent. All code in this module runs on the loop thread.
 """
 
 from __future__ import annotations
@@ -18,12 +15,12 @@ from coord.errors import CoordError, OutcomeUnknown
 from coord.wire.client_codec import ARGUMENT_BYTES_MAX
 from coord.wire.client_messages import LATE, PATIENCE_MAX, Answer, Ask, LongAsk
 
-#: How many questions are on their way to a home at a time; the others wait here.
+#: The maximum number of queries in flight. Further queries wait in a local queue.
 WINDOW = 64
 
 
 class Query:
-    """One question, from the call to the answer."""
+    """One query, from the call until its answer arrives."""
 
     __slots__ = ("abandoned", "arguments", "done", "expires_at", "linearizable", "min_index", "number", "once", "sent")
 
@@ -38,7 +35,8 @@ class Query:
         expires_at: float = float("inf"),
         once: bool = False,
     ) -> None:
-        """done: called once, on the loop's thread, with an `Answer` or an exception. once: not to be repeated."""
+        """Create a query. `done` is called once, on the loop thread, with an `Answer` or an exception. If `once` is
+        set, the query is never retried."""
         self.number = 0
         self.arguments = (question, arguments)
         self.done = done
@@ -58,12 +56,12 @@ class Query:
 
 
 class Queries:
-    """Each question is in one of two places: waiting, or asked."""
+    """A client's pending queries. Each query is either queued or in flight."""
 
     def __init__(self, retry_after: float, most: int) -> None:
         self._retry_after = retry_after
         self._most = most
-        #: Any thread may draw one.
+        #: Query numbers. Any thread may allocate one.
         self.numbers = count(1)
         self._waiting: deque[Query] = deque()
         self._asked: dict[int, Query] = {}
@@ -82,16 +80,16 @@ class Queries:
 
     @property
     def full(self) -> bool:
-        """Whether new questions are refused until others are answered."""
+        """Whether new queries are refused until others are answered."""
         return len(self) >= self._most
 
     @property
     def cannot_move(self) -> bool:
-        """Whether something was asked that must not be asked again of another home."""
+        """Whether a query is in flight that must not be retried on another member."""
         return any(question.once for question in self._asked.values())
 
     def to_send(self, now: float) -> list[Query]:
-        """The questions to send to the home now."""
+        """Return the queries to send to the attached member now."""
         if now < self._not_before:
             return []
         found = [
@@ -101,7 +99,7 @@ class Queries:
         ]
         while self._waiting and len(self._asked) < WINDOW:
             question = self._waiting.popleft()
-            # First: a caller that gives up sets `abandoned`, and then believes `sent`.
+            # Set `sent` first, because a caller that gives up sets `abandoned` and then reads `sent`.
             question.sent = now
             if question.abandoned:
                 question.sent = None
@@ -113,7 +111,7 @@ class Queries:
         return found
 
     def answered(self, answer: Answer, now: float) -> Query | None:
-        """The question that this answers. None: nobody waits for it any more, or it is asked again."""
+        """Return the query that `answer` belongs to, or None if the query was abandoned or will be retried."""
         question = self._asked.get(answer.number)
         if question is None:
             return None
@@ -124,20 +122,25 @@ class Queries:
         return None if question.abandoned else question
 
     def shed(self, number: int, until: float) -> None:
-        """The home refused a question: ask it again, and nothing before `until`."""
+        """Requeue a query that the member rejected, and send no queries before `until`."""
         self._not_before = until
         question = self._asked.get(number)
         if question is not None:
             self._again(question)
 
     def home_lost(self) -> None:
-        """Leave the open questions to the next home. Those that may be asked only once get OutcomeUnknown."""
+        """Requeue in-flight queries for the next member. Queries that cannot be retried fail with OutcomeUnknown."""
         self._not_before = 0.0
         asked, self._asked = self._asked, {}
         for question in reversed(asked.values()):
             if question.once:
                 if not question.abandoned:
-                    question.done(OutcomeUnknown("the member that was asked is gone; look before repeating it"))
+                    question.done(
+                        OutcomeUnknown(
+                            "The connection to the member was lost. "
+                            "Check whether the request took effect before retrying."
+                        )
+                    )
             else:
                 self._waiting.appendleft(question)
 
@@ -147,13 +150,13 @@ class Queries:
             question.min_index = 0
 
     def expire(self, now: float) -> None:
-        """Forget what nobody waits for any more. Once in a while."""
+        """Discard abandoned and expired queries. Called periodically."""
         self._waiting = deque(each for each in self._waiting if not each.abandoned and now < each.expires_at)
         for number in [each.number for each in self._asked.values() if each.abandoned or now >= each.expires_at]:
             del self._asked[number]
 
     def end(self, error: CoordError) -> list[Query]:
-        """Take no more questions, and return all that are unanswered."""
+        """Reject further queries, and return all unanswered queries."""
         self._error = error
         left = [*self._asked.values(), *self._waiting]
         self._asked.clear()
@@ -161,7 +164,7 @@ class Queries:
         return [question for question in left if not question.abandoned]
 
     def deadline(self) -> float:
-        """When there is something to ask."""
+        """Return when the next query is due to be sent or retried."""
         due = min(
             (each.sent + self._retry_after for each in self._asked.values() if each.sent is not None and not each.once),
             default=float("inf"),

@@ -1,10 +1,8 @@
-"""What a client knows of its own session in the group: whether it is open, what it holds, what waits in it.
+"""A client's view of its own session: whether it is open, which locks it holds, and which requests are waiting.
 
-It answers the calls of `coord.machine` that `coord.engine.session` and `coord.engine.lock_requests` make, from what the
-home tells: everything when the client attaches, and each change after that. Indexes are those of the group's log, so
-news from different homes can be compared.
-
-What must not live here: messages and when to ask for them (`coord.remote.engine`).
+This module implements the parts of the `coord.machine` interface that `coord.engine.session` and
+`coord.engine.lock_requests` use. The attached member sends the full state when the client attaches, and each change
+after that. Indexes refer to the group's log, so updates from different members are comparable.
 """
 
 from __future__ import annotations
@@ -20,7 +18,7 @@ from coord.wire.client_messages import GONE, HELD, LockRow
 
 
 class Holding(NamedTuple):
-    """What a client knows of one of its own holds."""
+    """A lock hold that belongs to this client."""
 
     token: int
     slot: int
@@ -28,7 +26,7 @@ class Holding(NamedTuple):
 
 
 class Locks:
-    """The part of `coord.machine.lock_table.LockTable` that is this client's."""
+    """This client's part of `coord.machine.lock_table.LockTable`."""
 
     def __init__(self) -> None:
         self._session = 0
@@ -41,19 +39,19 @@ class Locks:
         return self._held.get(request) if session == self._session else None
 
     def waiting(self, session: int, request: int) -> bool | None:
-        """True or None, not False, as in the lock table."""
+        """Return True if the request is waiting. Otherwise, return None, as the lock table does."""
         return True if session == self._session and request in self._waiting else None
 
     def is_known(self, request: int) -> bool:
         return request in self._held or request in self._waiting or request in self._gone
 
     def begin(self, session: int) -> None:
-        """Begin another session: nothing is left of the one before."""
+        """Switch to `session`, and discard the state of the previous session."""
         self._session = session
         self._held, self._waiting, self._gone = {}, set(), set()
 
     def become(self, rows: Sequence[LockRow], open_sequences: Iterable[int]) -> None:
-        """Replace everything: exactly these hold and wait. `open_sequences`: commands that have no reply yet."""
+        """Replace all holds and waiters with `rows`. `open_sequences` lists the commands that have no reply yet."""
         self._held = {row[0]: Holding(row[2], row[3], row[4]) for row in rows if row[1] == HELD}
         self._waiting = {row[0] for row in rows if row[1] != HELD}
         self._gone.intersection_update(open_sequences)
@@ -74,39 +72,39 @@ class Locks:
         return events
 
     def waits(self, request: int) -> None:
-        """The reply to an acquire says that the request waits. It counts only if nothing else is known of it."""
+        """Record a WAITING reply to an acquire, unless the state of the request is already known."""
         if not self.is_known(request):
             self._waiting.add(request)
 
     def answered(self, request: int) -> None:
-        """The acquire has its reply, so it need not be remembered any more that the request is gone."""
+        """Forget that the request has ended, now that the reply to its acquire has arrived."""
         self._gone.discard(request)
 
 
 class SessionState:
-    """Invariant: `opened_at` is the log index that opened the present session, 0 while that is not known to be open."""
+    """The client's session. `opened_at` is the log index that opened it, or 0 if it is not known to be open."""
 
     def __init__(self) -> None:
         self.locks = Locks()
         self.session = 0
         self.opened_at = 0
-        #: The home's news of requests is complete up to this log index. Only replies tell that a request waits.
+        #: Lock updates are complete up to this log index. Only replies report that a request is waiting.
         self.news = 0
-        #: `complete`: log index of the last full list of holds and waiting requests. `newest`: of the newest news.
+        #: The log indexes of the last full list of holds and waiters (`complete`) and of the latest update (`newest`).
         self.complete = self.newest = 0
         self._events: list[tuple[int, str]] = []
 
     def begin(self, session: int) -> None:
-        """Another session is to be opened."""
+        """Reset the state for a new session that is about to be opened."""
         self.session, self.opened_at = session, 0
         self.locks.begin(session)
 
     def told(self, index: int) -> None:
-        """The home told something about requests, as of that log index."""
+        """Record that the member sent a lock update as of log index `index`."""
         self.newest = max(self.newest, index)
 
     def told_all(self, rows: Sequence[LockRow], index: int, open_sequences: Iterable[int]) -> bool:
-        """The home told everything that holds and waits. False: something newer came before, so this is of no use."""
+        """Apply a full list of holds and waiters. Return False and ignore the list if a newer update has arrived."""
         if index < self.newest:
             return False
         self.news = self.complete = self.newest = index
@@ -123,13 +121,13 @@ class SessionState:
             self.opened_at = 0
             self._events.append((self.session, sessions.ENDED))
 
-    # -- as the machine answers
+    # -- the state machine interface
 
     def has_session(self, session: int) -> bool:
         return session == self.session and self.opened_at > 0
 
     def session_of(self, owner: str) -> int:
-        """Always 0: a client's owner name is its own alone, so no older session has to be replaced."""
+        """Return 0, because a client's owner name is unique, so there is no older session to replace."""
         return 0
 
     def take_session_events(self) -> Sequence[tuple[int, str]]:
@@ -137,5 +135,5 @@ class SessionState:
         return events
 
     def remembered_reply(self, session: int, sequence: int) -> Reply | None:
-        """Always None: the home sends these replies by itself."""
+        """Return None, because the attached member sends stored replies itself."""
         return None

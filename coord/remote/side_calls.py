@@ -1,14 +1,11 @@
-"""Side calls: a caller's own thread sends a write or a question to the home, and reads the answer.
+"""Inline calls, in which the caller's thread sends a write or query to the attached member and reads the answer.
 
-That spares it two changes of thread, and beside a computing thread each of them waits for the interpreter. The caller
-runs no turn, which an exception such as Ctrl-C could leave half done. It only reads the client's state; each of its few
-changes is one step, and the loop's thread never waits for it.
+This saves two thread switches, each of which waits for the GIL if another thread is CPU-bound. The caller does not run
+a loop iteration, because an exception such as Ctrl-C could leave it half done. The caller mostly reads the client's
+state. Its few updates are atomic, and the loop thread never waits for it.
 
-Whatever is unusual goes the general way: the caller hands its call to the loop's thread, which sends it again. The
-session sees to it that a write is still done only once.
-
-What must not live here: sockets and waiting (`coord.api.side_caller`), the home's part
-(`coord.member.clients.side_calls`).
+All unusual cases fall back to the general path: the caller hands the call to the loop thread, which resends it. The
+session ensures that a write is still applied only once.
 """
 
 from __future__ import annotations
@@ -27,12 +24,12 @@ from coord.wire.version import active
 
 #: Writes of the config map. The replies to other commands change what only the loop's thread may touch.
 _WRITES = frozenset((commands.PUT, commands.DELETE, commands.DELETE_PREFIX, commands.TRANSACTION))
-#: Reads of the config map. They may be asked twice, and no news of a lock has to come before their answers.
+#: Reads of the config map. They are idempotent, and their answers need no ordering with lock updates.
 _READS = frozenset(("get", "count", "range", "revision"))
 
 
 def home_for(remote: Remote, call: Proposal | Query) -> str | None:
-    """The address of the home, if this may be a side call now."""
+    """Return the address of the attached member if `call` can be sent inline now, else None."""
     if remote.failure is not None or remote.own.leaving or not active("side calls", remote.connection.protocol):
         return None
     if isinstance(call, Query):
@@ -55,7 +52,7 @@ def _is_watched(call: Proposal | Query, watched: PrefixIndex[int]) -> bool:
 
 
 def frame_of(remote: Remote, call: Proposal | Query, now: float) -> bytes:
-    """What to send. From here on a write may have happened."""
+    """Return the frame to send for `call`. From this point, a write may take effect."""
     if isinstance(call, Query):
         call.number = next(remote.queries.numbers)
         ask = call.message(now)
@@ -67,7 +64,7 @@ def frame_of(remote: Remote, call: Proposal | Query, now: float) -> bytes:
 
 
 def answer_in(remote: Remote, call: Proposal | Query, frame: bytes) -> Any:
-    """The reply to the write, or the `Answer` to the question, which is over then. None: go the general way."""
+    """Complete `call` and return the write's reply or the query's `Answer`. Return None to use the general path."""
     try:
         message = decode_from_home(frame, remote.identity).message
     except BadFrame:
@@ -81,8 +78,8 @@ def answer_in(remote: Remote, call: Proposal | Query, frame: bytes) -> Any:
 
 
 def needs_sending(remote: Remote, proposal: Proposal) -> bool:
-    """Whether the caller has to give the loop's thread a write without an answer. False:
-    that thread has taken it over by itself."""
+    """Return whether the caller must pass an unanswered write to the loop thread. Return False if the loop thread has
+    already taken it over."""
     return not proposal.sent or remote.take_back(proposal)
 
 
@@ -90,7 +87,7 @@ def _settle(remote: Remote, proposal: Proposal, message: Replies) -> replies.Rep
     reply = dict(message.replies).get(proposal.sequence)
     if reply is None or message.session != proposal.session:
         return None
-    # Other replies tell of the session or of a hold, or lack a value that has to be fetched.
+    # Other replies concern the session or a hold, or lack a value that must be fetched.
     if reply[0] != replies.OK and (reply[0] != replies.CONFLICT or replies.lacks_value(reply)):
         return None
     remote.seen.raise_to(message.index)

@@ -1,11 +1,9 @@
-"""A client's subscriptions: changes of keys and of who leads an election, in order, without a gap, from any home.
+"""A client's subscriptions to key changes and election leaders. Delivery is ordered and gap-free across members.
 
-Each subscription knows its place, and tells it to each new home, which goes on from there. If a home only knows the
-present keys, and no longer what has changed, this module finds the difference, by the keys and revisions that the
-client knows. The changes go into a `Watch`, as on a member, or into a copy of the keys for keepers and cached reads.
-
-Everything here runs on the loop's thread. What must not live here: frames (`coord.remote.engine`), what users see
-(`coord.engine.watches`).
+Each subscription tracks its position and sends it to each newly attached member, which resumes from there. If the
+member has only the current keys and no longer has the history, this module computes the difference from the keys and
+revisions that the client knows. Changes go to a `Watch`, as on a member, or to a copy of the keys for keepers and
+cached reads. All code in this module runs on the loop thread.
 """
 
 from __future__ import annotations
@@ -37,7 +35,7 @@ from coord.wire.client_messages import (
 )
 from coord.wire.client_messages import Watch as WatchFrom
 
-#: The place of a new subscription that is first told all present keys.
+#: The position of a new subscription that starts by receiving all current keys.
 BEGINNING: Place = (0, "", True)
 
 
@@ -46,20 +44,22 @@ class Sink(Protocol):
 
     @property
     def wanted(self) -> bool:
-        """Whether anybody still wants the changes."""
+        """Whether the changes still have a consumer."""
         ...
 
     def begin(self, changes: list[Change], revision: int | None) -> None:
-        """Called first: with the keys at `revision`, or nothing and None if the subscription begins in the past."""
+        """Receive the initial keys at `revision`. If the subscription starts in the past, the arguments are [] and
+        None."""
         ...
 
     def changed(self, changes: list[Change], revision: int | None) -> None:
-        """Called with each further part of the changes: all up to `revision`, or None in the middle of a revision."""
+        """Receive the next batch of changes, complete up to `revision`. It is None if the batch ends within a
+        revision."""
         ...
 
     def jumped(self, changes: list[Change], revision: int) -> bool:
-        """Called with the difference to the keys at `revision`, without the steps between. False: the sink cannot use
-        that, and the subscription ends."""
+        """Receive the net difference up to `revision`, without the intermediate changes. Return False if the sink
+        cannot use it, which ends the subscription."""
         ...
 
     def end(self, error: CoordError) -> None: ...
@@ -78,19 +78,20 @@ class Subscription:
         self.place = place
         self.sink = sink
         self.ready = False
-        #: When the home was last told of the subscription; None: not yet. Infinite once it has answered.
+        #: When the subscription was last sent to the member. None if not sent yet, and infinite once it is answered.
         self.asked_at: float | None = None
         self.known: dict[str, int] | None = {} if place[2] else None
-        #: The rows that have come so far, while the home tells all present keys.
+        #: The rows received so far while the member is sending all current keys.
         self._found: dict[str, KeyRow] = {}
 
     @property
     def is_answered(self) -> bool:
-        """Whether the home has answered the last request for this subscription."""
+        """Whether the attached member has answered the last request for this subscription."""
         return self.asked_at == float("inf")
 
     def continue_from(self, previous: Subscription) -> None:
-        """Take over what `previous` knows. That subscription has begun, and has ended at this one's place."""
+        """Resume from the state of `previous`, which must have started and then ended at this subscription's
+        position."""
         self.ready, self.known, self._found = True, previous.known, previous._found
 
     def start_over(self) -> None:
@@ -100,7 +101,7 @@ class Subscription:
             self.known = dict.fromkeys(self.known, -1)
 
     def take(self, message: Changes) -> bool:
-        """Take a message from the home. False: the subscription is over."""
+        """Process a message from the attached member. Return False if the subscription has ended."""
         if not self._fits(message):
             return True
         self.place = message.upto
@@ -152,13 +153,17 @@ class Subscription:
 
 
 class WatchSink:
-    """Feeds a `Watch`. One without a callback is useless once nobody iterates it, so it is not kept alive."""
+    """Feeds a `Watch`. A watch without a callback is held by a weak reference, so that it can be garbage collected."""
 
     def __init__(
         self, watch: Watch, initial: bool, conflates: bool, begun: Callable[[Any], None] | None, lost: Any
     ) -> None:
-        """begun: called once, with None when the watch has begun, or with the error if it cannot; None if it has
-        begun already. lost: called from any thread when nobody holds the watch any more."""
+        """Create the sink.
+
+        begun: called once, with None when the watch starts or with the error if it cannot start. Pass None if the
+            watch has already started.
+        lost: called on any thread when the watch is garbage collected.
+        """
         self._find: Callable[[], Watch | None] = (
             (lambda: watch) if watch.has_callback else weakref.ref(watch, lambda _: lost())
         )
@@ -205,7 +210,8 @@ class Mirror:
     """A copy of the keys under one prefix. Any thread may read `copy` once `told` is not below 0."""
 
     def __init__(self, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> None:
-        """changed: called on the loop's thread whenever the copy has changed, and when it is first complete."""
+        """Create an empty copy. `changed` is called on the loop thread when it is first complete and after each
+        change."""
         self.copy = ConfigStore()
         #: `copy` includes everything up to this revision; below 0: it is not complete, or no longer kept up to date.
         self.told = -1
@@ -219,7 +225,7 @@ class Mirror:
         self._renewed: dict[str, tuple[int, int]] = {}
 
     def begin(self, changes: list[Change], revision: int | None) -> None:
-        assert revision is not None, "a copy begins with all there is"
+        assert revision is not None, "a copy must start with the full set of keys"
         self.changed(changes, revision)
 
     def changed(self, changes: list[Change], revision: int | None) -> None:
@@ -238,7 +244,7 @@ class Mirror:
         self._ended(error)
 
     def renewed(self, key: str, revision: int, expires_at: int) -> None:
-        """This client has given `key` at `revision` another end. That is no change, so the home does not report it."""
+        """Record this client's renewal of `key` at `revision`. The member does not report renewals as changes."""
         self._renewed[key] = revision, expires_at
         self._renew(self.told)
 
@@ -257,7 +263,7 @@ class Mirror:
         return self.copy if self.told >= 0 else None
 
     def _commit(self, told: int) -> None:
-        """Put all changes of whole revisions into the copy, at one moment for all readers."""
+        """Apply the pending changes of complete revisions to the copy, atomically for all readers."""
         pending, self._pending = self._pending, {}
         if pending or self.told < 0:
             self.changed_at = told
@@ -277,7 +283,7 @@ class Mirror:
 
 
 class Observed:
-    """A subscription to who leads one election."""
+    """A subscription to the leader of one election."""
 
     def __init__(
         self, number: int, name: str, news: Callable[[Sighting | None], None], ended: Callable[[CoordError], None]
@@ -295,14 +301,16 @@ class Subscriptions:
     """All subscriptions of one client."""
 
     def __init__(self, say: Callable[[Any], bool], note: Callable[[int], None], retry_after: float) -> None:
-        """say: sends a message to the home. note: called with each log index that the home has told."""
+        """Create an empty set. `say` sends a message to the attached member, and `note` receives each reported log
+        index."""
         self._say = say
         self._note = note
         self._retry_after = retry_after
         self._numbers = count(1)
         self._streams: dict[int, Subscription] = {}
         self._observed: dict[int, Observed] = {}
-        #: The subscriptions that the home has not answered. Once it has, the home itself repeats what is lost.
+        #: Subscriptions that the member has not answered yet. After it answers, the member resends lost messages
+        #: itself.
         self._unanswered: dict[int, Subscription | Observed] = {}
         #: The numbers of users' watches, for any thread to search.
         self.watched: PrefixIndex[int] = PrefixIndex()
@@ -311,10 +319,10 @@ class Subscriptions:
     def __len__(self) -> int:
         return len(self._streams) + len(self._observed)
 
-    # -- what is wanted
+    # -- subscribing and unsubscribing
 
     def watch(self, prefix: str, place: Place, sink: Sink) -> Subscription | None:
-        """Begin a subscription to keys. None: this client has stopped, and the sink was told so."""
+        """Subscribe to the keys with `prefix`. If the client has stopped, notify the sink and return None."""
         if self._error is not None:
             sink.end(self._error)
             return None
@@ -335,12 +343,12 @@ class Subscriptions:
         return lambda: self.drop(observed.number)
 
     def drop(self, number: int) -> None:
-        """End a subscription. Harmless to repeat."""
+        """End a subscription. Idempotent."""
         if self._remove(number):
             self._say(Unwatch(number))
 
     def detach(self, number: int) -> Subscription | None:
-        """Remove and return a subscription to keys, without a message to the home or to its sink."""
+        """Remove and return a key subscription, without notifying the member or the sink."""
         stream = self._streams.get(number)
         self._remove(number)
         return stream
@@ -353,21 +361,21 @@ class Subscriptions:
         return self._observed.pop(number, None) is not None
 
     def ask_again(self, each: Subscription | Observed) -> None:
-        """Send the subscription again. The home answers immediately, even if only other keys have changed."""
+        """Send the subscription again. The member answers immediately, even if only other keys have changed."""
         each.asked_at, self._unanswered[each.number] = None, each
 
-    # -- what the home says
+    # -- messages from the attached member
 
     def home_lost(self) -> None:
-        """The next home must be told of every subscription."""
+        """Mark every subscription to be resent to the next member."""
         for stream in self._streams.values():
             self.ask_again(stream)
         for observed in self._observed.values():
             self.ask_again(observed)
 
     def start_over(self, goes_back: bool) -> None:
-        """Continue in another group, after `home_lost`. goes_back: its revisions are below those seen so far, which
-        ends the application's watches."""
+        """Resume in another group, after `home_lost`. Set `goes_back` if that group's revisions are lower than those
+        seen so far, which ends the application's watches."""
         for stream in list(self._streams.values()):
             if isinstance(stream.sink, Mirror):
                 stream.sink.told = -1
@@ -379,7 +387,7 @@ class Subscriptions:
             observed.index = 0
 
     def to_send(self, now: float) -> None:
-        """Tell the home of the subscriptions that it does not know, or has not answered."""
+        """Send the subscriptions that the attached member has not received or answered."""
         for each in self._unanswered.values():
             if each.asked_at is None or now >= each.asked_at + self._retry_after:
                 each.asked_at = now
@@ -417,11 +425,11 @@ class Subscriptions:
             return
         observed.ready, observed.index = True, message.index
         self._note(message.index)
-        # After the granted callers were told: an observer that sees this process lead must find that it does.
+        # Notify the granted callers first, so that this process is already leading when an observer sees it elected.
         defer(observed.news, sighting_of(message.holder))
 
     def shed(self, message: Busy, now: float) -> None:
-        """The home refused a subscription: this client may not have it, or has as many as the home allows."""
+        """Handle a subscription that the member rejected, because it is forbidden or exceeds the client's limit."""
         each = self._streams.get(message.number) or self._observed.get(message.number)
         if each is None:
             return
@@ -440,7 +448,7 @@ class Subscriptions:
                 each.ended(error)
 
     def deadline(self) -> float:
-        """When the home must be told of a subscription again."""
+        """Return when the next subscription is due to be sent or resent."""
         due = float("inf")
         for each in self._unanswered.values():
             due = min(due, 0.0 if each.asked_at is None else each.asked_at + self._retry_after)
@@ -465,7 +473,7 @@ def _change(row: KeyRow) -> Change:
 
 def _compacted(prefix: str, revision: int) -> Compacted:
     return Compacted(
-        f"not all changes of {prefix!r} up to revision {revision} can be told any more: they were too long ago, or too "
-        "many; read the present state, then watch from its revision",
+        f"Some changes of {prefix!r} up to revision {revision} are no longer available, because they are too old or "
+        "too many. Read the current state, then watch from its revision.",
         revision=revision,
     )

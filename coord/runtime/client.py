@@ -40,7 +40,7 @@ from coord.transports.dialer import Dialer
 from coord.wire.client_messages import CLIENT_NAME_BYTES_MAX, owner_of
 from coord.wire.frame import Identity, sender_name
 
-#: Seconds that a client has to end its session if nobody refers to it any more.
+#: Seconds allowed for ending the session of a client that was garbage collected.
 _FORGOTTEN_SECONDS = 5.0
 #: Timeout of the stop after a start that failed, in seconds.
 GIVE_UP_SECONDS = 5.0
@@ -50,15 +50,15 @@ class ClientBackend:
     """Implements `coord.api.backend.Backend`."""
 
     stop_seconds = STOP_SECONDS
-    #: The address that this client dials without a key, if any: the socket of a member on its own host.
+    #: The address that this client dials without a CURVE key, if any: the socket of a member on the same machine.
     _unlocked = ""
     #: Name of the member that the processes of this host share, if they do: see `coord.open`.
     _member_name = ""
     #: Whether all work of elected leaders had ended when this client was stopped.
     _work_over = True
-    #: None: the coordinator runs only once.
+    #: None if the coordinator cannot be restarted.
     _lifecycle: Lifecycle | None = None
-    #: Stops showing the metrics.
+    #: Unregisters the metrics.
     _unexpose: Callable[[], None] | None = None
 
     def __init__(
@@ -73,7 +73,7 @@ class ClientBackend:
         registry: Registry | None = None,
         metrics: int | str | None = None,
     ) -> None:
-        """`addresses` comes from `check_addresses`. The other arguments are those of `coord.Client`."""
+        """Create the backend. `addresses` comes from `check_addresses`. See `coord.Client` for the other arguments."""
         self._caller = caller_of(coordinator)
         self._take_name(name)
         check_group(self._caller.group)
@@ -97,7 +97,7 @@ class ClientBackend:
         if self._lifecycle is not None:
             self._lifecycle.start(timeout)
         elif self._caller.loop is None:
-            self._caller.pid = os.getpid()  # it may be made before a fork, and started in the child
+            self._caller.pid = os.getpid()  # the client may be created before a fork and started in the child
             self.begin_run(timeout)
         else:
             self._caller.running_loop().check()
@@ -134,7 +134,7 @@ class ClientBackend:
         deadline = loop.clock() + timeout
         # After a failed start there is no work yet, and the candidates keep waiting for the next attempt.
         stopped = self._work_over = self._caller.waits or end_work(self._caller, timeout)
-        # Work that still runs keeps its lock until the session expires, so that nobody else begins.
+        # Work that is still running keeps its lock until the session expires, so that no other process starts it.
         loop.stop(max(0.0, deadline - loop.clock()), end_session=stopped)
         self._stop_metrics()
         shutdown.forget(self)
@@ -238,12 +238,12 @@ class ClientBackend:
 
 
 def _stop_forgotten(find: Callable[[], Loop | None]) -> None:
-    """Nobody refers to a client any more, or to anything that it has made, and its session holds nothing."""
+    """Stop a client that was garbage collected. It has no remaining handles, and its session holds nothing."""
     loop = find()
     if loop is not None and loop.running:
         loop.stop_soon(_FORGOTTEN_SECONDS)  # first, because the warning may be raised as an error
         warnings.warn(
-            f"client {loop.name!r} was never stopped; use it in a with statement", ResourceWarning, stacklevel=2
+            f"client {loop.name!r} was never stopped. Use it in a with statement.", ResourceWarning, stacklevel=2
         )
 
 
@@ -270,8 +270,8 @@ def check_name(name: str | None) -> str:
         return f"{host[:40] or 'client'}-{os.getpid()}"
     if not isinstance(name, str) or not is_name(name) or "~" in name or len(name) > CLIENT_NAME_BYTES_MAX:
         raise ConfigurationError(
-            f"name={name!r}: expected 1 to {CLIENT_NAME_BYTES_MAX} visible ASCII characters without space or '~', as "
-            "'worker-17'"
+            f"name={name!r}: expected 1 to {CLIENT_NAME_BYTES_MAX} visible ASCII characters without spaces or '~', "
+            "such as 'worker-17'"
         )
     return name
 
@@ -282,23 +282,25 @@ def check_addresses(addresses: object) -> tuple[str, ...]:
     elif isinstance(addresses, Mapping):
         addresses = tuple(addresses.values())
     if not isinstance(addresses, Sequence) or not addresses:
-        raise ConfigurationError(f"addresses={addresses!r}: expected addresses of members, as ['tcp://10.0.0.1:7400']")
+        raise ConfigurationError(
+            f"addresses={addresses!r}: expected addresses of members, such as ['tcp://10.0.0.1:7400']"
+        )
     if (dns := parse_dns(addresses, "addresses")) is not None:
         return (str(dns),)
     for number, address in enumerate(addresses):
         if isinstance(address, str) and address.startswith(("etcd://", "etcds://")):
-            # Not quoted: it may have a password.
-            raise ConfigurationError(f"addresses[{number}]: name the servers of etcd in one text, as 'etcd://a,b,c'")
+            # Do not quote the address, because it may contain a password.
+            raise ConfigurationError(f"addresses[{number}]: list all etcd servers in one string, as in 'etcd://a,b,c'")
         parse_peer(address, f"addresses[{number}]")
     return tuple(addresses)
 
 
 def _check_cache(cache: object) -> tuple[str, ...]:
     if isinstance(cache, str) or not isinstance(cache, Sequence):
-        raise ConfigurationError(f"cache={cache!r}: expected prefixes, as ['db/']")
+        raise ConfigurationError(f"cache={cache!r}: expected prefixes, such as ['db/']")
     for prefix in cache:
         if not isinstance(prefix, str) or len(prefix.encode(errors="replace")) > KEY_BYTES_MAX:
             raise ConfigurationError(
-                f"cache: {prefix!r} is no prefix of a key: expected a str of up to {KEY_BYTES_MAX} bytes"
+                f"cache: {prefix!r} is not a valid key prefix: expected a str of up to {KEY_BYTES_MAX} bytes"
             )
     return tuple(cache)

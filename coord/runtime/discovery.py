@@ -1,4 +1,4 @@
-"""The defaults of a member with DNS seeds that depend on its machine: its name, and its addresses."""
+"""Determines the default name and addresses of a member that uses DNS seeds."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def _name_in_identity(directory: str) -> str | None:
 
 
 def _create_once(path: str, name: str) -> None:
-    """Create the file with its whole content in one step, unless another process does so first."""
+    """Create the file atomically with its full content, unless another process does so first."""
     descriptor, temporary = tempfile.mkstemp(prefix=f"{NAME_FILE}.", dir=os.path.dirname(path))
     try:
         with open(descriptor, "w", encoding="ascii") as file:

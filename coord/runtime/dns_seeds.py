@@ -21,7 +21,7 @@ from coord.transports.address import HOST_BYTES_MAX, endpoint_of
 
 _log = Log("coord.net")
 
-#: Seconds between two lookups while the caller waits for a change, and at rest. A lookup may take two queries (A and
+#: Seconds between two lookups while the caller waits for a change, and when idle. A lookup may take two queries (A and
 #: AAAA), so the second value keeps a process at one query per 5 s.
 URGENT_SECONDS, REST_SECONDS = 1.0, 10.0
 #: A larger answer counts as a failed lookup. It is not truncated, because a partial list could allow a second group.

@@ -1,7 +1,8 @@
-"""A host of an elastic group (`voters=`), as each of its processes sees it.
+"""A host of an elastic group (`voters=`), as seen by each of its processes.
 
-The host always runs a member process, but that may have no place in the group: it is joining, or is a spare. It then
-declines the host's workers and refers them to the members. When the last process of the host stops, the member leaves.
+The host always runs a member process, but that process may still be joining, or may be a spare. In those cases, it
+declines the host's workers and refers them to the members. When the host's last process stops, the member leaves the
+group.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ _LINGER_SECONDS = 1.0
 
 
 class ElasticHost(Host):
-    """Also restarts a removed member as a new one, and makes sure that the last process has the member leave."""
+    """A `Host` that restarts a removed member as a new member, and leaves the group when its last process stops."""
 
     _disposable = True
     _presence: presence.Presence | None = None
@@ -84,7 +85,7 @@ class ElasticHost(Host):
             time.sleep(presence.POLL_SECONDS)
 
     def _leave_in_helper(self, deadline: float) -> bool:
-        """Have the member leave from a helper process. Return False if another process was faster to start it."""
+        """Leave the group from a helper process. Return False if another process started the member first."""
         helper = Helper(self._wanted.name, self._attach, self._wanted.config)
         try:
             if not self._tell_if_lost():
@@ -93,7 +94,7 @@ class ElasticHost(Host):
             if isinstance(error, CoordError) and self._will_pass(error):
                 return False
             _log.warning(
-                "%s: cannot start in order to leave its group: %s. The group replaces this member once it is silent. "
+                "%s: cannot start the member to leave its group: %s. The group will replace it after a timeout. "
                 "Call stop() before the interpreter exits.",
                 *(helper.name, error),
             )
@@ -117,13 +118,13 @@ class ElasticHost(Host):
         return super()._attempt(timeout, made)
 
     def _ended(self, error: CoordError) -> None:
-        # A removal is no failure, so the member starts again immediately.
+        # A removal is not a failure, so the member restarts immediately.
         if not presence.was_removed(self._path):
             super()._ended(error)
 
 
 class ElasticSelector(HostSelector):
-    """Also follows the referrals of the host's member process, and the group that it belongs to or has found."""
+    """A `HostSelector` that follows the referrals of the host's member process, and that process's choice of group."""
 
     def __init__(self, attach: str, rng: random.Random, host: Host) -> None:
         super().__init__(attach, rng, host)

@@ -50,8 +50,8 @@ def leave_if_unused(loop: Loop, directory: str, timeout: float, end_session: boo
         core = replica.core
         if loop.call(lambda: core.belonged and not core.removed and len(core.membership.members) > 1, 0.0):
             _log.warning(
-                "%s: could not leave its group, and stops as a member. If a majority is still running, it replaces "
-                "this member.",
+                "%s: could not leave its group before stopping. If a majority is still running, the group will "
+                "replace this member.",
                 loop.name,
             )
     presence.record_left(directory, True)
@@ -75,7 +75,8 @@ def _declined(replica: Replica, hashed_group: int) -> Declined | None:
 
 
 def _retire_if_removed(replica: Replica, directory: DataDirectory, pid: int) -> None:
-    """Called when the member ends, while it still has the lock; and in a forked child, which must not write."""
+    """Retire the data directory of a removed member. This runs when the member ends, while it still holds the lock. It
+    also runs in a forked child, which must not write."""
     if os.getpid() != pid or not replica.core.removed or directory.lost():
         return
     try:

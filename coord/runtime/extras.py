@@ -35,12 +35,12 @@ def _check_urllib3() -> None:
 
         if hasattr(HTTPResponse, "read1"):
             return
-    raise ConfigurationError("a group in etcd needs urllib3 2.2 or later: pip install 'coord[etcd]'")
+    raise ConfigurationError("The etcd backend needs urllib3 2.2 or later: pip install 'coord[etcd]'")
 
 
 def _check_release() -> None:
     spec = version.__spec__
-    assert spec is not None and spec.loader is not None, "it was imported"
+    assert spec is not None and spec.loader is not None, "the version module has no loader"
     installed = module_from_spec(spec)
     failure = f"Cannot load the etcd backend. This process imported release {version.__version__} of coord"
     try:

@@ -1,8 +1,8 @@
 """The helper process, as seen by the worker that starts it. It runs the member with `mode="process"`, under gevent, and
 after an automatic move.
 
-The helper has its own interpreter, so the application's threads cannot delay the member. It ends when the worker does,
-however that ends. The worker attaches to the member like every other process of the machine.
+The helper has its own interpreter, so the application's threads cannot delay the member. The helper exits when the
+worker does, even if the worker is killed. The worker attaches to the member like any other process on the machine.
 
 Workers of earlier releases exchange the same messages with `coord.cli.helper`, so their format must stay compatible.
 """
@@ -56,14 +56,15 @@ def receive(read: Callable[[int], bytes]) -> Iterator[Any]:
 
 
 def describe(error: BaseException) -> tuple[Any, ...]:
-    """An exception for the other side. The errno and file name of its cause tell whether the problem will pass."""
+    """Encode an exception for the other process. The cause's errno and file name show whether the error is
+    transient."""
     cause = error.__cause__
     number, name = (cause.errno or 0, cause.filename) if isinstance(cause, OSError) else (0, None)
     return type(error).__name__, str(error), number, os.fsdecode(name) if name else ""
 
 
 def rebuild(kind: str, text: str, number: int, name: str) -> CoordError:
-    """The exception that the other side gave to `describe`."""
+    """Rebuild the exception that the other process encoded with `describe`."""
     found = getattr(errors, kind, CoordError)
     error: CoordError = found(text) if isinstance(found, type) and issubclass(found, CoordError) else CoordError(text)
     error.__cause__ = OSError(number, os.strerror(number), name or None) if number else None
@@ -95,10 +96,10 @@ def from_row(row: dict[str, Any]) -> MemberConfig:
 
 
 class Helper:
-    """The member's process, for the process that starts it; `coord.runtime.host` uses it like a `HostMember`."""
+    """A handle to the member's helper process. `coord.runtime.host` uses it like a `HostMember`."""
 
     def __init__(self, name: str, attach: str, config: MemberConfig) -> None:
-        """The arguments are those of a `HostMember`, already checked."""
+        """Create the handle. The arguments are those of `HostMember`, and must already be validated."""
         self.name = name
         self.group = config.group
         self._registry = config.registry
@@ -177,14 +178,18 @@ class Helper:
             try:
                 answer = self._reports.get(timeout=_PATIENCE)
             except Empty:
-                raise Unavailable(f"the process of member {self.name!r} is silent for {_PATIENCE:g} s") from None
+                raise Unavailable(
+                    f"the process of member {self.name!r} did not respond within {_PATIENCE:g} s"
+                ) from None
             self._asked = False
             if not answer:
-                raise Unavailable(f"member {self.name!r} did not report its status: it is overloaded or stopping")
+                raise Unavailable(
+                    f"member {self.name!r} did not report its status, because it is overloaded or stopping"
+                )
             return Status(**{**answer[0], "members": tuple(Member(**row) for row in answer[0]["members"])})
 
     def stop(self, timeout: float = 5.0) -> None:
-        """As `coord.Node.stop`."""
+        """Stop the member and its process. See `coord.Node.stop`."""
         if self._process is None:
             return
         if self._unexpose is not None:
@@ -200,7 +205,7 @@ class Helper:
         raise self._error or CoordError(f"the process of member {self.name!r} has died")
 
     def _tell(self, *message: Any) -> None:
-        assert self._process is not None, "it was loaded"
+        assert self._process is not None, "load() must be called first"
         with self._writing, suppress(OSError):  # the process is gone, which `_listen` notices too
             self._process.write(msgpack.packb(message))
 

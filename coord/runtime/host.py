@@ -1,11 +1,9 @@
-"""Which process of a host runs its member: the one that holds the lock on the data directory.
+"""Decides which process on a machine runs the member: the process that holds the lock on the data directory.
 
-Every process that opened the directory has a `Host`, which sleeps while the process's client is attached to the member.
-When that connection ends, the `Host` tries to take the lock. The process that gets it runs the member from then on,
-under the same name and with the same data. The kernel frees the lock at the moment its process is dead, however it
-died, and never before. Without the lock, a process binds no address and changes nothing on the disk.
-
-What must not live here: the users' interface (`coord.runtime.shared`), the lock itself (`coord.storage.directory`).
+Every process that opens the directory has a `Host`, which sleeps while the process's client is attached to the member.
+When that connection ends, the `Host` tries to take the lock. The process that gets the lock runs the member from then
+on, with the same name and data. The kernel releases the lock exactly when its holder dies, whatever the cause. A
+process without the lock binds no address and changes nothing on disk.
 """
 
 from __future__ import annotations
@@ -59,16 +57,16 @@ _log = Log("coord.host")
 #: The socket at which the member serves the other processes of its host.
 ATTACH = "attach.sock"
 
-#: Seconds between two attempts to take the lock while the member is silent: the first pause, the longest, and the
-#: longest after `_STOPPED_SECONDS` of silence, when its process must be stopped (SIGSTOP) rather than dead.
+#: Seconds between lock attempts while the member is unresponsive: the initial delay, the maximum, and the maximum after
+#: `_STOPPED_SECONDS`, when the member's process must be paused (SIGSTOP) rather than dead.
 _PAUSE_MIN, _PAUSE_MAX, _PAUSE_STOPPED = 0.005, 0.05, 0.25
 _STOPPED_SECONDS = 10.0
-#: A dying process frees its lock before its addresses, so for these seconds an address in use is no error.
+#: A dying process releases its lock before its addresses, so "address in use" is retried for this many seconds.
 _DYING_SECONDS = 2.0
-#: Seconds before this process tries again, after the member could not start here or ended by itself; doubled each time.
+#: The initial and maximum backoff, in seconds, after the member failed to start here or stopped unexpectedly.
 _REST_MIN, _REST_MAX = 1.0, 30.0
-#: A member on a thread has its host looked at so often, in seconds. Once so many more looks have found another thread
-#: computing than have found none, it moves to a process of its own.
+#: While the member runs on a thread, its process is checked for CPU-bound threads every `_LOOK_SECONDS`. When busy
+#: checks outnumber idle checks by `_BUSY_LOOKS`, the member moves to a helper process.
 _LOOK_SECONDS, _BUSY_LOOKS = 2.0, 5
 #: Seconds that the member may take to hand its leadership over and to stop, when it moves.
 _MOVE_SECONDS = 2.0
@@ -82,8 +80,12 @@ class HostMember(MemberBackend):
     """The member, in the process that runs it. It also serves the other processes of its host."""
 
     def __init__(self, attach: str, config: MemberConfig, *, publish: bool = False) -> None:
-        """attach: ipc address for those processes. publish: this is a helper process whose worker shows the metrics, so
-        share them even if this process shows none, and leave `PROMETHEUS_MULTIPROC_DIR` to that worker."""
+        """Create the member without starting it.
+
+        attach: the ipc address for the other processes on this machine.
+        publish: set in a helper process whose worker exposes the metrics. The metrics are then shared even if this
+            process exposes none, and `PROMETHEUS_MULTIPROC_DIR` is left to the worker.
+        """
         super().__init__(Coordinator(Caller(config.name or ALONE, config.group, config.options, self.status)), config)
         set_backend(self.coordinator, self)
         self._attach = attach
@@ -117,17 +119,17 @@ class HostMember(MemberBackend):
             super()._leave(loop, timeout, end_session)
 
     def prepare(self) -> bool:
-        """Import what is still missing for `start`, which another thread may call at any time from now on. Return
-        whether there will be metrics."""
+        """Import the modules that `start` needs, so that another thread can call it at any time. Return whether metrics
+        are enabled."""
         return load(self.config.registry, self._site)
 
     @property
     def begun(self) -> bool:
-        """Whether it was started; it may serve already."""
+        """Whether the member has been started. It may already be serving clients."""
         return self._caller.loop is not None
 
     def obstacle_to_move(self) -> str:
-        """Return what a restart of the member in another process would disturb now, or ""."""
+        """Return the reason why the member cannot move to another process now, or ""."""
         if self._control.in_use:
             return "moving it would end a running coord command"
         if self.config.metrics is not None and has_application_metrics(self.config.registry):
@@ -160,8 +162,8 @@ class HostMember(MemberBackend):
         compare(path, found, self.group, self.name, known)
 
     def outlast(self, timeout: float | None = None) -> None:
-        """Block until the member has ended, then raise the reason; but no longer than `timeout` seconds, if given."""
-        assert self._caller.loop is not None, "it was started"
+        """Block until the member ends, then raise the reason. Return after `timeout` seconds, if given."""
+        assert self._caller.loop is not None, "the member has not been started"
         if self._caller.loop.outlast(timeout):
             self._caller.loop.check()
 
@@ -184,12 +186,18 @@ class Host:
         lost: Callable[[CoordError], None],
         apart: Callable[[], Helper] | None = None,
     ) -> None:
-        """make: returns a new member, not started. path: the data directory, absolute. attach: see `HostMember`.
-        wanted: a member that is never started, to compare the directory with. lost: called with the reason when the
-        directory is not the one any more that this process began with. apart: returns a new member in a process of its
-        own, not started, to which the member moves if this process keeps its interpreter busy; None: it never moves."""
+        """Create the host without starting it.
+
+        make: returns a new member that has not been started.
+        path: the absolute path of the data directory.
+        attach: see `HostMember`.
+        wanted: a member that is never started. The directory's identity is compared with it.
+        lost: called with the error if the data directory was deleted or replaced.
+        apart: returns an unstarted helper process, to which the member moves if this process is CPU-bound. If None,
+            the member never moves.
+        """
         self._make, self._apart, self._wanted, self._lost = make, apart, wanted, lost
-        #: Whose directory it was when this process began; 0: not known.
+        #: The incarnation that owned the directory when this process started, or 0 if unknown.
         self._incarnation = 0
         self._path, self._attach = path, attach
         #: Why the member did not move the last time, so that each reason is logged once.
@@ -216,16 +224,18 @@ class Host:
     # -- for the coordinator of this process
 
     def start(self, timeout: float) -> None:
-        """Run the member, or find that another process of this host does; from then on, take over when that process
-        ends. Blocks. Raises the error that keeps the member from running here; Unavailable if it runs nowhere on this
-        host after `timeout` seconds."""
+        """Run the member, or wait until another process on this machine runs it. Take over when that process ends.
+
+        Raise any error that prevents the member from running here. Raise Unavailable if no process on this machine runs
+        the member after `timeout` seconds.
+        """
         deadline = clock() + timeout
         while not self._attempt(max(0.0, deadline - clock())) and not somebody_listens(self._target):
             if clock() >= deadline:
                 raise Unavailable(
-                    f"data_dir {self._path!r} is locked by process {_holder(self._path)}, which has not begun to serve "
-                    f"the other processes of this host within {timeout:g} s: it may be reading a long log, be stopped, "
-                    "or be a coord.Node, which serves no others; nothing was started"
+                    f"data_dir {self._path!r} is locked by process {_holder(self._path)}, which did not accept "
+                    f"connections within {timeout:g} s. That process may be replaying a long log, may be paused, "
+                    "or may be a coord.Node, which does not share its directory. Nothing was started."
                 )
             self._leaving.wait(self._pause())
         self._compare()
@@ -233,7 +243,7 @@ class Host:
         start_thread(self._thread, deadline)
 
     def attached(self, here: bool) -> None:
-        """Note whether this process's client is attached to the host's own member. Never blocks."""
+        """Record whether this process's client is attached to the host's own member. Never blocks."""
         if here != self._attached:
             self._attached = here
             self._silent_since, self._fruitless = clock(), 0
@@ -243,7 +253,7 @@ class Host:
 
     @property
     def running(self) -> HostMember | None:
-        """The member, if a thread of this process runs it or starts it; it may serve others before it is ready."""
+        """The member that this process is running or starting on a thread, or None. It may serve before it is ready."""
         member = self.member or self._candidate
         return member if isinstance(member, HostMember) and member.begun else None
 
@@ -253,13 +263,13 @@ class Host:
         return self.problem is None
 
     def begin_stop(self) -> None:
-        """Note that this process is about to stop its client, and to call `stop` after that."""
+        """Record that this process is about to stop its client, and to call `stop` after that."""
 
     def hand_over(self, timeout: float) -> None:
         """If the member runs here and leads, hand its leadership over to another member of the group."""
         member = self.member
         if not isinstance(member, HostMember) or timeout <= 0:
-            return  # a member in a process of its own does so when it stops
+            return  # a member in a helper process transfers leadership when it stops
         cluster = member.coordinator.cluster
         try:
             if len(cluster.members()) > 1 and cluster.leader() == member.name:
@@ -268,9 +278,11 @@ class Host:
             _log.info("%s: %s", member.name, error)
 
     def stop(self, timeout: float) -> None:
-        """Stop the member if it runs here, and never run it again. Idempotent; always returns, in about `timeout`
-        seconds. Stop the client first: until this call, this process takes the member over if need be. If all processes
-        of a host stop together, each of them needs the member to end its session."""
+        """Stop the member if it runs here, and never run it again. Idempotent, and returns within about `timeout`.
+
+        Stop the client first, because this process can take the member over only until this call. If all processes on a
+        machine stop together, each needs the member to end its session.
+        """
         deadline = clock() + timeout
         self._leaving.set()
         self._wake.set()
@@ -283,7 +295,7 @@ class Host:
             self._thread.join(max(1.0, deadline - clock()))
 
     def report(self) -> str:
-        """For people: why the host's member does not answer, as far as this process knows; "" if it knows no reason."""
+        """Return a description of why this machine's member does not respond, or "" if no reason is known."""
         if self.problem is not None:
             return f"this process could not run the member: {self.problem}"
         if self.member is None and not self._attached:
@@ -315,7 +327,7 @@ class Host:
                     self._wake.clear()
 
     def _mind(self, member: HostMember | Helper) -> None:
-        """Wait until the member ends: by itself, or because this process leaves. Or have it move."""
+        """Supervise the member until it fails or this process stops. Move it to a helper process if necessary."""
         try:
             busy, rivals = 0, Rivals()
             while self._apart is not None and isinstance(member, HostMember) and busy < _BUSY_LOOKS:
@@ -335,8 +347,8 @@ class Host:
             self._ended(error)
 
     def _ended(self, error: CoordError) -> None:
-        """Handle a member that has ended by itself."""
-        self._failed(error, "ended")
+        """Handle a member that stopped unexpectedly."""
+        self._failed(error, "stopped unexpectedly")
 
     def _move(self, member: HostMember, apart: Callable[[], Helper]) -> None:
         """Move the member to a helper process, unless the application could notice. For attached processes this is a
@@ -348,7 +360,7 @@ class Host:
         try:
             helper.load(_START_SECONDS, detached=True)  # the member serves meanwhile
         except (SpawnError, Unavailable) as error:
-            if not isinstance(error, Noticeable):  # which may pass, so it is checked again
+            if not isinstance(error, Noticeable):  # a Noticeable error may be transient, so try again later
                 self._apart = None
             self._stay(member, str(error))
             return
@@ -379,19 +391,19 @@ class Host:
         """Take the lock, if it is free, and run the member."""
         try:
             if self._attempt(_START_SECONDS, made):
-                _log.info("the member of %s runs in this process, %d, now", self._path, os.getpid())
+                _log.info("the member of %s now runs in this process (pid %d)", self._path, os.getpid())
         except Exception as error:
             # Whatever the error is, another process may succeed, and the group may live on other hosts.
-            self._failed(error, "could not be run here")
+            self._failed(error, "failed to start in this process")
         finally:
             if made is not None and made is not self.member:
                 made.stop(0.0)
 
     def _attempt(self, timeout: float, made: Helper | None = None) -> bool:
-        """Try to run the member here; returns whether it runs. False: another process has or just frees the lock.
-        made: where it is to run, if that is loaded already."""
+        """Try to run the member here, and return whether it runs. False means that another process holds the lock or is
+        just releasing it. `made` is an already loaded helper process to use, if any."""
         if self._tell_if_lost():
-            # A member that began with an empty directory would be another one, perhaps of another group.
+            # Starting from an empty directory would create a different member, possibly of another group.
             raise directory_lost(self._path)
         if is_locked(self._path):
             self._dying_since = None
@@ -438,7 +450,7 @@ class Host:
         return member
 
     def _tell_if_lost(self) -> bool:
-        """Whether the directory is certainly not the one any more that this process began with."""
+        """Return whether the data directory has definitely been deleted or replaced, and report the loss if so."""
         lost = self._incarnation != 0 and is_another(self._path, None if self._disposable else self._incarnation)
         if lost:
             self._lost(directory_lost(self._path))
@@ -465,17 +477,17 @@ class Host:
         self._failures = self._failures + 1 if now < self._not_before + 2 * _REST_MAX else 1
         rest = min(_REST_MAX, _REST_MIN * (1 << min(self._failures - 1, 10))) * _jitter()
         self._not_before = now + rest
-        _log.warning("the member of %s %s: %s; this process tries again in %.1f s", self._path, what, error, rest)
+        _log.warning("the member of %s %s: %s. Retrying in %.1f s.", self._path, what, error, rest)
 
     def _pause(self) -> float:
-        """Seconds to wait before the lock is tried again."""
+        """Return the seconds to wait before the next attempt to take the lock."""
         longest = _PAUSE_MAX if clock() < self._silent_since + _STOPPED_SECONDS else _PAUSE_STOPPED
         pause = min(longest, _PAUSE_MIN * (1 << min(self._fruitless, 10)))
         self._fruitless += 1
         return pause * _jitter()
 
     def _compare(self) -> None:
-        """Check whose directory this is, as the member's own start would with the lock."""
+        """Check the directory's identity, as the member does when it starts."""
         try:
             found = read_identity(OsFiles(), self._path)
         except (DamagedIdentity, OSError) as error:
@@ -488,8 +500,8 @@ class Host:
 
 
 class HostSelector(MemberSelector):
-    """Finds a home for the client of `coord.open`: this host's member; while that is silent, any other member of the
-    group, but only until the host's own is back."""
+    """Selects the member for a `coord.open` client. It prefers this machine's member, and uses another member of the
+    group only while that member is unavailable."""
 
     back = REST_MIN, REST_MAX
 
@@ -516,8 +528,8 @@ class HostSelector(MemberSelector):
 
 
 def attach_address(path: str) -> str:
-    """The address at which the member with the data directory `path`, absolute, serves its host. ConfigurationError if
-    there is no place for the socket."""
+    """Return the address at which the member with the absolute data directory `path` serves local processes. Raise
+    ConfigurationError if there is no usable location for the socket."""
     return f"ipc://{place_of(path, ATTACH)}"
 
 
@@ -527,7 +539,7 @@ def _jitter() -> float:
 
 
 def _holder(path: str) -> str:
-    """Id of the process that has the lock, or had it last."""
+    """Return the ID of the process that holds the lock, or that held it last."""
     try:
         with open(os.path.join(path, LOCK), "rb") as file:
             return file.read(32).decode("ascii", "replace").strip() or "?"

@@ -65,7 +65,7 @@ from coord.wire.frame import Identity, fingerprint, sender_name
 
 _log = Log("coord.host")
 
-#: The part of its remaining time in which `stop` tries to give up the vote.
+#: The fraction of its remaining timeout that `stop` spends on demoting the member to a learner.
 _LEAVING = 0.6
 
 
@@ -94,14 +94,14 @@ class MemberBackend:
         self._control_address: Address | None = None
         self._unexpose: Callable[[], None] | None = None
         self._release_storage: Callable[[], None] | None = None
-        #: Held for as long as this process may continue work that its member has started.
+        #: The liveness lock. It is held while this process may still run work that its member started.
         self._life: LifeLock | None = None
 
     def start(self, timeout: float) -> None:
         if self._caller.loop is not None:
             # Raises if the node was stopped, or if it was started by the parent of this forked child.
             self._caller.running_loop().check()
-            raise ConfigurationError(f"node {self.name!r} is started already; a second member takes a second Node")
+            raise ConfigurationError(f"node {self.name!r} is started already. Create another Node for a second member.")
         # A node may be made before a fork, and started in the child.
         self._caller.pid = os.getpid()
         if self._unresolved is not None:
@@ -112,7 +112,7 @@ class MemberBackend:
             warn_of_place(self.name, self.config.bind, dialled, self.options.max_clients, insecure=self._exposed)
         directory = self._open_directory()
         loop = self._make_loop(directory)
-        # Before the loop, for `stop`, which a signal handler may call in the middle of this.
+        # Create this before starting the loop, because a signal handler may call `stop` during the start.
         self._control = Control(
             self.coordinator,
             loop,
@@ -138,7 +138,9 @@ class MemberBackend:
             if member_of(loop).core.lone and not loop.when(
                 lambda: member_of(loop).session_open or None, loop.clock() + timeout
             ):
-                raise Unavailable(f"member {self.name!r} was not ready within {timeout:g} s: it has not written yet")
+                raise Unavailable(
+                    f"member {self.name!r} was not ready within {timeout:g} s. Its first write has not completed."
+                )
             member_of(loop).counters.insecure = self._exposed
             self._unexpose = self._expose(loop)
             if self._healthcheck is not None:
@@ -163,10 +165,10 @@ class MemberBackend:
         stopped = end_work(self._caller, timeout)
         if self._unexpose is not None:
             self._unexpose()
-        # Work that still runs keeps its lock until the session expires, so that nobody else begins.
+        # Work that is still running keeps its lock until the session expires, so that no other process starts it.
         if not stopped:
             _left_at_work.add(self._place())
-        # So do programs of `coord lock run`. The wait for them leaves time to hand leadership over.
+        # The same applies to programs of `coord lock run`. Wait for them, but leave time to transfer leadership.
         left = deadline - min(1.0, timeout / 5) - loop.clock()
         stopped = self._control.gave_back(left) and stopped
         self._leave(loop, deadline - loop.clock(), stopped)
@@ -189,13 +191,13 @@ class MemberBackend:
 
     @property
     def reader(self) -> MemberReader:
-        """Reads the member for its metrics."""
+        """The reader that supplies this member's metrics."""
         loop = self._caller.loop
-        assert loop is not None, "it was started"
+        assert loop is not None, "the member has not been started"
         return MemberReader(self._caller, loop, partial(_status_of, weakref.ref(self), loop))
 
     def _expose(self, loop: Loop) -> Callable[[], None] | None:
-        """Show the metrics, if they are wanted, until the returned function is called."""
+        """Expose the metrics if they are enabled, and return a function that stops exposing them."""
         if not load(self.config.registry, self._site):
             return None
         source = LocalSource(self.group, self.name, self.reader)
@@ -288,7 +290,7 @@ class MemberBackend:
             raise
 
     def _give_back(self, directory: DataDirectory | None) -> None:
-        """The start has failed."""
+        """Release the liveness lock and the data directory after a failed start."""
         if self._life is not None:
             self._life.release()
         if directory is not None:
@@ -372,17 +374,20 @@ class MemberBackend:
         owners.watch(deaths, loop.background, path, session)
 
     def _is_alone(self, directory: DataDirectory | None) -> bool:
-        """Whether nothing can still run that relies on what an earlier process of this member held. Its lock in the
-        directory proves that process dead, if the directory was last used since this machine's last start. But a
-        leader's work may still run after its node was stopped, and programs of `coord lock run` may outlive the
-        member."""
+        """Return whether no running code can still rely on the locks of an earlier process of this member.
+
+        Holding the directory lock proves that the earlier process is dead, if the directory was last used since this
+        machine booted. However, a leader's work may continue after its node was stopped, and programs of `coord lock
+        run` may outlive the member.
+        """
         if directory is None:
             return False
         try:
             same_machine = directory.note_boot(boot_id())
         except OSError as error:
             raise ConfigurationError(
-                f"data_dir {directory.path!r} cannot be written ({error}); nothing was started; fix its mount or space"
+                f"data_dir {directory.path!r} cannot be written ({error}). Nothing was started. Check its mount "
+                "and free space."
             ) from error
         lives_on = self._place() in _left_at_work
         if isinstance(directory.files, OsFiles):
@@ -420,7 +425,7 @@ def _status_of(find: Callable[[], MemberBackend | None], loop: Loop) -> Status:
 
 
 def _give_up_vote(loop: Loop, timeout: float) -> None:
-    """A member that cannot do so in time, or has ended already, stops as a voter."""
+    """Demote the member to a learner. If that times out, or the member has already ended, it stops as a voter."""
     deadline = loop.clock() + timeout
     with suppress(CoordError):
         loop.call(lambda: member_of(loop).absence.leave(), max(0.0, timeout))
@@ -429,7 +434,7 @@ def _give_up_vote(loop: Loop, timeout: float) -> None:
 
 
 def _stop_forgotten(loop: Loop, control: Control, unexpose: Callable[[], None] | None, life: LifeLock | None) -> None:
-    """`Node.stop` for a node that is there no more: no work of a leader can be under way."""
+    """Stop a node that was garbage collected. Unlike in `Node.stop`, no leader work can still be running."""
     control.wind_up()
     if unexpose is not None:
         unexpose()
@@ -453,4 +458,4 @@ def _mint() -> int:
 
 
 def _forget(number: int, fingerprint: int) -> None:
-    """A volatile member forgets its group with everything else."""
+    """Do nothing, because a volatile member does not persist its group."""

@@ -1,4 +1,4 @@
-"""The settings of a member: invalid ones are rejected, and doubtful ones logged."""
+"""Validates a member's settings. Invalid settings are rejected, and questionable settings are logged."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ from coord.transports.address import is_lent, is_local, leads_to, parse_bind, pa
 
 _log = Log("coord.host")
 
-#: The name of a member that was given none: a group of one.
+#: The default name of the member in a single-member group.
 ALONE = "node"
-#: Descriptors beside one for each client: for the member itself, and for the rest of its process.
+#: File descriptors needed by the member and the rest of its process, in addition to one per client.
 DESCRIPTORS = 100
 #: The valid values of `voters`.
 VOTERS = (3, 5, 7)
@@ -71,11 +71,13 @@ def sort_peers(peers: Mapping[str, str] | DnsName | None) -> tuple[DnsName | Non
 def check_members(
     name: str | None, bind: str | None, advertise: str | None, group: str, peers: Mapping[str, str] | None
 ) -> dict[str, str]:
-    """Check these arguments; returns all members' addresses by name, this member's as the others dial it."""
+    """Validate the arguments, and return all members' addresses by name, including this member's advertised address."""
     check_group(group)
     own = name if name is not None else ALONE
     if not isinstance(own, str) or not is_name(own):
-        raise ConfigurationError(f"name={name!r}: expected 1 to 253 visible ASCII characters without space, as 'a'")
+        raise ConfigurationError(
+            f"name={name!r}: expected 1 to 253 visible ASCII characters without spaces, such as 'a'"
+        )
     if bind is not None:
         parse_bind(bind, "bind")
     if advertise is not None:
@@ -84,27 +86,27 @@ def check_members(
         return {own: advertise or bind or ""}
     if not isinstance(peers, Mapping):
         raise ConfigurationError(
-            f"peers={peers!r}: expected names and addresses, as {{'a': 'tcp://10.0.0.1:7400', ...}}"
+            f"peers={peers!r}: expected names and addresses, such as {{'a': 'tcp://10.0.0.1:7400', ...}}"
         )
     if name is None:
-        raise ConfigurationError(f"name is missing: say which of the peers {_list(peers)} this member is")
+        raise ConfigurationError(f"name is missing. Set it to this member's name in peers: {_list(peers)}.")
     for peer, address in peers.items():
         if not isinstance(peer, str) or not is_name(peer):
-            raise ConfigurationError(f"peers: {peer!r} is no member's name; use 1 to 253 visible ASCII characters")
+            raise ConfigurationError(f"peers: {peer!r} is not a valid name. Use 1 to 253 visible ASCII characters.")
         parse_peer(address, f"peers[{peer!r}]")
     if own not in peers:
         raise ConfigurationError(
-            f"peers does not name this member, {own!r}; it names {_list(peers)}: give all members, this one included"
+            f"peers does not name this member, {own!r}. It lists {_list(peers)}. Include all members in peers."
         )
     if len(set(peers.values())) != len(peers):
         twice = sorted({address for address in peers.values() if list(peers.values()).count(address) > 1})
-        raise ConfigurationError(f"peers gives {twice[0]!r} to more than one member; each needs its own address")
+        raise ConfigurationError(f"peers gives {twice[0]!r} to more than one member. Each needs its own address.")
     if any(map(is_long, peers)) and not fits(membership_of(peers)):
         raise ConfigurationError(
-            f"peers: the names and addresses of {len(peers)} do not fit in a message; shorten them"
+            f"peers: the names and addresses of {len(peers)} members do not fit in a message. Shorten them."
         )
     if len(peers) > 1 and bind is None:
-        raise ConfigurationError(f"bind is missing: the other members must reach this one; try bind={peers[own]!r}")
+        raise ConfigurationError(f"bind is missing, so the other members cannot connect. Try bind={peers[own]!r}.")
     return {**peers, own: advertise or peers[own]}
 
 
@@ -113,19 +115,19 @@ def _list(names: Iterable[str]) -> str:
 
 
 def check_expect(expect: int | None, peers: int | None) -> None:
-    """peers: their number; None while it is not known."""
+    """Validate `expect` against the number of `peers`, which is None if it is not known yet."""
     if expect is None:
         return
     if not isinstance(expect, int) or isinstance(expect, bool) or expect < 1:
-        raise ConfigurationError(f"expect={expect!r}: expected how many members found the group, or None")
+        raise ConfigurationError(f"expect={expect!r}: expected the number of initial members, or None")
     if peers is not None and not peers // 2 < expect <= peers:
         raise ConfigurationError(
-            f"expect={expect} of {peers} peers: expected a majority, {peers // 2 + 1}, up to all of them, {peers}"
+            f"expect={expect} of {peers} peers: expected a majority, from {peers // 2 + 1} to {peers}"
         )
 
 
 def split_seeds(seeds: Sequence[str] | str) -> Sequence[str]:
-    """The addresses, not yet checked."""
+    """Return the seed addresses as a sequence, without validating them."""
     return split_list(seeds) if isinstance(seeds, str) else seeds
 
 
@@ -149,7 +151,7 @@ def check_seeding(config: MemberConfig) -> Seeds | None:
             "seeds='dns+tcp://HOST:PORT' for all addresses of a DNS name."
         )
     elif config.peers or config.name is None or config.bind is None:
-        raise ConfigurationError("seeds: expected name and bind with them, and no peers")
+        raise ConfigurationError("seeds= requires name= and bind=, and cannot be combined with peers=.")
     else:
         seeds = check_seeds(config.seeds, config.advertise or config.bind, config.expect, config.join)
     return seeds._replace(voters=config.voters or 0, recover=config.on_majority_lost == "recover")
@@ -243,11 +245,11 @@ def check_member_keys(config: MemberConfig) -> Keys | None:
 
 
 def check_seeds(seeds: Sequence[str] | str, own: str, expect: int | None, join: bool) -> Seeds:
-    """Check a static list of seeds. own: the address at which the others dial this member."""
+    """Validate a static list of seeds. `own` is the address at which other members dial this member."""
     given = split_seeds(seeds)
     if not isinstance(given, list | tuple) or not 0 < len(given) <= MEMBERS_MAX:
         raise ConfigurationError(
-            f"seeds={seeds!r}: expected a list of 1 to {MEMBERS_MAX} addresses, as ['tcp://10.0.0.1:7400', ...]"
+            f"seeds={seeds!r}: expected a list of 1 to {MEMBERS_MAX} addresses, such as ['tcp://10.0.0.1:7400', ...]"
         )
     for address in given:
         parse_peer(address, "seeds")
@@ -258,32 +260,32 @@ def check_seeds(seeds: Sequence[str] | str, own: str, expect: int | None, join: 
         addresses += (own,)
     if expect is not None and not join and expect <= len(addresses) // 2:
         raise ConfigurationError(
-            f"expect={expect} of {len(addresses)} seeds: the others could found a second group; expected at least "
-            f"{len(addresses) // 2 + 1}, or fewer seeds"
+            f"expect={expect} of {len(addresses)} seeds: the others could bootstrap a second group. Set expect to at "
+            f"least {len(addresses) // 2 + 1}, or list fewer seeds."
         )
     return Seeds(addresses, 0 if join else expect or len(addresses))
 
 
 def warn_of_place(name: str, bind: str, dialled: str, clients: int, *, insecure: bool) -> None:
-    """Log what is doubtful about the place where a member is to listen. dialled: where the others dial it. clients: how
-    many it takes."""
+    """Log warnings about the member's listening address and file descriptor limit. `dialled` is the address that other
+    members dial, and `clients` is the maximum number of clients."""
     if insecure:  # logged at every start, and shown by a gauge
-        _log.warning("%s: insecure: whoever can connect to %s can read and write everything", name, bind)
+        _log.warning("%s: insecure: anyone who can connect to %s can read and write all data", name, bind)
     _check_descriptors(name, clients)
     _check_dialled(name, bind, dialled)
     port = parse_bind(bind).port
     if is_lent(port):
         _log.warning(
-            "%s: the system also gives port %d to outgoing connections, and one may have it when this member next "
-            "starts: choose a lower one, or add it to net.ipv4.ip_local_reserved_ports",
+            "%s: port %d is in the ephemeral range, so an outgoing connection may be using it when this member "
+            "restarts. Choose a lower port, or add it to net.ipv4.ip_local_reserved_ports.",
             *(name, port),
         )
 
 
 def warn_of_even(name: str, members: int) -> None:
-    """Log that a group of an even number of members is about to be founded."""
+    """Warn that a group is about to be bootstrapped with an even number of members."""
     _log.warning(
-        "%s: a group of %d members survives no more failures than one of %d; better found it with those",
+        "%s: a group of %d members tolerates no more failures than a group of %d. Use an odd number.",
         *(name, members, members - 1),
     )
 
@@ -292,31 +294,31 @@ def _check_dialled(name: str, bind: str, dialled: str) -> None:
     """Warn if the others dial another port, or path, than the member listens on."""
     if not leads_to(dialled, bind):
         _log.warning(
-            "%s: it listens on %s, but peers says %s, where the others dial it: correct one of them, or say "
-            "advertise=%r if something forwards that to it",
+            "%s: this member listens on %s, but peers lists it at %s. Correct one of the addresses, or pass "
+            "advertise=%r if that address is forwarded to this member.",
             *(name, bind, dialled, dialled),
         )
 
 
 def _check_descriptors(name: str, clients: int) -> None:
-    """Warn if this process may open fewer descriptors than that many clients need."""
+    """Warn if the process's file descriptor limit is too low for the given number of clients."""
     allowed = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     needed = clients + DESCRIPTORS
     if allowed != resource.RLIM_INFINITY and allowed < needed:
         _log.warning(
-            "%s: this process may have %d files and connections open, and max_clients=%d needs %d; without them it may "
-            "stop: raise the limit (ulimit -n %d, or LimitNOFILE=%d in a systemd unit), or say max_clients=%d",
+            "%s: this process can open %d file descriptors, but max_clients=%d needs %d. The member may stop if it "
+            "runs out. Raise the limit (ulimit -n %d, or LimitNOFILE=%d in a systemd unit), or set max_clients=%d.",
             *(name, allowed, clients, needed, needed, needed, max(0, allowed - DESCRIPTORS)),
         )
 
 
 def check_exposure(bind: str | None, allowed: bool) -> bool:
-    """Whether other machines can reach the member; ConfigurationError if they can and that is not `allowed`."""
+    """Return whether other machines can reach the member. Raise ConfigurationError if so, unless it is `allowed`."""
     exposed = bind is not None and not is_local(bind)
     if exposed and not allowed:
         raise ConfigurationError(
-            f"bind={bind!r} can be reached from other machines, and there are no keys: anybody who can connect could "
-            "write; make keys with coord keygen, bind to 127.0.0.1 or ipc://, or say insecure=True if the network "
-            "itself is closed to others"
+            f"bind={bind!r} can be reached from other machines, and there are no keys, so anyone who can connect "
+            "could write. Create keys with coord keygen, bind to 127.0.0.1 or ipc://, or pass insecure=True if the "
+            "network is private."
         )
     return exposed

@@ -1,7 +1,7 @@
 """Reads the state of a coordinator for its metrics.
 
-Any thread may do so, even while the loop is stuck, because it only copies what the loop last wrote. So two numbers of
-one reading may be a moment apart.
+Any thread may read, even while the loop is stuck, because reading only copies the values that the loop last wrote. The
+values in one reading may therefore come from slightly different times.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class WorkerReader:
         return self._loop.engine.counters
 
     def notice_changes(self) -> None:
-        """Report changes of the numbers that nothing counts as they happen. Call it about once a second."""
+        """Report changes in the values that are polled instead of counted. Call this about once a second."""
         engine = self._loop.engine
         numbers = engine.unanswered, len(engine.watches), engine.numbering.given_up
         if numbers != self._noticed:
@@ -70,7 +70,7 @@ class WorkerReader:
         return activity_sample(self.current_counters())
 
     def current_counters(self) -> Counters:
-        """Return the counters, after updating the fields that nothing counts as they change."""
+        """Refresh the polled fields, and return the counters."""
         engine = self._loop.engine
         engine.counters.proposals_given_up = engine.numbering.given_up
         figures = {"pending": engine.unanswered, "locks_held": engine.requests.held, "watches": len(engine.watches)}
@@ -137,7 +137,7 @@ class MemberReader(WorkerReader):
     """Reads a member, with the group's replicated state."""
 
     def __init__(self, caller: Caller, loop: Loop, status: Callable[[], Status]) -> None:
-        """status: returns the member's status without involving the loop."""
+        """Create the reader. `status` must return the member's status without involving the loop."""
         super().__init__(caller, loop)
         self.status = status
 

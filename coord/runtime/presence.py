@@ -30,7 +30,7 @@ class Presence:
     """Marks this process as a user of the data directory until `release`. A forked child does not inherit the mark."""
 
     def __init__(self, directory: str, timeout: float) -> None:
-        """Raises ConfigurationError if the file cannot be locked, and Unavailable after `timeout` seconds."""
+        """Lock the file. Raise ConfigurationError if that fails, and Unavailable after `timeout` seconds."""
         self._files, self._descriptor = Descriptors(), -1
         deadline = clock() + timeout
         try:

@@ -37,7 +37,7 @@ from coord.wire.version import NEWEST
 
 _log = Log("coord.host")
 
-#: The parts of its `timeout` within which `stop` has to hand leadership over, and to end the session.
+#: The fractions of its `timeout` within which `stop` must transfer leadership and end the session.
 _HANDED_OVER, _ENDED = 0.3, 0.8
 #: In an elastic group, half of that timeout is reserved for leaving the group, up to this many seconds.
 _LEAVE_RESERVE = 10.0
@@ -58,7 +58,7 @@ class SharedBackend(ClientBackend):
         cache: Sequence[str],
         process: str | None = None,
     ) -> None:
-        """The arguments are those of `coord.open`."""
+        """Create the backend. The arguments are those of `coord.open`."""
         data_dir = config.data_dir
         if mode not in ("auto", "thread", "process"):
             raise ConfigurationError(f'mode={mode!r}: expected "auto", "thread" or "process"')
@@ -75,13 +75,13 @@ class SharedBackend(ClientBackend):
         own = _client_name(config.name) if process is None else process
         super().__init__(coordinator, (self._attach,), name=own, cache=cache, keys=config.keys)
         self._unlocked = self._attach
-        #: What the names of forked children begin with; None: their default name.
+        #: The prefix of the names of forked children, or None to use the default name.
         self._stem = process or config.name
         self._has_name_of_member = False
         if config.voters:
             self._host_class, self.stop_seconds = ElasticHost, shutdown.LEAVE_SECONDS
         self._host: Host | None = None
-        #: Tells the host's member when this process is over, whatever became of its number.
+        #: The liveness lock. It shows the member when this process has exited, even if its PID is reused.
         self._life: LifeLock | None = None
         self._has_metrics = False
         self._publisher: Publisher | None = None
@@ -103,14 +103,14 @@ class SharedBackend(ClientBackend):
         self._make_member, self._make_apart = make_member, make_apart if mode == "auto" else None
 
     def take_name_of_member(self) -> None:
-        """Give the client the member's name; for a process that has its data directory to itself."""
+        """Give the client the member's name. Use this only if no other process shares the data directory."""
         self._has_name_of_member = True
         room = NAME_BYTES_MAX - len(owner_of("", self._instance))
         self._caller.rename(self._member_name, owner_of(self._member_name[:room], self._instance))
 
     def status(self) -> Status:
         self._caller.running_loop().check()
-        assert self._host is not None, "it was started"
+        assert self._host is not None, "the host has not been started"
         selector = self._view.remote.connection.selector
         if isinstance(selector, ElasticSelector) and selector.refusal is not None and selector.home is not None:
             return super().status()  # this host has no member yet, or is a spare
@@ -130,7 +130,7 @@ class SharedBackend(ClientBackend):
             return super().health()
         return ElasticHostHealth(self._caller, self._caller.group, lambda: self._view, lambda: self._member_name)
 
-    # -- its beginning and its end
+    # -- starting and stopping
 
     def begin_run(self, timeout: float) -> None:
         deadline = clock() + timeout
@@ -198,14 +198,14 @@ class SharedBackend(ClientBackend):
             publisher.close()
 
     def _lost(self, error: CoordError) -> None:
-        """The member's directory is gone. If it was the only member, so is the group, and all that is held here."""
+        """Handle the loss of the data directory. In a single-member group, the group and all locks are lost with it."""
         loop = self._caller.loop
         if loop is not None and loop.running:
             remote = self._view.remote
             loop.post(lambda: remote.end(error) if len(remote.connection.members) == 1 else None)
 
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
-        assert self._host is not None, "it was started"
+        assert self._host is not None, "the host has not been started"
         remote = super()._build(loop, rng)
         selector = ElasticSelector if self.config.voters else HostSelector
         remote.connection.selector = selector(self._attach, rng, self._host)
@@ -213,6 +213,6 @@ class SharedBackend(ClientBackend):
 
 
 def _client_name(stem: str | None) -> str | None:
-    """The name under which others see this process; None: the default name of a client."""
+    """Return the name under which others see this process, or None to use the default client name."""
     number = f"-{os.getpid()}"
     return None if stem is None else f"{stem[: CLIENT_NAME_BYTES_MAX - len(number)]}{number}"

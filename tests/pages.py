@@ -22,7 +22,7 @@ PAGES = {path.stem: path for path in sorted(DOCS.rglob("*.md"))}
 PATIENCE = 120.0
 #: What coord warns of where others leave it no processor. Nothing is wrong with who said it.
 _BUSY = re.compile(
-    r".*: (woke [\d.]+ s late; .*the host keeps its interpreter or processor busy"
+    r".*: (the background thread woke [\d.]+ s late\. .*the application holds the GIL or the CPU is overloaded\."
     r"|its session is JEOPARDY: .*)\n?"
 )
 

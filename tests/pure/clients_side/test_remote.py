@@ -228,7 +228,9 @@ def test_a_silent_home_is_left_and_a_quiet_one_is_not() -> None:
     assert lab.remote.connection.selector.home == home, "it left a home that answers"
     for _ in range(5):
         lab.turn(OPTIONS.keepalive)
-    assert lab.remote.connection.selector.home is None and "says nothing" in lab.remote.connection.selector.report()
+    assert (
+        lab.remote.connection.selector.home is None and "stopped responding" in lab.remote.connection.selector.report()
+    )
     assert next(iter(lab.peers)) != home, "it goes on with the silent one first"
 
 
@@ -250,7 +252,7 @@ def test_a_home_through_which_no_renewal_is_acknowledged_is_left_for_another() -
         if B in lab.peers:
             break
     lab.hear(welcome(leader="b"), address=B)
-    assert lab.remote.connection.selector.home == B and "no renewal" in lab.remote.connection.selector.report()
+    assert lab.remote.connection.selector.home == B and "no session renewal" in lab.remote.connection.selector.report()
     (attach,) = lab.heard(Attach)
     assert attach.session == session and list(lab.peers) == [B]
 
@@ -267,7 +269,7 @@ def test_a_home_that_renews_sessions_but_stays_behind_is_left_for_another() -> N
             lab.hear(Answer(ask.number, 1, OK, (0, age * 1_000_000_000)))
     assert lab.remote.connection.selector.home == A and list(lab.peers) == [A, B], "it lets go before there is another"
     lab.hear(welcome(leader="b"), address=B)
-    assert lab.remote.connection.selector.home == B and "does not keep up" in lab.remote.connection.selector.report()
+    assert lab.remote.connection.selector.home == B and "is lagging behind" in lab.remote.connection.selector.report()
 
 
 def test_a_home_that_is_of_use_again_is_kept() -> None:
@@ -494,7 +496,9 @@ def test_a_session_that_ended_takes_what_was_sent_in_it_along() -> None:
     lab.put("unsent")
     lab.hear(welcome(), address=B)
     lab.hear(Attached(session, 30, OVER, [], []), address=B)
-    assert [type(told) for told in lab.told] == [coord.OutcomeUnknown], "whether it happened is not known"
+    assert [type(told) for told in lab.told] == [coord.OutcomeUnknown], (
+        "before this process received the result of the write"
+    )
     attach = lab.heard(Attach)[-1]
     assert attach.session != session, "it goes on in a session that is over"
     lab.heard(Submit)

@@ -274,7 +274,7 @@ def test_over_loopback(node: coord.Node) -> None:
         ("tcp://10.0.0.1:7400", None, "anyone who connects has full access"),
         ("tcp://*:7400", None, "anyone who connects has full access"),
         ("ipc://@coord", None, "open to every user"),
-        ("http://x", None, "begins with neither"),
+        ("http://x", None, "does not start with"),
         (None, None, "No node was specified"),
     ],
 )

@@ -77,4 +77,4 @@ def test_with_keys(address: str, folder: Path) -> None:
     with coord.Node("a", bind=address, peers={"a": address}, keys=coord.Keys.load(key), registry=None) as node:
         node.config["k"] = "secret"
         assert output("get", "k", "--endpoints", address, "--key", key) == "secret\n"
-        assert "this process has none" in complaint(1, "get", "k", "--endpoints", address)
+        assert "only one end of the connection has keys" in complaint(1, "get", "k", "--endpoints", address)

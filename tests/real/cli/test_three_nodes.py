@@ -68,7 +68,7 @@ def test_an_acknowledgement_that_does_not_come(trio: Trio) -> None:
         for name in followers:
             trio.nodes[name].process.send_signal(signal.SIGCONT)
     assert done.returncode == 5
-    assert "it may have happened or may not" in done.stderr
+    assert "check whether the request took effect" in done.stderr
 
 
 def history(trio: Trio, name: str) -> list[tuple[int, str, str]]:
@@ -117,7 +117,7 @@ def test_without_a_quorum_and_back(folder: Path, start_node: StartNode) -> None:
     wait_until(lambda: trio.status(survivor)["leader"] is None, "it knows that there is no leader")
 
     assert "has no known leader" in complaint(3, "get", "k", "--linearizable", "--timeout", "0.2", *trio.at(survivor))
-    assert "it had no effect" in complaint(3, "put", "k", "lost", "--timeout", "0.2", *trio.at(survivor))
+    assert "the request had no effect" in complaint(3, "put", "k", "lost", "--timeout", "0.2", *trio.at(survivor))
     assert "no leader is known" in complaint(3, "leader", *trio.at(survivor))
     assert "No leader is known" in complaint(4, "transfer", *trio.at(survivor))
     assert "quorum NO" in output("status", *trio.at(survivor))

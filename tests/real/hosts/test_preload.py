@@ -34,7 +34,7 @@ def test_gunicorn(folder: Path, module: str, kind: str) -> None:
         if module == "flags_patched":
             until(lambda: f"the work has stopped in {worker}" in server.log(), "the parent's work ends in the worker")
         # With greenlets from before the fork, `threading` prints tracebacks of its own.
-        assert not re.search(r'File ".*/coord/\w+/\w+\.py"|tries again', server.log()), server.log()
+        assert not re.search(r'File ".*/coord/\w+/\w+\.py"|tries again|Retrying in', server.log()), server.log()
 
 
 def test_celery(folder: Path) -> None:

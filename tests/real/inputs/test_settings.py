@@ -20,22 +20,22 @@ THREE: dict[Any, str] = {"a": HOME, "b": "tcp://127.0.0.1:7401", "c": "tcp://127
 @pytest.mark.parametrize(
     ("changes", "text"),
     [
-        ({"bind": "127.0.0.1:7400"}, "begins with neither tcp:// nor ipc://"),
+        ({"bind": "127.0.0.1:7400"}, "does not start with tcp:// or ipc://"),
         ({"bind": "tcp://127.0.0.1"}, "has no port"),
         ({"bind": "tcp://127.0.0.1:99999"}, "above 65535"),
-        ({"bind": 7400}, "is not text"),
+        ({"bind": 7400}, "is not a string"),
         ({"bind": None}, "bind is missing"),
         ({"bind": "tcp://10.1.2.3:7400"}, "insecure=True"),
         ({"advertise": "tcp://*:7400"}, "advertise"),
         ({"peers": {**THREE, "b": "tcp://127.0.0.1:0"}}, r"peers\['b'\]: .* has port 0"),
         ({"peers": {**THREE, "b": "tcp://0.0.0.0:7401"}}, "every interface"),
         ({"peers": {**THREE, "b": "tcp://[::1:7401"}}, r"peers\['b'\]"),
-        ({"peers": {**THREE, "b c": HOME}}, "'b c' is no member's name"),
-        ({"peers": {**THREE, 4: HOME}}, "4 is no member's name"),
+        ({"peers": {**THREE, "b c": HOME}}, "'b c' is not a valid name"),
+        ({"peers": {**THREE, 4: HOME}}, "4 is not a valid name"),
         ({"peers": {"b": HOME}}, "does not name this member, 'a'"),
-        ({"peers": THREE, "expect": 1}, "a majority, 2, up to all of them, 3"),
-        ({"peers": THREE, "expect": 4}, "a majority, 2, up to all of them, 3"),
-        ({"peers": THREE, "expect": True}, "how many members"),
+        ({"peers": THREE, "expect": 1}, "a majority, from 2 to 3"),
+        ({"peers": THREE, "expect": 4}, "a majority, from 2 to 3"),
+        ({"peers": THREE, "expect": True}, "the number of initial members"),
         ({"peers": {**THREE, "c": THREE["b"]}}, "more than one member"),
         ({"peers": list(THREE)}, "peers"),
         ({"name": "a b"}, "name='a b'"),
@@ -118,7 +118,7 @@ def test_a_port_that_the_system_gives_to_others(nodes: Nodes, caplog: pytest.Log
         port = probe.getsockname()[1]
     assert port >= lowest
     nodes.make("a", bind=f"tcp://127.0.0.1:{port}").start()
-    assert f"gives port {port} to outgoing connections" in caplog.text
+    assert f"port {port} is in the ephemeral range" in caplog.text
 
 
 def test_a_port_that_the_others_do_not_dial(nodes: Nodes, caplog: pytest.LogCaptureFixture) -> None:
@@ -126,7 +126,7 @@ def test_a_port_that_the_others_do_not_dial(nodes: Nodes, caplog: pytest.LogCapt
     for more, told in (({"advertise": nodes.peers["a"]}, False), ({}, True)):
         caplog.clear()
         nodes.make("a", bind=elsewhere, **more).start().stop(0.0)
-        assert (f"it listens on {elsewhere}, but peers says {nodes.peers['a']}" in caplog.text) is told
+        assert (f"member listens on {elsewhere}, but peers lists it at {nodes.peers['a']}" in caplog.text) is told
 
 
 def test_an_address_that_is_not_ours(nodes: Nodes) -> None:

@@ -77,7 +77,7 @@ def test_it_hurries_at_work_and_while_it_waits_for_a_few_answers(hurrying, under
 
 
 @pytest.mark.parametrize(
-    ("works", "sleeps", "cause"), [(2.0, 0.0, "its last turn took 2.00 s"), (0.0, 2.0, "the host")]
+    ("works", "sleeps", "cause"), [(2.0, 0.0, "the last iteration took 2.00 s"), (0.0, 2.0, "the application")]
 )
 def test_who_is_late_says_whether_its_own_turn_took_the_time(hurrying, monkeypatch, works, sleeps, cause):
     now, said, loop = [0.0], [], Stand(hurrying, 0)
@@ -96,7 +96,7 @@ def test_who_is_late_says_whether_its_own_turn_took_the_time(hurrying, monkeypat
     now[0] += sleeps
     Loop._turn(loop)
     (line,) = [line for line in said if line.startswith("stand: ")]
-    assert line.startswith(f"stand: woke 1.00 s late; {cause}")
+    assert line.startswith(f"stand: the background thread woke 1.00 s late. Likely cause: {cause}")
 
 
 def test_what_is_under_way():

@@ -94,7 +94,7 @@ coord.Node("a", bind="tcp://127.0.0.1:0", options=coord.Options(max_clients=200)
 def test_too_few_descriptors_for_its_clients_are_told_of_at_the_start(allowed: int) -> None:
     done = run(FEW_DESCRIPTORS, str(allowed))
     assert done.returncode == 0, done.stderr
-    said = "may have 250 files and connections open, and max_clients=200 needs 300"
+    said = "can open 250 file descriptors, but max_clients=200 needs 300"
     assert (said in done.stderr) is (allowed < 300)
     assert ("ulimit -n 300" in done.stderr and "max_clients=150" in done.stderr) is (allowed < 300)
 

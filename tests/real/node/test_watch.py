@@ -119,5 +119,5 @@ def test_a_watch_goes_on_over_an_installed_snapshot(make_group: Callable[..., Gr
     assert seen == {"gone": ("delete", None), "changed": ("put", 199), "kept": ("put", 1), "after": ("put", 1)}
     revisions = [event.revision for event in [*before, *events]]
     assert revisions == sorted(revisions)
-    with pytest.raises(coord.Compacted, match="a snapshot took it to"):
+    with pytest.raises(coord.Compacted, match="installed a snapshot at revision"):
         next(complete)

@@ -34,7 +34,7 @@ def test_what_is_no_address(rest):
 
 
 def test_a_list_of_servers_is_refused_without_its_password():
-    with pytest.raises(coord.ConfigurationError, match="one text") as caught:
+    with pytest.raises(coord.ConfigurationError, match="one string") as caught:
         coord.Client(["etcd://app:hidden@one.invalid", "etcd://app:hidden@two.invalid"])
     assert "hidden" not in str(caught.value)
 

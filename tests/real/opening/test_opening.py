@@ -342,7 +342,7 @@ def test_a_directory_that_cannot_be_made(opened: Opener) -> None:
 
 
 def test_a_node_in_the_directory_serves_nobody(opened: Opener, directory: Path) -> None:
-    says = f"locked by process {os.getpid()}, which has not begun to serve"
+    says = f"locked by process {os.getpid()}, which did not accept connections"
     with coord.Node("a", data_dir=directory / "data", registry=None), pytest.raises(coord.Unavailable, match=says):
         opened("a", timeout=0.3)
     assert runs(opened("a"))
@@ -375,7 +375,7 @@ def test_a_broken_disk_is_not_tried_over_and_over(opened: Opener, monkeypatch: p
     until(lambda: all(one._backend._host and one._backend._host.problem for one in (second, third)), "both to try")
     with pytest.raises(coord.Unavailable, match="this process could not run the member: the disk is broken") as caught:
         second.config.get("x", linearizable=True, timeout=1.0)
-    assert "nobody listens there" in str(caught.value)
+    assert "nothing is listening at this address" in str(caught.value)
     # Each rests twice as long every time, so however long that took they are few; else they were a hundred a second.
     assert len(tries) <= 20
     with pytest.raises(coord.StorageError, match="the disk is broken"):
@@ -447,7 +447,9 @@ def test_where_there_is_no_place_for_a_short_one(directory: Path, monkeypatch: p
     taken.mkdir(mode=0o755)
     for prepare in (_keep, _file, _link):
         prepare(taken)
-        with pytest.raises(coord.ConfigurationError, match=r"is not this user's alone; give a data_dir of at most 9"):
+        with pytest.raises(
+            coord.ConfigurationError, match=r"not a private directory of this user\. Use a data_dir of at most 9"
+        ):
             attach_address(deep)
     monkeypatch.setattr(places, "_OF_USER", str(directory / "absent" / "taken"))
     with pytest.raises(coord.ConfigurationError, match="No such file"):

@@ -150,7 +150,7 @@ def test_an_unreadable_identity_is_said_and_a_repaired_one_taken(host: ManyProce
             late.wait_started()
         host.processes.remove(late)
         late.close()
-        tries = sum(process.tail().count("could not be run here") for process in others)
+        tries = sum(process.tail().count("failed to start in this process") for process in others)
         # Each rests twice as long every time; else there were a hundred a second.
         assert tries < 20
         identity.write_bytes(whole)
@@ -185,7 +185,7 @@ def _says(process: HostProcess, what: str) -> bool:
 
 
 def _tried(process: HostProcess) -> bool:
-    return "could not be run here" in process.tail()
+    return "failed to start in this process" in process.tail()
 
 
 # -- three hosts

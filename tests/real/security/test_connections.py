@@ -59,7 +59,7 @@ def test_a_stranger_is_told_so_at_once_and_the_group_goes_on(
 ) -> None:
     generate(str(folder / "stranger.key"))
     keys = {"no key": None, "an unknown key": coord.Keys.load(folder / "stranger.key", locked.allowed)}
-    why = {"no key": "this process has none", "an unknown key": "it does not know this process's key"}
+    why = {"no key": "only one end of the connection has keys", "an unknown key": "it does not know this process's key"}
     with pytest.raises(coord.AuthenticationError, match=f"do not trust each other's keys.*{why[who]}"):
         connect(list(locked.peers.values()), group="locked", keys=keys[who], timeout=60)
     locked.nodes["a"].config["after"] = True
@@ -131,7 +131,7 @@ def test_keys_at_one_end_only_are_told_whoever_notices_first(folder: Path, conne
         server.mechanism = mechanism
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         try:
-            with pytest.raises(coord.AuthenticationError, match="this process has none, or the other way round"):
+            with pytest.raises(coord.AuthenticationError, match="only one end of the connection has keys"):
                 connect(f"tcp://127.0.0.1:{server.server_address[1]}", keys=keys, timeout=30)
         finally:
             server.shutdown()

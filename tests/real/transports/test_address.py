@@ -17,10 +17,10 @@ from coord.transports.zeromq import ZeroMQTransport
 from transport_lab import GREETING, PATIENCE, READY_ROUTER, Lab, Member, turns_for, until
 
 MALFORMED = [
-    ("", "begins with neither"),
-    ("10.0.0.1:7400", "begins with neither"),
-    ("http://10.0.0.1:7400", "begins with neither"),
-    ("inproc://a", "begins with neither"),
+    ("", "does not start with"),
+    ("10.0.0.1:7400", "does not start with"),
+    ("http://10.0.0.1:7400", "does not start with"),
+    ("inproc://a", "does not start with"),
     ("tcp://", "has no port"),
     ("tcp://10.0.0.1", "has no port"),
     ("tcp://10.0.0.1:", "is not a host and a port"),
@@ -35,10 +35,10 @@ MALFORMED = [
     ("tcp://[10.0.0.1]:7400", "is not an IPv6 address"),
     ("tcp://[zz::1]:7400", "is not an IPv6 address"),
     ("tcp://10.0.0.1:65536", "above 65535"),
-    ("ipc://", "names no path"),
-    ("ipc://*", "names no path"),
-    ("ipc://@", "names no path"),
-    ("ipc://a\0b", "names no path"),
+    ("ipc://", "has no path"),
+    ("ipc://*", "has no path"),
+    ("ipc://@", "has no path"),
+    ("ipc://a\0b", "has no path"),
     ("ipc:///" + "x" * 107, "has 108 bytes"),
     ("ipc:///" + "ä" * 54, "has 109 bytes"),
 ]
@@ -56,7 +56,7 @@ def test_malformed(text: str, why: str) -> None:
 
 @pytest.mark.parametrize("text", [None, 7400, b"tcp://10.0.0.1:7400", ("10.0.0.1", 7400)])
 def test_not_text(text: object) -> None:
-    with pytest.raises(ConfigurationError, match="is not text"):
+    with pytest.raises(ConfigurationError, match="is not a string"):
         parse_bind(text)
 
 

@@ -54,7 +54,7 @@ def test_an_address_of_another_host() -> None:
 @pytest.mark.parametrize("name", ["no-such-interface0", "no-such-host.invalid", "x" * 64 + ".invalid"])
 def test_a_name_without_address(name: str) -> None:
     text = start_error(f"tcp://{name}:7400")
-    assert "is no interface, and no name that has an address" in text
+    assert "is neither an interface nor a resolvable name" in text
     assert "tcp://127.0.0.1:7400" in text
 
 

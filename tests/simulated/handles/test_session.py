@@ -145,7 +145,7 @@ def test_a_member_that_stood_still_is_in_jeopardy_until_it_is_answered(
     group.wait_until(lambda: lone.session.state == VALID and len(seen) >= 2, 20)
     assert seen == [JEOPARDY, VALID]
     logs.flush(5.0)
-    assert "JEOPARDY: this process stood still" in caplog.text, "the group is not to blame"
+    assert "JEOPARDY: this process was paused" in caplog.text, "the group is not to blame"
 
 
 def test_after_a_pause_of_the_process_it_is_over_at_once(group: Group) -> None:

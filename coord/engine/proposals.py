@@ -100,7 +100,7 @@ class Proposal:
         if self.give_up():
             return error
         return OutcomeUnknown(
-            f"The write was in flight when coord stopped ({error}). Check whether it took effect before retrying."
+            f"The write was in flight when coord stopped ({error}); check whether it took effect before retrying"
         )
 
     def give_up(self) -> bool:

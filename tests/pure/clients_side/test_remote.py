@@ -496,9 +496,7 @@ def test_a_session_that_ended_takes_what_was_sent_in_it_along() -> None:
     lab.put("unsent")
     lab.hear(welcome(), address=B)
     lab.hear(Attached(session, 30, OVER, [], []), address=B)
-    assert [type(told) for told in lab.told] == [coord.OutcomeUnknown], (
-        "before this process received the result of the write"
-    )
+    assert [type(told) for told in lab.told] == [coord.OutcomeUnknown], "whether it happened is not known"
     attach = lab.heard(Attach)[-1]
     assert attach.session != session, "it goes on in a session that is over"
     lab.heard(Submit)

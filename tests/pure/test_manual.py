@@ -81,7 +81,9 @@ def test_every_pitfall_has_a_rule_and_a_test() -> None:
 
 def test_every_decision_that_a_comment_cites_is_explained() -> None:
     sources = [path.read_text(encoding="utf-8") for path in SOURCES.values()]
-    cited = {title for source in sources for title in re.findall(r'"([^"\n]+)" in design\.md', source)}
+    cited = {
+        title for source in sources for title in re.findall(r'"([^"\n]+)" in (?:docs/internals/)?design\.md', source)
+    }
     assert cited
     assert cited <= set(re.findall(r"^### (.+)", section("design", "Decisions"), re.MULTILINE))
 

@@ -1,1 +1,1 @@
-"""Metrics, health and the status page of nodes. Installed as `coord.metrics`; importing it alone imports no library."""
+"""Metrics, health checks and the status page. Installed as `coord.metrics`. Importing it loads no other library."""

@@ -41,7 +41,7 @@ def _p99(histogram: str) -> str:
     return quantile(0.99, f"{histogram}_bucket", "5m")
 
 
-#: Groups in which every member is leaderless or stalled. Other alerts report that, so its effects raise no more.
+#: Groups in which every member is leaderless or stalled. Other alerts report that, so its symptoms are suppressed.
 _UNAVAILABLE = "max by (group) (coord_raft_has_leader or coord_up == 0) == 0"
 #: A starved member notices everything late, including the completion of a disk write.
 _STARVED = f"{_p99('coord_loop_lag_seconds')} > 0.25 * {per_node('coord_raft_election_timeout_seconds')}"
@@ -66,7 +66,7 @@ _MEAN_HOLD = (
     f"{per_group('coord_named_lock_hold_seconds_count', 'name')}"
 )
 
-#: Only members know which items have no owner. Without them, as on etcd, the items that workers wait for stand in.
+#: Only members know which items have no owner. Without members, as on etcd, count the items that workers wait for.
 _UNOWNED = f"(max by (group) ({replicated('coord_shards_unowned')}) or {per_group('coord_shards_waiting')})"
 
 _GROUP = "Group {{ $labels.group }}"
@@ -205,7 +205,7 @@ ALERTS = (
         "10m",
         "max by (group) (coord_elastic_voters_wanted - coord_raft_voters > 0 and coord_raft_learners > 0 "
         "and coord_raft_is_leader == 1)",
-        f"{_GROUP} has too few voters, and does not promote its learners.",
+        f"{_GROUP} has too few voters and is not promoting its learners.",
         "Check that DNS lists the learners, and that they have caught up with the Raft leader.",
     ),
     Alert(
@@ -244,7 +244,7 @@ ALERTS = (
         "CoordLoopStalled",
         CRITICAL,
         "1m",
-        # Workers show none of the member's gauges once it stops reporting.
+        # Workers export none of the member's gauges once the member stops reporting.
         f"time() - {per_node('coord_loop_last_turn_timestamp_seconds')} > 90 "
         f"or {per_node('max_over_time(coord_up[90s])')} == 0",
         f"{_MEMBER} has made no progress for more than 90 seconds, although its metrics are still served.",
@@ -342,7 +342,7 @@ _THRESHOLD = re.compile(rf"seconds\({_DURATION.pattern}\)")
 def render(alerts: tuple[Alert, ...] = ALERTS, *, faster: int = 1) -> str:
     """Return the rules as a Prometheus rule file.
 
-    faster: for tests. Divides every `for`, range, offset and `seconds(...)`. Other thresholds stay.
+    faster: divides every `for`, range, offset and `seconds(...)`, for tests. Other thresholds are unchanged.
     """
 
     def milliseconds(duration: re.Match[str]) -> int:

@@ -1,7 +1,8 @@
-"""The metrics of each lock, job and election, and the totals of shards, whose locks get no series of their own.
+"""Per-name metrics for locks, jobs and elections, and totals for shards, whose locks have no series of their own.
 
-An engine only appends events to a queue (`Counters.events`), which costs a call almost nothing. A `Ledger` adds them up
-later. In its samples the label `name` is an id from the table of names, until `with_labels` replaces it.
+An engine only appends events to a queue (`Counters.events`), which adds almost no overhead to a call. A `Ledger`
+aggregates the events later. In its samples, the `name` label is an id from the name table until `with_labels` replaces
+the id with the name.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ from coord.wire.shard_summary import is_shard_lock
 
 _log = Log("coord.metrics")
 
-#: Events that wait to be added up. If a stalled disk delays that, the oldest are dropped.
+#: Maximum number of queued events. If a stalled disk delays aggregation, the oldest events are dropped.
 _EVENTS_MAX = 100_000
 #: Seconds for which an election is shown as leaderless after its last leader or candidate. Then it is retired.
 _RETIRED_SECONDS = 3600.0
 
 _OLDEST_HOLD = "coord_named_lock_oldest_hold_seconds"
-#: For a kind and an event: the counters that count it, and the one that adds its seconds. Keys lack the name.
+#: Maps (kind, event) to the counters to increment and the counter that sums the duration. The keys omit the name.
 _COUNTED: dict[tuple[str, str], tuple[tuple[Key, ...], Key | None]] = {
     (LOCK, events.GRANTED): ((("coord_named_lock_wait_seconds", "count"),), ("coord_named_lock_wait_seconds", "sum")),
     (LOCK, events.ENDED): ((("coord_named_lock_hold_seconds", "count"),), ("coord_named_lock_hold_seconds", "sum")),
@@ -66,13 +67,13 @@ class Reading(NamedTuple):
     sample: Sample
     #: The locks that it holds, each with the time of the grant, and whether its lease is valid.
     holds: Sequence[tuple[str, float, bool]]
-    #: The lock of each request that waits.
+    #: The lock name of each waiting request.
     waiting: Sequence[str]
     #: Jobs that the application has defined, and elections in which it campaigns.
     declared: Sequence[str]
-    #: The records of jobs that it knows, most recent first.
+    #: The job records known to the coordinator, most recent first.
     jobs: Sequence[JobSummary] = ()
-    #: The schedules that it knows.
+    #: The schedules known to the coordinator.
     schedules: Sequence[ScheduleSummary] = ()
     #: On a member: the elections of the group that have a leader.
     led: Sequence[str] = ()
@@ -93,7 +94,7 @@ class Reader(Protocol):
 
 
 class Ledger:
-    """The totals by name of one coordinator. One thread at a time may call `update`; any thread may call `sample`."""
+    """One coordinator's per-name totals. Only one thread at a time may call `update`. Any thread may call `sample`."""
 
     def __init__(self, reader: Reader, store: names.Store) -> None:
         """Start recording the events of the coordinator."""
@@ -113,8 +114,10 @@ class Ledger:
         self._schedules: tuple[Sequence[ScheduleSummary], dict[Subject, list[ScheduleSummary]]] = (), {}
 
     def update(self, reading: Reading | None = None) -> None:
-        """Add up the queued events, and admit their names and those of `reading`. Raises OSError if the table of names
-        cannot be changed now; the next call continues."""
+        """Aggregate the queued events, and add their names and the names in `reading` to the name table.
+
+        Raises OSError if the table cannot be updated. The next call resumes the work.
+        """
         if self._pending:
             self._add_pending(None)  # first, so that only the bounded queue grows while this keeps failing
         self._pending = self._drain()
@@ -137,7 +140,7 @@ class Ledger:
         self._pending = []
 
     def sample(self, reading: Reading) -> Sample:
-        """Return all numbers of the coordinator. Events count once `update` has added them."""
+        """Return all metric values of the coordinator. Events are included once `update` has aggregated them."""
         sample, table = Sample(dict(reading.sample.counters), dict(reading.sample.gauges)), self.table
         for (kind, event, id), (count, seconds) in self._totals.copy().items():
             counts, total = _COUNTED[kind, event]
@@ -248,7 +251,7 @@ class Ledger:
 
 
 def _has_series(lock: str) -> bool:
-    """Return False for the locks of shards. Items would crowd out other names, and planners duplicate their alert."""
+    """Return False for shard locks. Items would crowd out other names, and planners would duplicate the shard alert."""
     return not (is_shard_lock(lock) or lock.startswith(ELECTION_PREFIX + PLANNER))
 
 
@@ -257,7 +260,7 @@ def _combined(histories: Collection[_History]) -> _History:
 
 
 def with_labels(sample: Sample, table: Table, now: float) -> dict[Key, float]:
-    """Return the numbers with labels instead of ids, and with zeros, so that `increase()` sees a first event."""
+    """Return the values with names in place of ids. Missing series are 0, so that `increase()` sees the first event."""
     numbers: dict[Key, float] = {}
     for (kind, label), (_, used) in table.items():
         for (counted, _), (counts, total) in _COUNTED.items():

@@ -1,7 +1,7 @@
-"""Shows nodes to Prometheus: one collector for each registry, however many nodes report to it.
+"""Exports node metrics to Prometheus, with one collector per registry regardless of the number of nodes.
 
-Nothing here runs except during a scrape. Nodes count in plain numbers, and a scrape reads them without involving their
-loops, so `/metrics` answers even while a loop is stuck.
+This code runs only during a scrape. Nodes keep plain counters, and a scrape reads them without involving the nodes'
+loops, so `/metrics` responds even while a loop is stuck.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ logger = logging.getLogger("coord.metrics")
 
 
 class Source(Protocol):
-    """A node whose metrics are shown."""
+    """A node whose metrics are exported."""
 
     @property
     def name(self) -> str: ...
@@ -38,17 +38,17 @@ class Source(Protocol):
     def group(self) -> str: ...
 
     def read(self) -> Mapping[Key, float]:
-        """Return the node's numbers. Called on any thread, and must not wait for the node's loop."""
+        """Return the node's metric values. May be called from any thread, and must not wait for the node's loop."""
         ...
 
 
 def is_multiprocess() -> bool:
-    """Return whether prometheus_client uses `PROMETHEUS_MULTIPROC_DIR`. It decides that when it is imported."""
+    """Return whether prometheus_client is in multiprocess mode. It checks `PROMETHEUS_MULTIPROC_DIR` at import time."""
     return values.ValueClass is not values.MutexValue
 
 
 class NodeCollector(Collector):
-    """Renders all nodes of one registry."""
+    """Collects the metrics of all nodes in one registry."""
 
     def __init__(self, registry: CollectorRegistry | None = None) -> None:
         self._registry = None if registry is None else weakref.ref(registry)
@@ -77,12 +77,12 @@ class NodeCollector(Collector):
         return _families(numbers, self._errors)
 
     def _shown_through_files(self) -> bool:
-        """Return whether the registry already shows what `coord.metrics.multiprocess` writes."""
+        """Return whether the registry already exports the files that `coord.metrics.multiprocess` writes."""
         collectors = getattr(self._registry and self._registry(), "_collector_to_names", ())
         return is_multiprocess() and any(isinstance(one, MultiProcessCollector) for one in list(collectors))
 
     def _read(self) -> dict[str, dict[Key, float]]:
-        """Return the numbers by family. Their keys start with the group and the node instead of the family."""
+        """Return the values grouped by metric family. Each key starts with the group and node instead of the family."""
         # Two series with the same name and labels would invalidate the whole page, with the application's own metrics.
         # So only the newest node of a name is shown, and a node that cannot be read is counted as an error.
         newest = {(source.group, source.name): source for source in self._sources}
@@ -94,7 +94,7 @@ class NodeCollector(Collector):
                     numbers[key[0]][labels] = float(value)
             except Exception:
                 self._errors += 1
-                logger.debug("node %s of group %s could not be read for a scrape", name, group, exc_info=True)
+                logger.debug("Could not read node %s of group %s during a scrape.", name, group, exc_info=True)
         return numbers
 
 
@@ -129,23 +129,26 @@ def _family(name: str, family: Family, numbers: Mapping[Key, float]) -> Metric:
     return histogram
 
 
-#: Re-entrant: a signal handler may stop the node that the thread which it has interrupted starts, or stops.
+#: Reentrant, because a signal handler may stop a node while the interrupted thread is starting or stopping it.
 _lock = threading.RLock()
 _collectors: weakref.WeakKeyDictionary[CollectorRegistry, NodeCollector] = weakref.WeakKeyDictionary()
-#: Seconds that a registry is in use at most, by threads that run.
+#: Maximum time in seconds that a running thread is expected to hold a registry's lock.
 _BUSY_SECONDS = 1.0
 
 
 def register(source: Source, registry: CollectorRegistry) -> None:
-    """Show `source` in `registry` from now on. Repeating it changes nothing. Raises ValueError if something else has
-    registered metrics of these names, or in a signal handler that has interrupted a use of the registry."""
+    """Export the metrics of `source` through `registry`. Idempotent.
+
+    Raises ValueError if another collector has registered the same metric names, or if called from a signal handler that
+    interrupted code holding the registry's lock.
+    """
     with _lock:
         collector = _collectors.get(registry)
         if collector is None:
             if not _is_free(registry):
                 raise ValueError(
-                    "the registry for metrics is in use by what this signal handler has interrupted; nothing was "
-                    "started; start it outside of the handler, or give registry=None"
+                    "The metrics registry is locked by the code that this signal handler interrupted. Nothing was "
+                    "started. Start the coordinator outside of the handler, or pass registry=None."
                 )
             collector = NodeCollector(registry)
             registry.register(collector)
@@ -154,23 +157,25 @@ def register(source: Source, registry: CollectorRegistry) -> None:
 
 
 def unregister(source: Source, registry: CollectorRegistry) -> None:
-    """Stop showing `source`; the collector goes with the last source. Does nothing if `source` is not registered."""
+    """Stop exporting `source`, if it is registered. The collector is unregistered along with its last source."""
     with _lock:
         collector = _collectors.get(registry)
         if collector is None:
             return
         collector.remove(source)
-        # If the registry is in use, the collector stays there with nothing to show, for the next source.
+        # If the registry is locked, the empty collector stays registered and the next source reuses it.
         if not collector.sources and _is_free(registry) and _collectors.pop(registry, None) is not None:
             try:
                 registry.unregister(collector)
             except KeyError:
-                logger.debug("somebody else had already unregistered the collector")
+                logger.debug("The collector was already unregistered.")
 
 
 def _is_free(registry: CollectorRegistry) -> bool:
-    """False in a signal handler that has interrupted the thread which has the registry's lock: to wait for that would
-    take for ever."""
+    """Return whether the registry's lock is available.
+
+    Returns False in a signal handler that interrupted the lock's holder, where waiting for the lock would deadlock.
+    """
     lock = getattr(registry, "_lock", None)
     if lock is None:
         return True

@@ -1,7 +1,6 @@
-"""The Grafana dashboard of coord: the application's jobs, elections and locks first, then Raft and the disks.
+"""The Grafana dashboard for coord. It shows the application's jobs, elections and locks first, then Raft and disks.
 
 The panels are plain data, from which `render` builds the JSON. `tests/real/monitoring` evaluates every query.
-What must not live here: the definitions of the metrics (`coord.metrics.families`).
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ class Panel(NamedTuple):
     kind: str = "timeseries"
     #: In grid columns, of which the dashboard has 24.
     width: int = 8
-    #: A stat is red from this value on.
+    #: A stat panel turns red at or above this value.
     limit: float | None = None
     description: str = ""
     #: The heading of the column by which a table is sorted, in descending order.

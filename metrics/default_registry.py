@@ -1,4 +1,4 @@
-"""Stands for prometheus_client's own registry, as the default of `registry`, without importing that library."""
+"""A sentinel for prometheus_client's global registry, so that `registry` can default to it without an import."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The metric families: names, types, labels and help texts, and where the values of those without `name` come from.
+"""Defines the metric families (names, types, labels and help text), and reads those that have no `name` label.
 
 `coord.metrics.by_name` computes the families that have the label `name`, and those of shards. No other label may have
 unbounded values.
@@ -12,12 +12,12 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from coord.engine.counters import Counters, Durations
 
-#: Identifies a number: its family, then the values of the family's labels. For a histogram, the upper bound of one
-#: bucket (not cumulative) or "sum" follows; for a summary, "count" or "sum".
+#: Identifies a metric value by its family, followed by its label values. A histogram's key ends with the upper bound of
+#: one bucket (not cumulative) or "sum". A summary's key ends with "count" or "sum".
 Key = tuple[Any, ...]
 
 ROLES = ("leader", "follower", "candidate", "learner", "spare", "client")
-#: The kinds of things that have metrics by name.
+#: The kinds of objects that have per-name metrics.
 LOCK, JOB, ELECTION = "lock", "job", "election"
 
 
@@ -33,7 +33,7 @@ class Family(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """The numbers of one process, or of several processes together."""
+    """The metric values of one process, or the combined values of several processes."""
 
     #: Counters, histograms and summaries.
     counters: dict[Key, float]
@@ -50,7 +50,7 @@ class Sample(NamedTuple):
 
 
 class MemberView(Protocol):
-    """The fields of `coord.Member` that are shown."""
+    """The fields of `coord.Member` that are exported as metrics."""
 
     @property
     def name(self) -> str: ...
@@ -61,7 +61,7 @@ class MemberView(Protocol):
 
 
 class StatusView(Protocol):
-    """The fields of `coord.Status` that are shown."""
+    """The fields of `coord.Status` that are exported as metrics."""
 
     @property
     def role(self) -> str: ...
@@ -85,38 +85,38 @@ class StatusView(Protocol):
     def started_at(self) -> float: ...
 
 
-#: Name, help, how to read it from a status.
+#: The name and help text of each gauge, and a function that reads its value from a status.
 _GAUGES: tuple[tuple[str, str, Callable[[StatusView], float]], ...] = (
-    ("coord_raft_is_leader", "1 if this member leads.", lambda s: s.role == "leader"),
-    ("coord_raft_has_leader", "1 if this member knows a leader.", lambda s: s.leader is not None),
+    ("coord_raft_is_leader", "1 if this member is the leader.", lambda s: s.role == "leader"),
+    ("coord_raft_has_leader", "1 if this member has a leader.", lambda s: s.leader is not None),
     ("coord_raft_quorum_ok", "1 if a quorum is reachable from this member.", lambda s: s.quorum_ok),
     ("coord_raft_term", "Current term.", lambda s: s.term),
     ("coord_raft_commit_index", "Last log index known to be committed.", lambda s: s.commit_index),
     ("coord_raft_applied_index", "Last log index applied to the replicated state.", lambda s: s.applied_index),
     ("coord_raft_last_index", "Last index of this member's log.", lambda s: s.last_index),
     ("coord_raft_log_entries", "Entries in this member's log.", lambda s: s.last_index - s.first_index + 1),
-    ("coord_raft_members", "Members of the group.", lambda s: len(s.members)),
-    ("coord_start_timestamp_seconds", "When this node started, seconds since the epoch.", lambda s: s.started_at),
+    ("coord_raft_members", "Number of members in the group.", lambda s: len(s.members)),
+    ("coord_start_timestamp_seconds", "Start time of this node, in seconds since the epoch.", lambda s: s.started_at),
 )
 
-#: Name, help, name in `coord.member.figures`. A figure that a node does not know is not shown.
+#: The name and help text of each gauge, and its key in `coord.member.figures`. Values that a node lacks are omitted.
 _FIGURES: tuple[tuple[str, str, str], ...] = (
-    ("coord_raft_voter", "1 if this member votes.", "voter"),
-    ("coord_raft_voters", "Voters of the group.", "voters"),
-    ("coord_raft_learners", "Members of the group that do not vote.", "learners"),
-    ("coord_raft_quorum_size", "Voters that must agree.", "quorum"),
+    ("coord_raft_voter", "1 if this member is a voter.", "voter"),
+    ("coord_raft_voters", "Number of voters in the group.", "voters"),
+    ("coord_raft_learners", "Number of non-voting members in the group.", "learners"),
+    ("coord_raft_quorum_size", "Number of voters needed for a quorum.", "quorum"),
     (
         "coord_raft_failure_tolerance",
-        "Leader: voters that may still fail; below 0 there is no quorum.",
+        "Number of additional voter failures the group can tolerate. Negative without a quorum. Leader only.",
         "failure_tolerance",
     ),
     (
         "coord_raft_leader_contact_timestamp_seconds",
-        "Time of the last contact with the leader; on the leader, with a quorum.",
+        "Time of the last contact with the leader. On the leader, time of the last contact with a quorum.",
         "leader_contact",
     ),
     ("coord_raft_election_timeout_seconds", "The minimum election timeout.", "election_timeout"),
-    ("coord_raft_snapshot_threshold_entries", "Entries after which a snapshot is taken.", "snapshot_entries"),
+    ("coord_raft_snapshot_threshold_entries", "Number of log entries that triggers a snapshot.", "snapshot_entries"),
     ("coord_raft_protocol_version", "The cluster protocol version.", "protocol"),
     ("coord_protocol_newest_version", "Newest protocol version that this member supports.", "speaks"),
     ("coord_loop_last_turn_timestamp_seconds", "Start of the member's last loop iteration.", "last_turn"),
@@ -124,16 +124,16 @@ _FIGURES: tuple[tuple[str, str, str], ...] = (
     ("coord_wal_no_room", "1 while the disk is too full to write the log.", "disk_full"),
     ("coord_config_keys", "Keys in the config map.", "keys"),
     ("coord_config_bytes", "Size of the config map.", "state_bytes"),
-    ("coord_sessions", "Sessions of the group.", "sessions"),
-    ("coord_txn_in_doubt", "Transactions that this member knows to be unfinished.", "in_doubt"),
+    ("coord_sessions", "Number of open sessions in the group.", "sessions"),
+    ("coord_txn_in_doubt", "Number of unfinished transactions known to this member.", "in_doubt"),
     ("coord_txn_in_doubt_seconds", "Age of the oldest unfinished transaction.", "in_doubt_seconds"),
     ("coord_registers", "Registers and decisions that this member has accepted.", "registers"),
     ("coord_register_tombstones", "Deleted registers that this member still stores.", "tombstones"),
-    ("coord_register_epoch", "Version of the registers' set of acceptors and proposers.", "roster_epoch"),
-    ("coord_register_changing", "1 while registers are copied to other acceptors.", "roster_joint"),
+    ("coord_register_epoch", "Version of the set of acceptors and proposers used for registers.", "roster_epoch"),
+    ("coord_register_changing", "1 while registers are being copied to other acceptors.", "roster_joint"),
     ("coord_clients", "Clients attached to this member.", "clients"),
-    ("coord_elastic_voters_wanted", "The setting voters.", "voters_wanted"),
-    ("coord_elastic_spares", "Leader: hosts that wait for room in the group.", "spares"),
+    ("coord_elastic_voters_wanted", "Target number of voters (the voters setting).", "voters_wanted"),
+    ("coord_elastic_spares", "Number of spares waiting to join the group. Leader only.", "spares"),
     ("coord_elastic_lock_wait_seconds", "Time until a new or recovered group grants locks.", "gate_seconds"),
     ("coord_elastic_started_empty_timestamp_seconds", "When the group started empty; 0 if unknown.", "started_empty"),
     ("coord_elastic_recovered_timestamp_seconds", "Time of the last automatic recovery; 0 if none.", "recovered"),
@@ -141,7 +141,7 @@ _FIGURES: tuple[tuple[str, str, str], ...] = (
 )
 
 
-#: A counter's value is a number, a mapping by the value of its label, or the `Durations` of a histogram.
+#: A counter's value is a number, a mapping from label values to numbers, or the `Durations` of a histogram.
 _Counted = dict[str, tuple[Family, Callable[[Counters], float | Mapping[str, int] | Durations]]]
 
 
@@ -153,21 +153,21 @@ def _histogram(help: str) -> Family:
     return Family("histogram", help)
 
 
-#: The counters of a member, without `_total`. Every value of a label is there from the start.
+#: A member's counters, without the `_total` suffix. Every label value is exported from startup.
 _MEMBER_COUNTERS: _Counted = {
     "coord_raft_elections": (_counter("Elections in which this member was a candidate."), lambda c: c.elections),
-    "coord_raft_leader_changes": (_counter("Changes of leader seen."), lambda c: c.leader_changes),
+    "coord_raft_leader_changes": (_counter("Number of leader changes seen."), lambda c: c.leader_changes),
     "coord_raft_entries_applied": (_counter("Entries applied to the replicated state."), lambda c: c.entries_applied),
     "coord_raft_step_downs": (_counter("Times this member stopped being the leader."), lambda c: c.step_downs),
-    "coord_messages_sent": (_counter("Messages for other members."), lambda c: c.frames_sent),
-    "coord_messages_unsent": (_counter("Messages that the transport could not take."), lambda c: c.frames_unsent),
+    "coord_messages_sent": (_counter("Messages sent to other members."), lambda c: c.frames_sent),
+    "coord_messages_unsent": (_counter("Messages that the transport could not queue."), lambda c: c.frames_unsent),
     "coord_messages_received": (_counter("Frames received."), lambda c: c.frames_received),
     "coord_wal_writes": (_counter("Writes to the log."), lambda c: c.persists),
     "coord_wal_written_bytes": (_counter("Bytes written to the log."), lambda c: c.bytes_written),
     "coord_wal_full": (_counter("Times the disk was too full for the log."), lambda c: c.disk_full),
     "coord_loop_turns": (_counter("Iterations of the member's loop."), lambda c: c.turns),
     "coord_loop_busy_seconds": (_counter("Time that the member's loop spent working."), lambda c: c.busy),
-    "coord_session_expirations": (_counter("Sessions of the group that expired."), lambda c: c.sessions_expired),
+    "coord_session_expirations": (_counter("Number of expired sessions in the group."), lambda c: c.sessions_expired),
     "coord_messages_rejected": (_counter("Frames received and dropped.", "reason"), lambda c: c.frames_dropped),
     "coord_transport_dropped": (
         _counter("Frames and connections that the transport dropped.", "reason"),
@@ -175,7 +175,7 @@ _MEMBER_COUNTERS: _Counted = {
     ),
     "coord_clients_shed": (_counter("Client requests refused or dropped.", "reason"), lambda c: c.clients_shed),
     "coord_register_rounds": (
-        _counter("Register rounds started here, conflicts, and lost outcomes.", "kind"),
+        _counter("Register rounds started on this member, conflicts, and rounds with an unknown outcome.", "kind"),
         lambda c: c.registers,
     ),
     "coord_snapshots": (
@@ -183,31 +183,34 @@ _MEMBER_COUNTERS: _Counted = {
         lambda c: {"taken": c.snapshots_taken, "installed": c.snapshots_installed, "failed": c.snapshots_failed},
     ),
     "coord_elastic_role_changes": (
-        _counter("Automatic changes that this member started as the leader, by new role.", "role"),
+        _counter("Automatic role changes that this member started as the leader, by new role.", "role"),
         lambda c: {"voter": c.promotions, "learner": c.demotions, "removed": c.removals},
     ),
     "coord_loop_lag_seconds": (_histogram("How late the member's loop ran its timers."), lambda c: c.loop_lag),
     "coord_wal_fsync_seconds": (_histogram("Time from a write to the log until it is on disk."), lambda c: c.fsync),
-    "coord_raft_commit_seconds": (_histogram("Leader: time from a proposal to its commit."), lambda c: c.commit),
+    "coord_raft_commit_seconds": (_histogram("Time from a proposal to its commit. Leader only."), lambda c: c.commit),
 }
 
-#: The counters of what the application does, in a member's process or in a client's.
+#: Counters of application activity, in the process of a member or a client.
 _ACTIVITY_COUNTERS: _Counted = {
     "coord_hook_errors": (_counter("Exceptions in election hooks and shard functions."), lambda c: c.hook_errors),
-    "coord_jobs": (_counter("Calls of jobs on this node, by outcome.", "result"), lambda c: c.jobs),
+    "coord_jobs": (_counter("Job calls on this node, by outcome.", "result"), lambda c: c.jobs),
     "coord_txn": (_counter("Transactions with participants, by outcome.", "result"), lambda c: c.transactions),
-    "coord_lock_losses": (_counter("Locks and leaderships lost, not released.", "reason"), lambda c: c.locks_lost),
+    "coord_lock_losses": (_counter("Locks and leaderships lost before release.", "reason"), lambda c: c.locks_lost),
     "coord_raft_proposals": (
         _counter("Writes started on this node, including lock commands, by result.", "result"),
         lambda c: {"answered": c.proposals_answered, "given_up": c.proposals_given_up},
     ),
     "coord_lock_wait_seconds": (_histogram("Time from a lock request to its grant."), lambda c: c.lock_wait),
-    "coord_lock_hold_seconds": (_histogram("Time from a grant to its release or loss."), lambda c: c.lock_hold),
+    "coord_lock_hold_seconds": (
+        _histogram("Time a lock was held until it was released or lost."),
+        lambda c: c.lock_hold,
+    ),
 }
 
 #: Like `_FIGURES`, but every process of a node contributes.
 _ACTIVITY_FIGURES = (
-    ("coord_raft_proposals_pending", "Writes on this node that wait for an answer.", "pending"),
+    ("coord_raft_proposals_pending", "Writes on this node that are waiting for a response.", "pending"),
     ("coord_locks_held", "Locks and leaderships held on this node.", "locks_held"),
     ("coord_watchers", "Watches on this node.", "watches"),
 )
@@ -218,16 +221,16 @@ def _named(kind: str, type: Any, help: str, *labels: str, merge: Callable[[float
 
 
 FAMILIES: dict[str, Family] = {
-    "coord_up": Family("gauge", "1 if the node runs; 0 in a worker whose member does not report."),
+    "coord_up": Family("gauge", "1 if the node is running. 0 in a worker whose member has stopped reporting."),
     **{name: Family("gauge", help) for name, help, _ in (*_GAUGES, *_FIGURES)},
     **{name: Family("gauge", help, merge=operator.add) for name, help, _ in _ACTIVITY_FIGURES},
-    "coord_insecure": Family("gauge", "1 if the member listens beyond this machine without keys."),
+    "coord_insecure": Family("gauge", "1 if the member accepts unauthenticated connections from other machines."),
     "coord_raft_role": Family("gauge", "1 for the role of this node, 0 for the others.", ("role",)),
-    "coord_peer_alive": Family("gauge", "1 if that member has sent a message recently.", ("peer",)),
-    "coord_peer_lag_entries": Family("gauge", "Entries that member lacks.", ("peer",)),
-    "coord_peer_round_trip_seconds": Family("gauge", "Leader: the last round trip to that member.", ("peer",)),
+    "coord_peer_alive": Family("gauge", "1 if the peer has sent a message recently.", ("peer",)),
+    "coord_peer_lag_entries": Family("gauge", "Number of log entries by which the peer is behind.", ("peer",)),
+    "coord_peer_round_trip_seconds": Family("gauge", "Latest round-trip time to the peer. Leader only.", ("peer",)),
     **{name: family for name, (family, _) in (_MEMBER_COUNTERS | _ACTIVITY_COUNTERS).items()},
-    "coord_shards_items": Family("gauge", "Items of all shard sets of the group."),
+    "coord_shards_items": Family("gauge", "Total number of items in the group's shard sets."),
     "coord_shards_unowned": Family("gauge", "Items of the group's shard sets that have no owner."),
     "coord_shards_owned": Family("gauge", "Items owned on this node.", merge=operator.add),
     "coord_shards_waiting": Family("gauge", "Items whose locks this node is waiting for.", merge=operator.add),
@@ -235,39 +238,43 @@ FAMILIES: dict[str, Family] = {
     "coord_job_runs": _named(JOB, "counter", "Runs that ended on this node.", "result"),
     "coord_job_duration_seconds": _named(JOB, "summary", "Duration of the runs that ended on this node."),
     "coord_job_running": _named(JOB, "gauge", "Runs in progress on this node.", merge=operator.add),
-    "coord_job_last_success_timestamp_seconds": _named(JOB, "gauge", "End of the last success anywhere; 0 if none."),
+    "coord_job_last_success_timestamp_seconds": _named(JOB, "gauge", "Time of the last success on any node, or 0."),
     "coord_job_consecutive_failures": _named(JOB, "gauge", "Failed or interrupted runs since the last success."),
-    "coord_schedule_overdue_seconds": _named(JOB, "gauge", "Time a run is late; a first attempt gets one period."),
-    "coord_schedule_next_due_timestamp_seconds": _named(JOB, "gauge", "First due time not completed yet.", merge=min),
-    "coord_schedule_last_success_timestamp_seconds": _named(JOB, "gauge", "End of the last success; 0 if none."),
-    "coord_election_is_leader": _named(ELECTION, "gauge", "1 if a process of this node leads.", merge=operator.add),
-    "coord_election_has_leader": _named(ELECTION, "gauge", "1 if any process of the group leads."),
+    "coord_schedule_overdue_seconds": _named(
+        JOB, "gauge", "How overdue the run is. A first attempt is allowed one period."
+    ),
+    "coord_schedule_next_due_timestamp_seconds": _named(
+        JOB, "gauge", "Due time of the next unfinished run.", merge=min
+    ),
+    "coord_schedule_last_success_timestamp_seconds": _named(JOB, "gauge", "End time of the last successful run, or 0."),
+    "coord_election_is_leader": _named(ELECTION, "gauge", "1 if the leader runs on this node.", merge=operator.add),
+    "coord_election_has_leader": _named(ELECTION, "gauge", "1 if the election has a leader."),
     "coord_election_leader_changes": _named(ELECTION, "counter", "Times a process of this node became the leader."),
     "coord_named_lock_holders": _named(LOCK, "gauge", "Holders on this node.", merge=operator.add),
     "coord_named_lock_waiters": _named(LOCK, "gauge", "Waiters on this node.", merge=operator.add),
     # Processes report the time of the grant, so that they need not report again as the hold ages.
-    "coord_named_lock_oldest_hold_seconds": _named(LOCK, "gauge", "Age of the oldest hold on this node.", merge=min),
-    "coord_named_lock_wait_seconds": _named(LOCK, "summary", "Time from a request to its grant."),
-    "coord_named_lock_hold_seconds": _named(LOCK, "summary", "Time from a grant to its release or loss."),
-    "coord_named_lock_losses": _named(LOCK, "counter", "Holds lost, other than by stopping or closing the session."),
+    "coord_named_lock_oldest_hold_seconds": _named(LOCK, "gauge", "Longest current hold time on this node.", merge=min),
+    "coord_named_lock_wait_seconds": _named(LOCK, "summary", "Time spent waiting to acquire the lock."),
+    "coord_named_lock_hold_seconds": _named(LOCK, "summary", "Time the lock was held until it was released or lost."),
+    "coord_named_lock_losses": _named(LOCK, "counter", "Times the lock was lost, excluding stops and closed sessions."),
 }
 
 
 def activity_sample(counters: Counters) -> Sample:
-    """Return what the callers of one coordinator have done, without the families by name."""
+    """Return the application activity metrics of one coordinator, excluding the per-name families."""
     gauges = {(name,): counters.figures[figure] for name, _, figure in _ACTIVITY_FIGURES if figure in counters.figures}
     return Sample(_counted(_ACTIVITY_COUNTERS, counters), dict(gauges))
 
 
 def client_sample(counters: Counters) -> Sample:
-    """Return the numbers of a client that is a node of its own."""
+    """Return the metrics of a standalone client."""
     sample = activity_sample(counters)
     sample.gauges.update(_up_as("client"))
     return sample
 
 
 def member_sample(name: str, status: StatusView, counters: Counters) -> Sample:
-    """Return the numbers of the member `name`."""
+    """Return the metrics of the member `name`."""
     sample = activity_sample(counters)
     sample.counters.update(_counted(_MEMBER_COUNTERS, counters))
     gauges = sample.gauges

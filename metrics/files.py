@@ -1,9 +1,9 @@
 """The files in a data directory through which the processes of a machine share their metrics.
 
-Each process locks one file `metrics-N` and is its only writer. The file outlives the process, and the next process to
-lock it continues its counts, so there are only as many files as processes at a time. `metrics-names` is the table of
-names. The files are never synced, and count only until the machine reboots: a crash of the machine could leave older
-values in them, and Prometheus would take that for a reset followed by a large increase.
+Each process locks one `metrics-N` file and is its only writer. The file outlives the process, and the next process to
+lock it continues from its counts, so the number of files is the peak number of concurrent processes. `metrics-names`
+holds the name table. The files are never fsynced, and are valid only until the machine reboots. A machine crash could
+leave older values in them, which Prometheus would interpret as a counter reset followed by a large increase.
 
 They are not memory-mapped, because a full or stalled disk would then kill or freeze the whole application.
 """
@@ -29,7 +29,7 @@ from coord.system.ownership import keep_owner
 
 _PREFIX = "metrics-"
 _NAMES = f"{_PREFIX}names"
-#: A file has two copies, at these offsets. Writes alternate, so one is whole even if the writer is killed.
+#: A file has two copies of this size. Writes alternate between them, so one stays intact if the writer is killed.
 _COPY_BYTES = 128 * 1024
 #: A copy starts with a CRC of the rest, its serial number, and the length of the msgpack map that follows.
 _CRC, _HEADER = struct.Struct("<I"), struct.Struct("<QI")
@@ -47,7 +47,7 @@ class Directory:
         self._seed = zlib.crc32(_FORMAT + boot_id())
 
     def claim(self) -> File:
-        """Lock and return the first file that no other process writes."""
+        """Lock and return the first file that is not in use by another process."""
         for number in itertools.count():
             name = f"{_PREFIX}{number}"
             file = self._open(name, os.O_RDWR | os.O_CREAT)
@@ -62,7 +62,8 @@ class Directory:
         raise AssertionError("unreachable")
 
     def files(self) -> Iterator[File]:
-        """Yield the file of each process, present or past, opened for reading until the next one is requested."""
+        """Yield the file of each current or former process. Each file stays open for reading until the next is
+        yielded."""
         for name in os.listdir(self.path):
             if name.startswith(_PREFIX) and name.removeprefix(_PREFIX).isdecimal():
                 with suppress(FileNotFoundError), closing(self._open(name, os.O_RDONLY)) as file:
@@ -75,7 +76,7 @@ class Directory:
         return {}
 
     def update(self, change: Callable[[Table], Table]) -> Table:
-        """Implement `coord.metrics.names.Store`. BlockingIOError if another process is changing the table."""
+        """Implement `coord.metrics.names.Store`. Raises BlockingIOError if another process is updating the table."""
         table = self.names()
         if change(table) == table:
             return table
@@ -108,7 +109,7 @@ class File:
             keep_owner(path, self._fd)
 
     def lock(self, mode: int) -> None:
-        """Lock the file until `close`. BlockingIOError if another process has a conflicting lock."""
+        """Lock the file until `close`. Raises BlockingIOError if another process holds a conflicting lock."""
         fcntl.flock(self._fd, mode | fcntl.LOCK_NB)
 
     def has_writer(self) -> bool:
@@ -123,7 +124,7 @@ class File:
         return os.fstat(self._fd).st_nlink == 0
 
     def read(self) -> dict[Any, Any]:
-        """Return the newest whole copy; empty if there is none."""
+        """Return the newest intact copy, or an empty dict if there is none."""
         data = memoryview(os.pread(self._fd, 2 * _COPY_BYTES, 0))
         self._serial, body = max(self._parse(data[:_COPY_BYTES]), self._parse(data[_COPY_BYTES:]))
         content: dict[Any, Any] = msgpack.unpackb(body, use_list=False, strict_map_key=False) if body else {}

@@ -1,14 +1,13 @@
 """Serves a coordinator's metrics, health checks and status page over HTTP. Read-only.
 
     /metrics        metrics, for Prometheus
-    /livez          200 if the background thread runs, even without a quorum: a partition must not restart all members
-    /readyz         200 if the group can be used through this coordinator
-    /leader         200 if this member leads the group, for requests that must reach the leader only
-    /               the status page, for people; /report.json has its data
+    /livez          200 if the background thread is running, even without a quorum, so a partition causes no restarts
+    /readyz         200 if the group is usable through this coordinator
+    /leader         200 if this member is the Raft leader, for routing requests to the leader
+    /               the status page, which loads its data from /report.json
 
-Otherwise the three checks answer 503 and the reason. Mount all of it as an app in a server that you already have
-(`wsgi`, `asgi`), or let the node start a small server of its own: `coord.Node(..., metrics=9464)`.
-What must not live here: what the answers are (`coord.health`).
+A failed check returns 503 with the reason. Mount the endpoints as an app in an existing server (`wsgi`, `asgi`), or let
+the node start a small built-in server with `coord.Node(..., metrics=9464)`.
 """
 
 from __future__ import annotations
@@ -37,11 +36,11 @@ from coord.metrics.collector import GLOBAL
 
 logger = logging.getLogger("coord.metrics")
 
-#: Requests that the server answers at the same time; it refuses further connections.
+#: Maximum number of concurrent requests. The server refuses further connections.
 _REQUESTS_MAX = 32
 #: Seconds after which the server closes a connection, whether or not the request is done.
 _PATIENCE = 5.0
-#: Seconds for which a page of metrics is used again. Only a wrong setting makes Prometheus ask more often.
+#: Seconds for which a metrics response is cached. Only a misconfigured Prometheus scrapes more often.
 _METRICS_SECONDS = 0.5
 
 WsgiApp = Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]
@@ -56,7 +55,7 @@ AsgiApp = Callable[
 
 
 class Health(Protocol):
-    """`coord.health.Health`: the first three methods return "" if it is so, else the reason why not."""
+    """The interface of `coord.health.Health`. Each check returns "" if it passes, or the reason why it failed."""
 
     def alive(self) -> str: ...
     def ready(self) -> str: ...
@@ -78,17 +77,17 @@ class AsyncCoordinator(Protocol):
 
 
 def wsgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistry = GLOBAL) -> WsgiApp:
-    """All pages as a WSGI app, to mount under any path or to serve by itself. A request takes a second at most."""
+    """Return a WSGI app for all endpoints. Mount it at any path or serve it alone. A request takes at most a second."""
     return _wsgi((coordinator.sync if hasattr(coordinator, "sync") else coordinator).health(), registry)
 
 
 def asgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistry = GLOBAL) -> AsgiApp:
-    """All pages as an ASGI app. Requests are answered on the event loop's executor, so none blocks the loop."""
+    """Return an ASGI app for all endpoints. Requests run in the event loop's executor, so they never block the loop."""
     served = wsgi(coordinator, registry)
 
     async def app(scope: Any, receive: Any, send: Any) -> None:
         if scope["type"] != "http":
-            raise ValueError(f"coord.metrics.http serves HTTP, and was asked for {scope['type']}")
+            raise ValueError(f"coord.metrics.http only serves HTTP, but the ASGI scope type is {scope['type']}.")
         said: list[Any] = []
 
         def answer() -> bytes:
@@ -104,7 +103,7 @@ def asgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistr
 
 
 def _environment(scope: Any) -> dict[str, Any]:
-    """The WSGI environment of an ASGI request, as far as this module uses it."""
+    """Build the parts of a WSGI environment that this module uses from an ASGI scope."""
     prefix = scope.get("root_path", "")
     headers = {f"HTTP_{name.decode('latin-1').upper().replace('-', '_')}": value for name, value in scope["headers"]}
     return {
@@ -125,7 +124,7 @@ def _wsgi(health: Health, registry: CollectorRegistry) -> WsgiApp:
             status, headers, body = metrics.page(environ)
         else:
             status, headers, body = _answer(health, method, environ.get("SCRIPT_NAME", ""), path)
-        # A list of its own: whoever stands between this app and the server may add to it.
+        # Copy the headers, because middleware may append to the list.
         start_response(status, list(headers))
         return [b"" if method == "HEAD" else body]
 
@@ -133,7 +132,7 @@ def _wsgi(health: Health, registry: CollectorRegistry) -> WsgiApp:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Answers.
+# Responses.
 
 _Response = tuple[str, list[tuple[str, str]], bytes]
 
@@ -145,9 +144,9 @@ _CHECKS: dict[str, Callable[[Health], str]] = {
 
 
 def _answer(health: Health, method: str, prefix: str, path: str) -> _Response:
-    """prefix: the path under which the app is mounted."""
+    """Return the response to a request. `prefix` is the path at which the app is mounted."""
     if method not in ("GET", "HEAD"):
-        return _text("405 Method Not Allowed", "there is nothing to change here", ("Allow", "GET, HEAD"))
+        return _text("405 Method Not Allowed", "This endpoint is read-only.", ("Allow", "GET, HEAD"))
     if path in _CHECKS:
         why_not = _CHECKS[path](health)
         return _text("503 Service Unavailable", why_not) if why_not else _text("200 OK", "ok")
@@ -157,8 +156,8 @@ def _answer(health: Health, method: str, prefix: str, path: str) -> _Response:
         page, policy = _page()
         return _response("200 OK", "text/html; charset=utf-8", page, ("Content-Security-Policy", policy))
     if not path:
-        return _text("308 Permanent Redirect", "its pages are below", ("Location", f"{prefix}/"))
-    return _text("404 Not Found", f"there are /, /metrics, /report.json, {', '.join(_CHECKS)}")
+        return _text("308 Permanent Redirect", "Add a trailing slash to the URL.", ("Location", f"{prefix}/"))
+    return _text("404 Not Found", f"Not found. Available paths: /, /metrics, /report.json, {', '.join(_CHECKS)}")
 
 
 def _text(status: str, text: str, *headers: tuple[str, str]) -> _Response:
@@ -171,13 +170,13 @@ def _response(status: str, kind: str, body: bytes, *headers: tuple[str, str]) ->
 
 
 class _Metrics:
-    """The page that prometheus_client makes of a registry. That takes some milliseconds, so a page is used again for
-    `_METRICS_SECONDS`, however many requests come. Other methods than GET and HEAD are answered as it does."""
+    """Renders a registry with prometheus_client. Rendering takes several milliseconds, so the response is cached for
+    `_METRICS_SECONDS`. Methods other than GET and HEAD bypass the cache and are handled by prometheus_client."""
 
     def __init__(self, registry: CollectorRegistry) -> None:
         self._app = make_wsgi_app(registry)
         self._made_at = float("-inf")
-        #: What the last page was made for (headers and query of the request), and that page.
+        #: The cache key (the request's headers and query string) and the cached response.
         self._last: tuple[object, _Response] | None = None
 
     def page(self, environ: dict[str, Any]) -> _Response:
@@ -198,8 +197,8 @@ class _Metrics:
 
 @cache
 def _page() -> tuple[bytes, str]:
-    """The status page, and the policy that tells a browser what the page may do: run its own script, which is named by
-    its hash, and ask this server."""
+    """Return the status page and its Content-Security-Policy. The policy allows only the page's own script, identified
+    by its hash, and requests to this server."""
     page = Path(__file__).with_name("status.html").read_bytes()
     script = re.search(rb"<script>(.*?)</script>", page, re.DOTALL)
     assert script is not None
@@ -209,11 +208,11 @@ def _page() -> tuple[bytes, str]:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# A server.
+# The built-in server.
 
 
 class Guard(Protocol):
-    """`coord.system.forks.Guard`: a fork of this process waits while a thread holds the lock."""
+    """The interface of `coord.system.forks.Guard`. A fork of this process waits while a thread holds the lock."""
 
     @property
     def lock(self) -> AbstractContextManager[Any]: ...
@@ -228,25 +227,28 @@ class _Handler(WSGIRequestHandler):
             super().handle()
 
     def address_string(self) -> str:
-        return str(self.client_address[0])  # without asking a name server for the name
+        return str(self.client_address[0])  # avoids a reverse DNS lookup
 
     def log_message(self, format: str, *arguments: Any) -> None:
-        """Log nothing: probes come every few seconds."""
+        """Suppress the access log, because probes arrive every few seconds."""
 
 
 class Server(ThreadingMixIn, WSGIServer):
-    """Serves one coordinator, on a thread of its own and one for each request, until `close`."""
+    """Serves one coordinator's endpoints until `close`, using one listener thread and one thread per request."""
 
     daemon_threads = True
-    #: `close` does not wait for the threads of requests, which only read.
+    #: `close` does not wait for request threads, because they are read-only.
     block_on_close = False
     request_queue_size = _REQUESTS_MAX
 
     def __init__(self, host: str, port: int, health: Health, registry: CollectorRegistry, guard: Guard) -> None:
-        """Listens from now on; raises OSError if it cannot. guard: held while metrics are read. Each metric has a lock,
-        and a child that is forked at that moment would find it locked for ever."""
+        """Start listening, or raise OSError.
+
+        guard: held while metrics are read. Each metric has a lock, which would stay locked forever in a child process
+            that was forked during the read.
+        """
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        #: Open connections, and when each is closed at the latest.
+        #: Open connections, each with the deadline at which it is closed.
         self._open: dict[socket.socket, float] = {}
         super().__init__((host, port), _Handler)
         app = _wsgi(health, registry)
@@ -260,8 +262,8 @@ class Server(ThreadingMixIn, WSGIServer):
         self._thread.start()
 
     def close(self) -> None:
-        """Stop the server: no client can connect any more when this returns. Blocks for half a second at most."""
-        # Wake the server's thread, which otherwise checks only twice a second whether to end.
+        """Stop the server. No client can connect after this returns. Blocks for at most half a second."""
+        # Wake the server's thread, which otherwise checks for shutdown only twice a second.
         with contextlib.suppress(OSError):
             self.socket.shutdown(socket.SHUT_RDWR)
         self.shutdown()
@@ -275,7 +277,7 @@ class Server(ThreadingMixIn, WSGIServer):
                 os.close(connection.detach())  # `close` would wait for the handler's files
 
     def server_bind(self) -> None:
-        # Not the method of `WSGIServer`, which asks a name server for the name of this host.
+        # Bypass `WSGIServer.server_bind`, which looks up this machine's hostname in DNS.
         TCPServer.server_bind(self)
         self.server_name, self.server_port = self.socket.getsockname()[:2]
         self.setup_environ()
@@ -299,4 +301,4 @@ class Server(ThreadingMixIn, WSGIServer):
                     request.shutdown(socket.SHUT_RDWR)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        logger.debug("a request from %s failed", client_address, exc_info=True)
+        logger.debug("A request from %s failed.", client_address, exc_info=True)

@@ -1,4 +1,4 @@
-"""The metrics of a node that is a single process: a `coord.Node`, or a client of `coord.connect`."""
+"""Metrics for a single-process node, which is a `coord.Node` or a client from `coord.connect`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from coord.metrics.families import Key
 from coord.metrics.names import MemoryStore
 from coord.system.clock import clock
 
-#: Seconds that a scrape waits for another thread that is adding up events. After that it shows slightly older counts.
+#: Seconds that a scrape waits for another thread to aggregate events. After that it returns slightly stale counts.
 _BUSY_SECONDS = 0.1
 
 

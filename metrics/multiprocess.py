@@ -1,10 +1,9 @@
-"""Shows a node on a metrics page that several processes share, with `PROMETHEUS_MULTIPROC_DIR`.
+"""Exports a node's metrics in prometheus_client's multiprocess mode (`PROMETHEUS_MULTIPROC_DIR`).
 
-In that mode prometheus_client calls no collector. Each process keeps its metrics in files, and the process that serves
-the page adds them up. So the collector's metrics are written to files once a second. A separate thread does that,
-because it waits for a lock that all metrics of the application share. With `coord.open`, only the process that runs the
-member writes, for all workers.
-What must not live here: what is shown (`coord.metrics.families`).
+In that mode prometheus_client does not call collectors. Each process keeps its metrics in files, and the process that
+serves the scrape aggregates them. The collector's metrics are therefore written to files once a second. The writes run
+on a separate thread, because they need a lock that all of the application's metrics share. With `coord.open`, the
+process that runs the member writes the metrics of all workers.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from coord.system.forks import Guard
 logger = logging.getLogger("coord.metrics")
 
 _PAUSE = 1.0
-#: If several processes were this node, the gauges of the last one count, unless `mark_process_dead` was called for it.
+#: If several processes have run this node, use the latest one's gauges, unless `mark_process_dead` was called for it.
 _NEWEST = "livemostrecent"
 
 _Key = tuple[str, frozenset[tuple[str, object]]]
@@ -44,8 +43,8 @@ class Mirror:
         self._source, self._guard = source, guard
         #: The gauges that were written last.
         self._shown: set[Any] = set()
-        #: By `_key`, how much of each counter is in the files. The counters of a `SharedSource` do not start at zero,
-        #: and earlier processes have written a part of them; None until that part was read.
+        #: The part of each counter that is already in the files, by `_key`. A `SharedSource` does not start at zero,
+        #: because earlier processes wrote part of its counts. None until that part has been read.
         self._counted: dict[_Key, float] | None = None if isinstance(source, SharedSource) else {}
         self._pid = os.getpid()
         self._over = threading.Event()
@@ -53,7 +52,7 @@ class Mirror:
         self._thread.start()
 
     def close(self) -> None:
-        """Stop the updates. Counts stay in the files, as after the end of a process. Blocks for a second at most."""
+        """Stop updating the files. The counts remain, as they do when a process exits. Blocks for at most a second."""
         self._over.set()
         self._thread.join(_PAUSE)
 
@@ -73,7 +72,7 @@ class Mirror:
                 self._write_all()
         except Exception:
             # The files belong to the application: it may have removed them, or their disk may be full.
-            logger.debug("metrics could not be shared with other processes", exc_info=True)
+            logger.debug("Could not write metrics to PROMETHEUS_MULTIPROC_DIR.", exc_info=True)
 
     def _write_all(self) -> None:
         now, gauges = time.time(), set()
@@ -98,7 +97,7 @@ class Mirror:
 
 
 def _key(name: str, labels: dict[str, str]) -> _Key:
-    # prometheus_client spells the bounds of buckets in its own way.
+    # prometheus_client formats bucket bounds differently, so compare them as floats.
     return name, frozenset((label, float(value) if label == "le" else value) for label, value in labels.items())
 
 
@@ -113,7 +112,7 @@ def _in_files() -> dict[_Key, float]:
 
 
 def _samples(family: Metric) -> Iterator[tuple[str, dict[str, str], float]]:
-    """The samples as the files have them: each bucket without those below it, and no count of a histogram."""
+    """Yield the samples in the format of the files, with non-cumulative buckets and without histogram counts."""
     below = 0.0
     for sample in family.samples:
         if sample.name.endswith("_bucket"):
@@ -125,5 +124,5 @@ def _samples(family: Metric) -> Iterator[tuple[str, dict[str, str], float]]:
 
 @cache
 def _value(kind: str, family: str, name: str, labels: tuple[str, ...], chosen: tuple[str, ...], text: str) -> Any:
-    """Cached, because prometheus_client never forgets a value: there must be only one of each."""
+    """Return the value object for a series. Cached, because prometheus_client keeps every such object forever."""
     return values.ValueClass(kind, family, name, labels, chosen, text, multiprocess_mode=_NEWEST)

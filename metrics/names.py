@@ -24,14 +24,14 @@ Table = Mapping[Subject, tuple[int, float]]
 OTHER = "other"
 #: Names per node, without `OTHER`. A lock has 8 series, a job 7 (10 with a schedule), and an election 3.
 CAPS = {LOCK: 50, JOB: 100, ELECTION: 50}
-#: Seconds without use after which a name gives way to a new one. Something that runs daily keeps its series.
+#: Seconds without use after which a name may be evicted. The limit is long enough for a daily job to keep its series.
 EVICTION_SECONDS = 25 * 3600.0
 #: The time of the last use is only updated this often, so that the table rarely changes.
 REFRESH_SECONDS = 600.0
 
 
 class Store(Protocol):
-    """Keeps the table of a node."""
+    """Stores a node's name table."""
 
     def update(self, change: Callable[[Table], Table]) -> Table:
         """Replace the table with `change(table)` atomically, and return the result. Raises OSError."""
@@ -39,7 +39,7 @@ class Store(Protocol):
 
 
 class MemoryStore:
-    """The table of a node that has one process."""
+    """Stores the name table of a single-process node."""
 
     def __init__(self) -> None:
         self._table: Table = {}
@@ -64,10 +64,11 @@ def labeler(patterns: Sequence[str]) -> Callable[[str], str]:
 
 
 def admit(table: Table, used: Iterable[Subject], known: Iterable[Subject], now: float) -> Table:
-    """Return a table that has each subject, or `OTHER` for its kind.
+    """Return a table that contains each subject, or the `OTHER` entry of its kind if the subject does not fit.
 
-    used: subjects that are in use now. known: subjects that merely exist, such as a job with an old record. These take
-    only free places, and give them up to any subject that is used.
+    used: subjects that are currently in use.
+    known: subjects that exist but are idle, such as a job with an old record. They take only free slots, and are
+        evicted in favor of any subject in use.
     """
     updated, new = dict(table), []
     for subject in used:
@@ -82,7 +83,7 @@ def admit(table: Table, used: Iterable[Subject], known: Iterable[Subject], now: 
 
 
 def id_of(table: Table, subject: Subject) -> int | None:
-    """Return the id under which `subject` is counted; None if it was not admitted yet."""
+    """Return the id under which `subject` is counted, or None if it has not been admitted yet."""
     entry = table.get(subject) or table.get((subject[0], OTHER))
     return None if entry is None else entry[0]
 

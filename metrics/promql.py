@@ -1,6 +1,6 @@
 """PromQL fragments shared by the alert rules and the dashboard.
 
-Every worker of a machine shows the same series, so Prometheus may scrape one node through several targets. Queries
+Every worker on a machine exports the same series, so Prometheus may scrape one node through several targets. Queries
 therefore reduce the targets of a node to one series before they add or match anything. They list the labels to keep,
 because each installation has its own target labels.
 """
@@ -12,7 +12,7 @@ _MAX_SCRAPE_GAP = "1h"
 
 
 def per_node(expression: str, *labels: str) -> str:
-    """Return one series for each node and combination of `labels`, however many targets show the node."""
+    """Return one series for each node and combination of `labels`, even if several targets export the node."""
     return f"max by ({', '.join(('group', 'node', *labels))}) ({expression})"
 
 
@@ -68,7 +68,7 @@ def replicated(gauge: str) -> str:
 def election_has_leader(selector: str = "") -> str:
     """Return 1 for each election that has a leader, and 0 for the others. `selector` is a label filter in braces.
 
-    Clients report only whether they lead.
+    A client reports only whether it is the leader itself.
     """
     on_members = replicated(f"coord_election_has_leader{selector}")
     return f"max by (group, name) (({on_members}) or coord_election_is_leader{selector})"

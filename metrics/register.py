@@ -1,4 +1,4 @@
-"""Shows a node's metrics and health where its settings say, if anywhere.
+"""Exposes a node's metrics and health checks according to its `registry` and `metrics` settings.
 
 prometheus_client is imported only when metrics are wanted. It reads `PROMETHEUS_MULTIPROC_DIR` and loads `ssl` at
 import, so the application must be able to set that variable, or apply gevent's patches, after `import coord`.
@@ -22,29 +22,29 @@ if TYPE_CHECKING:
 
 _log = Log("coord.host")
 
-#: Held during imports: a fork waits for their end, since a child could never import a half imported module.
+#: Held during imports so that forks wait for them. A child could never finish importing a partially imported module.
 _importing = forks.Guard()
 
 
 def parse_site(metrics: int | str | None) -> Address | None:
-    """The address at which a node serves its pages, from its setting `metrics`. A port alone: only this machine can
-    reach them. Raises ConfigurationError."""
+    """Parse the `metrics` setting into the HTTP listen address, or raise ConfigurationError. A port without a host
+    binds to localhost."""
     if metrics is None:
         return None
     if isinstance(metrics, bool) or not isinstance(metrics, int | str):
-        raise ConfigurationError(f"metrics={metrics!r}: expected a port, or an address and one, as '0.0.0.0:9464'")
+        raise ConfigurationError(f"Invalid metrics={metrics!r}: expected a port, or an address such as '0.0.0.0:9464'.")
     text = str(metrics)
     try:
         return parse_bind(f"tcp://127.0.0.1:{text}" if text.isdecimal() else f"tcp://{text}", "metrics")
     except ConfigurationError:
         raise ConfigurationError(
-            f"metrics={metrics!r}: expected a port up to 65535, or an address and one, as '0.0.0.0:9464'"
+            f"Invalid metrics={metrics!r}: expected a port up to 65535, or an address such as '0.0.0.0:9464'."
         ) from None
 
 
 def load(registry: Registry | Unset | None, site: Address | None) -> bool:
-    """Import what `expose` needs for the same arguments, and return whether there will be metrics. A process that may
-    call `expose` much later calls this first, because a deployment may have replaced the package by then.
+    """Import the modules that `expose` needs for these arguments, and return whether metrics are enabled. Call this
+    early if `expose` may run much later, because a deployment may have replaced the package by then.
 
     Raises ConfigurationError if the application asked for metrics and the modules cannot be imported.
     """
@@ -79,8 +79,9 @@ def expose(
     *,
     mirror: bool = True,
 ) -> Callable[[], None]:
-    """Show `source` in `registry` (None: in none) until the returned function is called. With a `site`, also serve
-    `health` and everything in the registry there. Raises ConfigurationError if the address is taken.
+    """Export `source` through `registry` until the returned function is called. If `registry` is None, use a private
+    registry. If `site` is set, also serve `health` and the whole registry at that address. Raises ConfigurationError if
+    the address is in use.
 
     mirror: also write to `PROMETHEUS_MULTIPROC_DIR`, if it is set. Only one process of a node may do that.
     """
@@ -127,11 +128,11 @@ def _serve(site: Address, health: Health, registry: Registry, take_back: Callabl
         server = Server("" if site.host == "*" else site.host, site.port, health, registry, forks.Guard())
     except OSError as error:
         raise ConfigurationError(
-            f"metrics: {site.text} cannot be listened on ({error}); each process needs a port of its own, unless they "
-            "share a member: see coord.open"
+            f"Cannot listen on {site.text} for metrics ({error}). Each process needs a port of its own, unless the "
+            "processes share a member through coord.open."
         ) from error
     forks.mind(server)
-    _log.info("port %d serves metrics, health and a status page", server.server_port)
+    _log.info("Serving metrics, health checks and the status page on port %d.", server.server_port)
 
     def close() -> None:
         forks.forget(server)
@@ -142,4 +143,4 @@ def _serve(site: Address, health: Health, registry: Registry, take_back: Callabl
 
 
 def _nothing() -> None:
-    """Nothing was shown, so there is nothing to take back."""
+    """Do nothing. This is the cleanup function when metrics are disabled."""

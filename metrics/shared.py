@@ -1,6 +1,6 @@
-"""The metrics of a node that has several processes: the workers of `coord.open` and their member.
+"""Metrics for a multi-process node, which consists of the workers that call `coord.open` and their member.
 
-Each process publishes its numbers to a file (`coord.metrics.files`), and a scrape in any process adds up the files.
+Each process publishes its metrics to a file (`coord.metrics.files`), and a scrape in any process aggregates the files.
 All processes read the counters from the files, even their own, so that a counter never decreases when a load balancer
 sends consecutive scrapes to different workers.
 """
@@ -29,7 +29,7 @@ _log = Log("coord.metrics")
 #: Seconds for which a worker collects changes before it writes. If a write is expensive, as with thousands of held
 #: locks, it waits longer, so that publishing takes at most this share of a CPU.
 _DELAY_SECONDS, _CPU_SHARE = 0.2, 0.01
-#: Seconds between two writes of a member, whose numbers always change; also the longest delay of a worker.
+#: Seconds between writes for a member, whose metrics change constantly. Also the maximum write delay for a worker.
 _INTERVAL_SECONDS = 2.0
 #: Seconds after which a member's gauges are too old to show.
 _STALE_SECONDS = 5.0
@@ -42,17 +42,17 @@ _publishers: forks.Living[Publisher] = forks.Living()
 
 
 class Publisher:
-    """Writes the numbers of one coordinator. It has its own thread, so that a stalled disk delays neither the
-    application nor the renewal of its session. In a worker that thread sleeps while nothing changes."""
+    """Writes one coordinator's metrics to a file. It uses a dedicated thread, so that a stalled disk delays neither the
+    application nor session renewal. In a worker, the thread sleeps until a metric changes."""
 
     def __init__(self, path: str, reader: Reader, *, member: bool) -> None:
-        """path: the data directory. Raises Unavailable if no thread can be started."""
+        """Start publishing to the data directory `path`. Raises Unavailable if the thread cannot be started."""
         self.directory, self._reader, self._member = Directory(path), reader, member
         self._ledger = Ledger(reader, self.directory)
         self.file: File | None = None
-        #: The counts of the processes that had the file before.
+        #: The counts left by the processes that used the file before.
         self._inherited: dict[Key, float] = {}
-        #: The content of the file, without its time; and since when it could not be updated, or infinity.
+        #: The file's content without its timestamp, and the time since which the file is stale (infinity if it is not).
         self._written: dict[str, Any] | None = None
         self._behind_since = clock()
         self._warned = self._closed = False
@@ -70,7 +70,7 @@ class Publisher:
             signal.connect(_flush_all)
 
     def flush(self) -> None:
-        """Write the present numbers before the process exits."""
+        """Write the current metrics before the process exits."""
         if self.runs_here():
             tried = self._tried = Event()
             self._wake(urgent=True)
@@ -86,8 +86,8 @@ class Publisher:
                 self._thread.join(_THREAD_SECONDS)
 
     def current(self, stored: dict[str, Any]) -> dict[str, Any]:
-        """Return what a scrape in this process shows instead of `stored`, the content of the file: the present gauges,
-        and the present counters too if the file cannot be written."""
+        """Return the values that a scrape in this process uses in place of the file content `stored`. The gauges are
+        live. The counters are live only if the file cannot be written."""
         content = {**self._content(self._reader.read()), "at": clock()}
         if clock() - self._behind_since < _STALE_SECONDS:
             content["counters"] = stored.get("counters", {})
@@ -119,7 +119,7 @@ class Publisher:
             self.file.close()
 
     def _publish(self) -> float | None:
-        """Update the file. Return the seconds after which to do so again even without a change; None for never."""
+        """Update the file. Return the seconds until the next unconditional update, or None if none is needed."""
         self._behind_since = min(self._behind_since, clock())
         pause = _INTERVAL_SECONDS if self._member else None
         try:
@@ -137,8 +137,8 @@ class Publisher:
             if not self._warned and not self._closed:
                 self._warned = True
                 _log.warning(
-                    "Cannot write metrics to %s: %r. Until that works again, other processes show old counts for this "
-                    "one. Check the directory's free space and permissions.",
+                    "Cannot write metrics to %s: %r. Until writes succeed, other processes report stale counts for "
+                    "this process. Check the directory's free space and permissions.",
                     *(self.directory.path, error),
                 )
             return _INTERVAL_SECONDS
@@ -181,14 +181,14 @@ class Publisher:
 
 
 def _flush_all(**_: object) -> None:
-    """Write the numbers of a process that is about to exit. Its threads may continue, so the publishers stay open."""
+    """Write the metrics of a process that is about to exit. Its threads may continue, so the publishers stay open."""
     for publisher in _publishers.all():
         publisher.flush()
 
 
 @cache
 def _flush_at_exit(pid: int) -> None:
-    """Register the last write of the `multiprocessing` child `pid`, once."""
+    """Register a final write at exit for the `multiprocessing` child `pid`. Idempotent."""
     sys.modules["multiprocessing.util"].Finalize(None, _flush_all, exitpriority=0)
 
 

@@ -1,1 +1,1 @@
-"""What the operating system and the interpreter give: clocks, logging, forks, other processes."""
+"""Operating system and interpreter utilities: clocks, logging, threads, forks and subprocesses."""

@@ -1,4 +1,4 @@
-"""Checks that a function of the application has done its work when it returns.
+"""Checks that an application callback finishes its work before it returns.
 
 Calling a coroutine function or a generator function only creates an object, and runs none of its body. `check_sync`
 rejects such a function at registration. A wrapper can hide it, so each result is checked as well.
@@ -17,14 +17,14 @@ _REMEDY = "Pass a regular function that does its work before it returns. For asy
 
 
 def implementation(fn: Callable[..., Any]) -> Callable[..., Any]:
-    """Return the function or class that a call of `fn` runs, if `fn` is a partial or a callable object; else `fn`."""
+    """Return the function or class that calling `fn` runs, unwrapping partials and callable objects."""
     while isinstance(fn, partial):
         fn = fn.func
     return fn if isroutine(fn) or isinstance(fn, type) else type(fn).__call__
 
 
 def name_of(fn: Callable[..., Any]) -> str:
-    """Return a name of `fn` for messages."""
+    """Return the name of `fn` for use in messages."""
     return str(getattr(fn, "__qualname__", None) or getattr(implementation(fn), "__qualname__", fn))
 
 

@@ -1,6 +1,6 @@
-"""The one clock that measures leases, elections and callers' deadlines. No other may be read for them.
+"""The clock for leases, elections and caller deadlines. Do not use any other clock for them.
 
-It counts seconds from some fixed moment. Unlike a wall clock, it is never set (architecture 2, principle 6).
+It counts seconds from an arbitrary fixed point. Unlike a wall clock, it is monotonic.
 """
 
 from __future__ import annotations
@@ -9,9 +9,10 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-#: Linux has one that runs while the machine sleeps; on macOS CLOCK_MONOTONIC does, and `time.monotonic` does not.
+#: CLOCK_BOOTTIME on Linux and CLOCK_MONOTONIC on macOS advance during a suspend. `time.monotonic` does not.
 _CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 
-#: Seconds since some fixed moment. It runs while the machine sleeps, where the system offers that: a lease must not
-#: outlive a suspend. Only differences mean something, and only on one machine. No Python function: each turn reads it.
+#: Return the seconds since an arbitrary fixed point. Where the system supports it, the clock advances during a suspend,
+#: because a lease must not outlive one. Only differences between readings on the same machine are meaningful. This is
+#: not a Python function, for speed, because every loop iteration calls it.
 clock: Callable[[], float] = time.monotonic if _CLOCK is None else partial(time.clock_gettime, _CLOCK)

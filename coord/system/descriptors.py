@@ -24,7 +24,7 @@ class Descriptors:
         self._open: set[int] = set()
 
     def open(self, path: str, flags: int, mode: int = 0o600) -> int:
-        """Like `os.open`."""
+        """Open a file like `os.open`, and have forked children close it."""
         forks.mind(self)
         with forks.postponed():
             descriptor = os.open(path, flags | os.O_CLOEXEC, mode)
@@ -33,7 +33,7 @@ class Descriptors:
         return descriptor
 
     def close(self, descriptor: int) -> None:
-        """Like `os.close`. Does nothing if a fork has closed the file: its number may be in use again."""
+        """Close the file, unless a fork has already closed it. In that case its number may have been reused."""
         with forks.postponed():
             if descriptor in self._open:
                 self._open.discard(descriptor)
@@ -74,15 +74,15 @@ def owned_socket(make: Callable[[], socket.socket]) -> socket.socket:
 
 
 def owned_socket_pair() -> tuple[socket.socket, socket.socket]:
-    """Like `socket.socketpair`. Every forked child closes both sockets."""
+    """Create a socket pair like `socket.socketpair`. Every forked child closes both sockets."""
     with forks.postponed():
         one, other = socket.socketpair()
         return owned_socket(lambda: one), owned_socket(lambda: other)
 
 
 def close_socket_if(descriptor: int, matches: Callable[[socket.socket], bool]) -> None:
-    """In a forked child, close a socket of libzmq. `matches` must recognize it: libzmq may have closed the socket just
-    before the fork, and the application may have got its number."""
+    """Close a libzmq socket in a forked child, but only if `matches` recognizes it. libzmq may have closed the socket
+    just before the fork, and the application may have reused the file descriptor."""
     with suppress(OSError):
         found = socket.socket(fileno=descriptor)
         try:

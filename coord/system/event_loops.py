@@ -1,4 +1,4 @@
-"""How other threads reach an event loop of asyncio: they complete a future, or cancel a task."""
+"""Lets other threads complete a future or cancel a task on an asyncio event loop."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _NEVER_SECONDS = 1e9
 
 
 class Landing(Generic[T]):
-    """A future of the event loop that another thread completes. Once it is cancelled, it ignores the result."""
+    """An asyncio future that another thread completes. The result is ignored if the future was cancelled."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -28,7 +28,7 @@ class Landing(Generic[T]):
 
     def set_exception(self, exception: BaseException) -> None:
         if isinstance(exception, StopIteration):
-            # A future refuses it, and would never complete. Coroutines replace it in the same way.
+            # A future rejects StopIteration and would never complete. Coroutines convert it in the same way.
             cause, exception = exception, RuntimeError("A function on a thread raised StopIteration.")
             exception.__cause__ = cause
         self._land(self.future.set_exception, exception)
@@ -38,7 +38,7 @@ class Landing(Generic[T]):
 
 
 class TaskWaiter:
-    """Like `coord.system.threads.Waiter`, for a task.
+    """The equivalent of `coord.system.threads.Waiter` for an asyncio task.
 
     Only the event loop keeps the waiting task alive. If the loop is closed without cancelling the task, the garbage
     collector ends the wait, and the task withdraws its request.
@@ -55,12 +55,12 @@ class TaskWaiter:
         tell(self._loop, self._wake)
 
     async def wait(self, seconds: float) -> bool:
-        """Return False if there is no answer within `seconds`."""
+        """Wait for the response. Return False if it does not arrive within `seconds`."""
         if self._answered:
             return True
         future: asyncio.Future[bool] = self._loop.create_future()
         self._future = weakref.ref(future)
-        # Cheaper than `asyncio.wait`, and each write comes here.
+        # This is cheaper than `asyncio.wait`, which matters because it runs for every write.
         timer = self._loop.call_later(min(seconds, _NEVER_SECONDS), self._settle, future)
         try:
             return await future
@@ -96,7 +96,7 @@ def running_event_loop() -> asyncio.AbstractEventLoop | None:
 
 def when_set(event: threading.Event, listener: Callable[[], None]) -> Callable[[], None]:
     """Call `listener`, at least once, when one of coord's events is set. Returns a function that unsubscribes it."""
-    assert isinstance(event, Event), "not an event of a real loop"
+    assert isinstance(event, Event), "Expected a coord.system.threads.Event."
     event.listeners.append(listener)
     if event.is_set():
         listener()
@@ -104,7 +104,7 @@ def when_set(event: threading.Event, listener: Callable[[], None]) -> Callable[[
 
 
 def tell(loop: asyncio.AbstractEventLoop, act: Callable[[], object]) -> None:
-    """Have the event loop call `act`, unless the loop is closed."""
+    """Schedule `act` on the event loop, unless the loop is closed."""
     try:
         loop.call_soon_threadsafe(act)
     except RuntimeError:
@@ -114,19 +114,19 @@ def tell(loop: asyncio.AbstractEventLoop, act: Callable[[], object]) -> None:
 
 def this_task() -> asyncio.Task[Any]:
     task = asyncio.current_task()
-    assert task is not None, "not in a task"
+    assert task is not None, "Must be called from an asyncio task."
     return task
 
 
 class Interruption:
-    """Cancels the task that made it, from any thread. At the block's end, another error replaces the CancelledError.
+    """Lets any thread cancel the task that created it. When the block exits, another error replaces the CancelledError.
 
     The task stays alive only as long as its event loop is open. If the loop is closed without cancelling the task, the
     garbage collector ends the block, which releases its lock.
     """
 
     def __init__(self, event: threading.Event | None = None) -> None:
-        """event: interrupt when this is set."""
+        """Bind to the current task. If `event` is given, the task is interrupted when the event is set."""
         task = this_task()
         self.loop = task.get_loop()
         self._task = weakref.ref(task)
@@ -137,7 +137,7 @@ class Interruption:
 
     @property
     def task(self) -> asyncio.Task[Any] | None:
-        """None once it has been garbage-collected."""
+        """The task, or None once it has been garbage-collected."""
         return self._task()
 
     def is_current(self) -> bool:
@@ -153,7 +153,7 @@ class Interruption:
             task.cancel()
 
     def end(self, error: BaseException | None) -> bool:
-        """The block has ended with `error`; returns whether only this interruption caused that."""
+        """Record that the block exited with `error`. Return whether this interruption was the only cause."""
         self._over = True
         task = self._task()
         if (anchor := self._anchor()) is not None:

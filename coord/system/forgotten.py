@@ -1,6 +1,6 @@
-"""Members that run though the program refers to them no more: a cell of a notebook that starts one may be run again.
+"""Keeps members running after the application drops its last reference, as when a notebook cell is run again.
 
-Each goes on until the program ends, or wants its data directory for another one; then it has to make room.
+Such a member runs until the process exits, or until the application starts another member in the same data directory.
 """
 
 from __future__ import annotations
@@ -10,25 +10,27 @@ import os
 import weakref
 from collections.abc import Callable
 
-#: What runs, by its data directory: in which process, the object that users have, and how to stop it without that.
+#: Maps each data directory to the pid, the user-facing object, and a stop function that does not reference that object.
 _running: dict[str, tuple[int, object, Callable[[], None]]] = {}
 
 
 def keep(one: object, place: str, stop: Callable[[], None]) -> None:
-    """Keep `one` alive until `let_go`, whoever refers to it. `stop` must not refer to it."""
+    """Keep the object `one` alive until `let_go` is called. `stop` must not hold a reference to the object."""
     _running[place] = os.getpid(), one, stop
 
 
 def let_go(one: object, place: str) -> None:
-    """`one` has been stopped. Harmless to repeat."""
+    """Drop the reference to an object that has been stopped. Idempotent."""
     found = _running.get(place)
     if found is not None and found[1] is one:
         _running.pop(place, None)  # a signal handler may have stopped it meanwhile
 
 
 def make_room(place: str) -> bool:
-    """Stop what runs there, if nobody refers to it. False: nothing does, or it is in use, or another process's: that of
-    the parent of this forked child."""
+    """Stop the member in the data directory `place` if the application no longer references it.
+
+    Returns False if there is no such member, if it is still referenced, or if it belongs to the parent process.
+    """
     found = _running.get(place)
     if found is None or found[0] != os.getpid():
         return False

@@ -1,10 +1,9 @@
-"""What a fork does to the nodes and clients of a process.
+"""Fork handling for the nodes and clients of a process.
 
-A forked child has all descriptors but no background thread, so it lets go of them at once. And a lock that some thread
-holds at the moment of the fork stays locked for ever in the child. So each fork first takes the locks that a child
-needs, and finds background threads between two turns, when they hold none of the host's locks.
-
-What must not live here: what a child has to let go of.
+A forked child inherits all file descriptors but no background threads, so it closes coord's descriptors immediately. A
+lock that another thread holds during the fork stays locked forever in the child. Each fork therefore first acquires the
+locks that the child needs. This also pauses background threads between loop iterations, when they hold none of the
+application's locks.
 """
 
 from __future__ import annotations
@@ -23,14 +22,14 @@ from coord.system import green_threads, interpreter
 
 T = TypeVar("T")
 
-#: Seconds that a fork waits at most for each lock: the thread that holds it may hang on a disk.
+#: Maximum time in seconds that a fork waits for each lock. The thread that holds the lock may be stuck in disk I/O.
 _PATIENCE = 1.0
 #: Seconds that `postponed` waits for another thread, which may hang on a disk or be interrupted by a signal handler.
 _POSTPONING_SECONDS = 0.25
 
 
 class Lets(Protocol):
-    """An object with something that a forked child must let go of."""
+    """An object with resources that a forked child must release."""
 
     def _let_go_in_child(self) -> None: ...
 
@@ -59,18 +58,18 @@ class Living(Generic[T]):
 
 #: Objects that were started in this process and not stopped.
 _started: Living[Lets] = Living()
-#: Locks that nobody may hold at the moment of a fork; and, by thread, those that it has taken for its present fork.
+#: The locks that no other thread may hold during a fork, and the locks that each forking thread has acquired.
 _guarded: Living[Guard] = Living()
 _taken: dict[int, list[Any]] = {}
 _minding = False
-#: The process that has minded the objects in `_started`.
+#: The process that registered the objects in `_started`.
 _pid = 0
 #: This process is a child of `subprocess`, between its fork and its exec.
 _execs = False
 
 
 class Guard:
-    """Its `lock` is free in every forked child, which gets a new one. So read the attribute each time."""
+    """Holds a lock that is replaced with a fresh one in every forked child. Do not cache the `lock` attribute."""
 
     def __init__(self) -> None:
         # Re-entrant: a signal handler may have interrupted the thread that holds it.
@@ -95,19 +94,19 @@ def postponed() -> Iterator[None]:
 
 
 def mind(one: Lets) -> None:
-    """Have a forked child call `one._let_go_in_child`."""
+    """Register an object so that every forked child calls its `_let_go_in_child` method."""
     set_hooks()
     _started.add(one)
 
 
 def set_hooks() -> None:
-    """Have forks wait for guarded locks. Not done when this module is imported: importing changes nothing."""
+    """Install the fork hooks that wait for guarded locks. This is deferred so that importing has no side effects."""
     global _minding, _pid
     catch_up()
     _pid = os.getpid()
     if not _minding and hasattr(os, "register_at_fork"):
-        # Before a fork, the youngest hook is called first. That of `logging` takes a lock which those threads may need
-        # for whose locks ours waits; so it has to be the older one.
+        # Pre-fork hooks run in reverse order of registration. The hook of `logging` takes a lock that the threads we
+        # wait for may need, so it must run after ours, and must therefore be registered first.
         import logging  # noqa: F401
 
         _minding = True
@@ -115,8 +114,8 @@ def set_hooks() -> None:
 
 
 def catch_up() -> None:
-    """In a child of a fork that Python does not know of, as uWSGI makes them by default: have Python do what belongs
-    after a fork. Without that no thread could be started there. Harmless in any other process."""
+    """Run Python's after-fork handling if this process was forked without it, as uWSGI does by default. Until then, the
+    child cannot start threads. Does nothing in any other process."""
     if _minding and _pid != os.getpid():
         import ctypes
 
@@ -165,7 +164,7 @@ def _go_on() -> None:
 def _let_go() -> None:
     global _pid, _execs
     _pid = os.getpid()
-    # The hook gets no arguments, so only its caller shows who has forked. There is no caller if C code has.
+    # The hook gets no arguments, so inspect its caller to see what forked. There is no caller if C code forked.
     with suppress(ValueError):
         _execs = sys._getframe(1).f_globals.get("__name__") == "subprocess"
     _taken.clear()

@@ -1,9 +1,9 @@
-"""Hosts with green threads: under gevent and eventlet, `threading` starts greenlets instead of threads.
+"""Support for green threads. Under gevent and eventlet, `threading` starts greenlets instead of threads.
 
-A greenlet that waits lets the others go on, so a client works among gevent's as it does on a thread. But while one
-greenlet computes, all others stand still, and a member must not: with gevent it has a process of its own.
+A waiting greenlet yields to the others, so a client works under gevent as it does on a thread. However, a CPU-bound
+greenlet stalls all the others. A member must not stall, so under gevent it runs in its own process.
 
-What must not live here: anything of gevent or eventlet; a host that does not use them never imports them.
+This module must not import gevent or eventlet, so that applications that do not use them never load them.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from coord.errors import ConfigurationError
 
 
 def instead_of_threads() -> bool:
-    """Whether gevent has replaced threads by now."""
+    """Return whether gevent has monkey-patched `threading`."""
     gevent = sys.modules.get("gevent.monkey")
     return gevent is not None and bool(gevent.is_module_patched("threading"))
 
 
 def on_this_hub(function: Callable[[], None]) -> Callable[[], None]:
-    """Wrap `function` for a call from another native thread. If gevent has replaced threads by the time of that call,
-    `function` runs in a greenlet of the present thread: greenlets that it starts would end with the other thread.
+    """Wrap `function` so that another native thread can call it. If gevent has patched `threading` by then, `function`
+    runs in a greenlet of the current thread. Otherwise, any greenlets it started would die with the other thread.
 
     gunicorn's gevent worker imports gevent before the fork, and applies the patches after it."""
     gevent = sys.modules.get("gevent")
@@ -40,10 +40,10 @@ def on_this_hub(function: Callable[[], None]) -> Callable[[], None]:
 
 
 def refuse_eventlet() -> None:
-    """ConfigurationError if eventlet has replaced threads: it is no longer maintained, and untested with `coord`."""
+    """Raise ConfigurationError if eventlet has patched threads. eventlet is unmaintained and untested with coord."""
     eventlet = sys.modules.get("eventlet.patcher")
     if eventlet is not None and eventlet.is_monkey_patched("thread"):
         raise ConfigurationError(
-            "eventlet has replaced the threads of this process, and coord does not work without; nothing was started. "
-            "Use gevent or threads instead"
+            "eventlet has monkey-patched the threads of this process, which coord does not support. Nothing was "
+            "started. Use gevent or threads instead."
         )

@@ -1,12 +1,12 @@
-"""How soon threads of coord get the interpreter from one that computes.
+"""Controls how quickly coord's threads get the GIL from a CPU-bound thread.
 
-Python lets a computing thread keep it for 5 ms at a time, and a write has to wait for it up to ten times. So while
-something is under way that somebody waits for, the interval is a tenth of that. Otherwise it stays as it is, since each
-change of threads costs those that compute a little. A process that has chosen an interval of its own keeps it.
+Python lets a CPU-bound thread hold the GIL for 5 ms at a time, and a write has to acquire the GIL up to ten times.
+While
+a caller is waiting for a request, coord therefore lowers the switch interval to a tenth of that. The default applies at
+other times, because every thread switch slows CPU-bound threads slightly. If the application has set its own interval,
+coord does not change it.
 
-Long work in Python code, on whatever thread, pauses often by itself: `breathe`.
-
-What must not live here: what is under way.
+Long-running Python code on any of coord's threads should yield the GIL often by calling `breathe`.
 """
 
 from __future__ import annotations
@@ -19,51 +19,53 @@ _USUAL = 0.005
 #: The lowered interval. The odd value identifies it as coord's, even if the application saves it and sets it again
 #: later, so an application's own 0.0005 is never reset. It survives Python's truncation to microseconds; 501 does not.
 _SHORT = 0.000499
-#: Seconds a long piece of work pauses, some thousand times a second: enough for a waiting thread to take over.
+#: Seconds that long-running work sleeps, about a thousand times a second. This lets a waiting thread take the GIL.
 _BREATH = 50e-6
-#: Seconds of a pause that looks for a computing thread. On a crowded machine that thread needs some milliseconds to get
-#: a processor, and only then takes the interpreter.
+#: Seconds that a probe for CPU-bound threads sleeps. On a busy machine, such a thread needs several milliseconds to be
+#: scheduled before it can take the GIL.
 _PAUSE = 0.005
-#: Seconds by which such a pause has to end late, and how many are looked at.
+#: Seconds by which a probe must oversleep to count as late, and the number of probes.
 _LATE, _PAUSES = _SHORT * 0.8, 9
-#: The share of a processor that a computing thread gets at least, also where several compete for each.
+#: The minimum share of a core that a CPU-bound thread is assumed to get, even when several threads compete for it.
 _SHARE = 0.25
-#: If more than these hurry, they are in each other's way, and it costs more than it gains.
+#: With more waiters than this, they compete with each other and a lower interval costs more than it gains.
 FEW = 4
 
-#: Those who hurry. Each change is one call, since nobody may wait here: a signal handler may have interrupted another.
+#: The current waiters. Each update is one atomic call, because taking a lock in a signal handler could deadlock.
 _hurrying: set[object] = set()
 
 
 def hurry(who: object) -> None:
-    """`who` waits for something from now on. Harmless to repeat."""
+    """Register `who` as a waiter, which lowers the switch interval unless there are many waiters. Idempotent."""
     if who not in _hurrying:
         _hurrying.add(who)
         _settle()
 
 
 def relax(who: object) -> None:
-    """`who` waits no longer, or not for a while. Harmless to repeat."""
+    """Unregister the waiter `who`, and restore the switch interval if it was the last one. Idempotent."""
     _hurrying.discard(who)
     _settle()
 
 
 def breathe() -> None:
-    """In the middle of long work: let another thread have the interpreter. There is no event to wait for, since a
-    thread that wants it cannot say so."""
+    """Yield the GIL briefly during long-running work. This has to sleep, because a thread that is waiting for the GIL
+    cannot signal an event."""
     time.sleep(_BREATH)
 
 
 class Rivals:
-    """Tells whether other threads of this process keep the interpreter busy."""
+    """Detects CPU-bound threads in this process that hold the GIL."""
 
     def __init__(self) -> None:
         self._looked_at, self._used = time.perf_counter(), time.process_time()
 
     def compute(self) -> bool:
-        """Whether they have since the last call, and do now. Then the process has used a good part of a processor, and
-        most short pauses end late. Either alone says nothing: work in C may need no interpreter, and on a busy machine
-        everybody's pauses end late."""
+        """Return whether other threads have been CPU-bound since the last call and still are.
+
+        This requires both that the process used a significant share of a core and that most short sleeps wake up late.
+        Neither sign is enough alone, because C code may release the GIL, and all sleeps run late on a busy machine.
+        """
         now, used = time.perf_counter(), time.process_time()
         share = (used - self._used) / max(now - self._looked_at, 1e-9)
         self._looked_at, self._used = now, used
@@ -71,14 +73,14 @@ class Rivals:
 
 
 def _lateness() -> float:
-    """Seconds by which a pause ended late."""
+    """Sleep briefly, and return how many seconds late the sleep ended."""
     began = time.perf_counter()
     time.sleep(_PAUSE)
     return time.perf_counter() - began - _PAUSE
 
 
 def forget_all() -> None:
-    """In a forked child, which has none of those threads."""
+    """Clear all waiters. Called in a forked child, where the waiting threads do not exist."""
     _hurrying.clear()
     _settle()
 
@@ -89,5 +91,5 @@ def _settle() -> None:
         present = sys.getswitchinterval()
         if present == wanted or present not in (_USUAL, _SHORT):
             return
-        # Then look again: another thread may have come or gone in between.
+        # Check again afterwards, because another thread may have been added or removed in the meantime.
         sys.setswitchinterval(wanted)

@@ -1,8 +1,8 @@
-"""Logging for threads that must not wait: they go on at once, and another thread hands their messages to `logging`.
+"""Non-blocking logging. The caller returns immediately, and a background thread passes the record to `logging`.
 
-A handler may block for as long as it likes: on a full pipe, a slow disk, a socket. Raft's thread must not (etcd's reads
-once all hung on a blocked stderr). The thread that writes lives only while there is something to write.
-What must not live here: handlers, levels, formats: they are the host's.
+A log handler can block indefinitely on a full pipe, a slow disk or a socket, and the Raft thread must never block like
+that. (A blocked stderr once hung all reads in etcd.) The writer thread exists only while there are records to write.
+Handlers, levels and formats are left to the application.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ from contextlib import suppress
 from coord.system.forks import Guard
 from coord.system.texts import printable, printable_lines
 
-#: Messages that may wait; later ones are dropped, and counted.
+#: Maximum number of queued messages. Further messages are dropped and counted.
 WAITING_MAX = 1000
 #: One message is written at most REPEATS_MAX times in REPEAT_SECONDS.
 REPEATS_MAX = 5
 REPEAT_SECONDS = 60.0
-#: Messages remembered to find repeats; when there are more, all are forgotten and may be repeated.
+#: Maximum number of messages tracked for rate limiting. At the limit, the history is cleared.
 _REMEMBERED_MAX = 1000
-_DROPPED = "%d messages were dropped: a log handler was too slow"
+_DROPPED = "%d messages were dropped because a log handler was too slow."
 
 
 class Log:
-    """As `logging.getLogger(name)`, without waiting. Give it values that do not change: they are formatted later.
+    """A non-blocking version of `logging.getLogger(name)`. Pass immutable arguments, because they are formatted later.
 
-    `fields` become attributes of the record, for handlers that write more than the message. `node` is added when the
-    message begins with the node's name. A message that keeps coming, the same apart from floats, is left out for a
-    while, and the next one says how many were. Control characters are escaped, so a name cannot forge a log line.
+    `fields` become attributes of the record, for structured logging. The `node` field is added if the message starts
+    with the node's name. Repeated messages that differ only in float arguments are suppressed for a while, and the next
+    one reports how many were suppressed. Control characters are escaped, so a name cannot forge a log line.
     """
 
     def __init__(self, name: str) -> None:
@@ -51,7 +51,7 @@ class Log:
         self._say(logging.ERROR, message, args, fields)
 
     def exception(self, message: str, *args: object, **fields: object) -> None:
-        """An error, with the exception that is being handled."""
+        """Log an error with the traceback of the exception being handled."""
         self._say(logging.ERROR, message, args, fields, with_exception=True)
 
     def _say(
@@ -76,24 +76,27 @@ class Log:
 
 
 def blocking_logger(name: str) -> logging.Logger:
-    """Return the logger of that name for threads that may wait for a handler. It escapes control characters too."""
+    """Return a regular logger that escapes control characters, for threads that can afford to block in a handler."""
     logger = logging.getLogger(name)
     logger.addFilter(_escape)
     return logger
 
 
 def clean_up(log: Log, *steps: Callable[[], object]) -> None:
-    """Call all, one after the other. What one of them raises is logged, and keeps none of the others from its work."""
+    """Run all `steps` in order. If a step raises an exception, log it and continue with the remaining steps."""
     for step in steps:
         try:
             step()
         except Exception:
-            log.exception("cleaning up: this step failed, and the others go on")
+            log.exception("A cleanup step failed. Continuing with the remaining steps.")
 
 
 class _Writer:
-    """A thread that logs waits for nothing: not for a lock, nor for another thread to run. `Thread.start` does that,
-    which takes seconds among many busy threads. So the count of dropped messages may be one short, at times."""
+    """Writes queued records on a background thread.
+
+    A thread that logs never waits for a lock or for another thread. This rules out `Thread.start`, which can block for
+    seconds when many threads are busy. Without a lock, the count of dropped messages may occasionally be one too low.
+    """
 
     def __init__(self) -> None:
         self._reset()
@@ -107,12 +110,12 @@ class _Writer:
         self._ident = 0
         self._waiting: deque[tuple[logging.Logger, logging.LogRecord]] = deque()
         self._dropped = 0
-        #: By message: since when it is counted, and how often it came. Only the writing thread touches it.
+        #: The start of each message's rate limit window, and its count. Only the writer thread uses this.
         self._said: dict[tuple[str, str], tuple[float, int]] = {}
 
     def take(self, logger: logging.Logger, record: logging.LogRecord) -> None:
         if self._pid != os.getpid():
-            # This is a forked child: the writing thread is not here, and its lock may be taken.
+            # This is a forked child. The writer thread does not exist here, and its lock may be held.
             self._reset()
         if len(self._waiting) < WAITING_MAX:
             self._waiting.append((logger, record))
@@ -131,7 +134,7 @@ class _Writer:
             self._begin()
 
     def _begin(self) -> None:
-        """Have the waiting messages written. A writing thread looks once more when it has released the lock."""
+        """Start the writer thread if needed. A running writer checks the queue again after it releases the lock."""
         if (self._waiting or self._dropped) and self._writing.acquire(blocking=False):
             try:
                 _thread.start_new_thread(self._write, (self._writing,))
@@ -185,13 +188,13 @@ def _escape(record: logging.LogRecord) -> bool:
 
 
 def _gist(record: logging.LogRecord) -> tuple[str, str]:
-    """A key that is equal for messages that say the same."""
+    """Return a key that is equal for repeats of the same message."""
     args = record.args if isinstance(record.args, tuple) else ()
     raised = record.exc_info[1] if record.exc_info else None
     try:
         return str(record.msg) % tuple(0.0 if isinstance(arg, float) else arg for arg in args), repr(raised)
     except Exception:
-        # One of the host's values cannot be formatted. `logging` has its own way to say so.
+        # One of the application's values cannot be formatted. `logging` reports that itself.
         return str(record.msg), ""
 
 
@@ -199,5 +202,5 @@ _writer = _Writer()
 
 
 def flush(timeout: float) -> None:
-    """Wait until everything said so far has reached the handlers, `timeout` seconds at most."""
+    """Wait up to `timeout` seconds for all queued messages to reach the handlers."""
     _writer.flush(timeout)

@@ -19,8 +19,8 @@ LOCK = "LOCK"
 
 
 def keep_owner(path: str, descriptor: int | None = None) -> None:
-    """If this process is root, give the file, socket or directory that it created at `path` to the user of the
-    directory that contains it. Logs a failure instead of raising it, because root itself can still use the file.
+    """If running as root, change the owner of the new file, socket or directory at `path` to the user who owns the
+    enclosing directory. Logs a failure instead of raising it, because root itself can still use the file.
 
     descriptor: the open file, if there is one. Unlike the path, the directory's owner cannot swap it for another file.
     """

@@ -1,10 +1,8 @@
-"""Watches the processes of a member's clients on its own host, so that when one dies, what it held is free at once.
+"""Watches a member's local client processes, so that a dead client's locks and keys are released immediately.
 
-A silent holder on another host may only be slow, so the group waits until its session runs out. Of processes of its own
-system a member can be sure: it holds a descriptor that becomes readable when the process ends, for whatever reason, and
-that never means a later process with the same number.
-
-What must not live here: what follows from a death (`coord.member.clients.dead_owners`), sockets.
+An unresponsive client on another machine may just be slow, so the group waits for its session to expire. For a local
+process, the member can be certain. It holds a pidfd, which becomes readable when the process exits for any reason, and
+which never refers to a later process with the same pid. `coord.member.clients.dead_owners` handles the exit.
 """
 
 from __future__ import annotations
@@ -19,27 +17,27 @@ from coord.system.ownership import keep_owner
 
 _log = Log("coord.session")
 
-#: Processes that one member watches at most: each takes a descriptor of the host's process.
+#: Maximum number of processes that one member watches. Each uses a file descriptor in the member's process.
 WATCHED_MAX = 256
-#: Outdated rows in the book's file before it is written anew; and how many bytes of it are read.
+#: The number of stale rows that triggers a rewrite of a `Book` file, and the maximum number of bytes read from it.
 _ROWS_MORE = 256
 _BOOK_BYTES_MAX = 1 << 20
-#: In /proc/PID/stat, after the name in brackets: clock ticks from the system's start to that of the process.
+#: The index of the start time (clock ticks since boot) in /proc/PID/stat, counted after the parenthesized name.
 _STARTED = 19
 
 
 class Process(NamedTuple):
-    """Names one process, and no other that ever was or will be."""
+    """Uniquely identifies a process, even across reboots and pid reuse."""
 
-    #: The boot of the system, and its numbering of processes: a container has its own.
+    #: The boot id and the pid namespace. Each container has its own namespace.
     host: str
     pid: int
-    #: When it started, because numbers are used again.
+    #: The start time, which distinguishes processes that reuse a pid.
     started: int
 
 
 def this_process() -> Process | None:
-    """The process that calls this; None where the system cannot tell."""
+    """Return the identity of the current process, or None if the system does not provide it."""
     try:
         return Process(_host(), os.getpid(), _started(os.getpid()))
     except (OSError, ValueError, IndexError):
@@ -47,12 +45,14 @@ def this_process() -> Process | None:
 
 
 def open_process(process: Process) -> int:
-    """A descriptor that becomes readable once the process is dead, and has no thread left. ProcessLookupError if it is
-    gone already; another OSError if it cannot be watched from here.
+    """Return a file descriptor that becomes readable once all threads of the process have exited.
 
-    Where /proc hides the processes of others, the number may be a later process's. Once that ends, both are dead."""
+    Raises ProcessLookupError if the process has already exited, or another OSError if it cannot be watched from here.
+    If /proc hides other users' processes, the descriptor may refer to a later process with the same pid. That is safe,
+    because the original process is certainly dead when the later one exits.
+    """
     if process.host != _host() or not hasattr(os, "pidfd_open"):
-        raise PermissionError(errno.EPERM, "it is of another system")
+        raise PermissionError(errno.EPERM, "The process is on another system, or pidfd_open is unavailable")
     fd = os.pidfd_open(process.pid)
     try:
         started = _started(process.pid)
@@ -60,7 +60,7 @@ def open_process(process: Process) -> int:
         return fd
     if started != process.started:
         os.close(fd)
-        raise ProcessLookupError(errno.ESRCH, "its number is another's by now")
+        raise ProcessLookupError(errno.ESRCH, "The pid now belongs to another process")
     return fd
 
 
@@ -86,24 +86,27 @@ def _started(pid: int) -> int:
 
 
 class Book:
-    """The attached owners and their processes, in a file beside the log. If the process that runs the member dies
-    together with others, or has a session itself, the next process of the member knows whose sessions to end. Never
-    synced: after a loss of power nobody could tell who is dead."""
+    """Records the attached session owners and their processes in a file next to the log.
+
+    If the member's process dies along with its clients, or had a session itself, the member's next process uses the
+    file to decide which sessions to end. The file is never fsynced, because after a power failure the member could not
+    determine which processes are dead anyway.
+    """
 
     def __init__(self, path: str | None) -> None:
-        """path: None: there is no file, and no later process to read it."""
+        """Use the file at `path`. If `path` is None, keep the records in memory only."""
         self._path = path
         self._rows: dict[str, Process] = {}
         self._written = 0
 
     def begin(self) -> set[Process]:
-        """Continue the book of the member's previous process. Returns the processes that were attached to that."""
+        """Load the records of the member's previous process, and return the processes that were attached to it."""
         self._rows = attached(self._path) if self._path is not None else {}
         self._write("w", self._rows)
         return set(self._rows.values())
 
     def of(self, process: Process) -> list[str]:
-        """The owners whose sessions belong to `process`."""
+        """Return the owners whose sessions belong to `process`."""
         return [owner for owner, other in self._rows.items() if other == process]
 
     def add(self, owner: str, process: Process) -> None:
@@ -115,7 +118,7 @@ class Book:
             self._write("a", [owner])
 
     def remove(self, owner: str) -> None:
-        """Its row stays in the file until too many are outdated: to end a session that is over does no harm."""
+        """Remove an owner. Its row stays in the file until the next rewrite, since ending a session is idempotent."""
         self._rows.pop(owner, None)
 
     def _write(self, mode: str, owners: Iterable[str]) -> None:
@@ -129,12 +132,12 @@ class Book:
                 keep_owner(self._path, file.fileno())
                 file.write("".join(lines))
         except OSError as error:
-            _log.info("who is attached cannot be noted in %s: %s", self._path, error)
+            _log.info("Cannot record the attached clients in %s: %s", self._path, error)
 
 
 def attached(path: str) -> dict[str, Process]:
-    """What the file of a `Book` says, by owner. A line that makes no sense counts for nothing: the last one may have
-    been cut off."""
+    """Read a `Book` file and return the process of each owner. Malformed lines are ignored, because the last line may
+    be truncated."""
     try:
         with open(path, encoding="utf-8", errors="replace") as file:
             rows = [line.split() for line in file.read(_BOOK_BYTES_MAX).splitlines()]
@@ -148,7 +151,7 @@ def attached(path: str) -> dict[str, Process]:
 
 
 class Deaths:
-    """The processes one member watches. On the loop's thread."""
+    """Watches processes on behalf of one member. Use it only on the loop thread."""
 
     def __init__(
         self,
@@ -156,23 +159,26 @@ class Deaths:
         forget: Callable[[int], None],
         died: Callable[[Process], None],
     ) -> None:
-        """watch: has a function called when a descriptor becomes readable; forget: ends that. died: called once."""
+        """Set the callbacks. `watch` registers a function to call when a file descriptor becomes readable, and `forget`
+        unregisters it. `died` is called once for each process that exits."""
         self._watch, self._forget, self._died = watch, forget, died
         self._watched: dict[Process, int] = {}
         own = this_process()
         self._host = own.host if own is not None else None
 
     def sees(self, process: Process) -> bool:
-        """Whether the process certainly runs on this very system, now. Only one that was seen alive may be taken for
-        dead later: virtual machines that were cloned while they ran share boot and numbering, so a process of one may
-        seem to have died on the other."""
+        """Return whether the process is certainly running on this system now.
+
+        Only a process that was seen alive may later be declared dead. Virtual machines cloned from a running image
+        share their boot id and pid namespace, so a process on one clone can appear dead on the other.
+        """
         try:
             return process.host == self._host and _started(process.pid) == process.started
         except (OSError, ValueError, IndexError):
             return False
 
     def mind(self, process: Process) -> None:
-        """Watch a process that some member of this host has seen alive, and report its end. Harmless to repeat."""
+        """Watch a process that a member on this machine has seen alive, and report when it exits. Idempotent."""
         if process in self._watched or process.pid == os.getpid() or len(self._watched) >= WATCHED_MAX:
             return
         try:
@@ -181,7 +187,9 @@ class Deaths:
             self._died(process)
             return
         except (OSError, ValueError, OverflowError) as error:
-            _log.info("process %d cannot be watched, so its sessions have to run out: %s", process.pid, error)
+            _log.info(
+                "Cannot watch process %d, so its sessions will expire normally if it dies: %s", process.pid, error
+            )
             return
         self._watched[process] = fd
         self._watch(fd, lambda: self._end(process))
@@ -191,7 +199,7 @@ class Deaths:
         self._died(process)
 
     def let_go(self, process: Process) -> None:
-        """Stop watching the process. Harmless to repeat."""
+        """Stop watching the process. Idempotent."""
         fd = self._watched.pop(process, -1)
         if fd >= 0:
             self._forget(fd)

@@ -1,7 +1,8 @@
 """Decides whether the running code is inside a `with` block that was entered earlier.
 
-The thread does not tell. A generator can enter a block on a pool thread, which then serves other requests, and leave it
-on another thread. The `contextvars` context does not tell either: anyio runs each step of a generator in a new copy.
+The current thread is not enough to decide this. A generator can enter a block on a pool thread, which then serves other
+requests, and exit the block on another thread. The `contextvars` context is not enough either, because anyio runs each
+step of a generator in a new copy of the context.
 
 A `with` statement is identified by its frame, which is the same on every thread. That frame is not on the stack while
 an `ExitStack` or a `@contextmanager` keeps the block open. Such a block belongs to the task that entered it: the same
@@ -24,7 +25,7 @@ _entered: ContextVar[tuple[ref[Scope], ...]] = ContextVar("coord.scopes", defaul
 
 
 class _Callers(NamedTuple):
-    """What identifies the callers of a frame."""
+    """Identifies the callers of a frame."""
 
     generators: list[FrameType]
     #: The `ThreadPoolExecutor` job. The reference is weak because the job refers to its arguments: an abandoned
@@ -36,7 +37,7 @@ class Scope:
     """The place where a block was entered."""
 
     def __init__(self, caller: FrameType) -> None:
-        """`caller` is the frame that called `__enter__`."""
+        """Record the scope. `caller` is the frame that called `__enter__`."""
         self._caller = caller
         self._frame = frame = _statement_frame(caller)
         self._instruction = frame.f_lasti

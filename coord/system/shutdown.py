@@ -1,9 +1,8 @@
-"""At the end of the process, stops the nodes and clients that still run, so that nobody waits for their sessions' ttl.
+"""Stops running nodes and clients at process exit, so that other processes need not wait for their sessions to expire.
 
-It is a backstop, and no more: nothing runs when a process is killed, or ends by a signal that nobody handles. SIGTERM
-is handled for programs that ask for it. Work of elected leaders that is still running keeps its lock until that lapses.
-
-What must not live here: what stopping means.
+This is only a fallback. It does not run if the process is killed or terminated by an unhandled signal. SIGTERM is
+handled only if the application opts in. If an elected leader's work is still running, its lock is held until it
+expires.
 """
 
 from __future__ import annotations
@@ -19,9 +18,9 @@ from coord.errors import ConfigurationError
 from coord.system.clock import clock
 from coord.system.forks import Living
 
-#: Seconds by which it delays the end of the process at most, for all objects together.
+#: Maximum time in seconds by which process exit is delayed, for all objects combined.
 _SECONDS = 2.0
-#: The same if a member has to leave an elastic group first.
+#: The maximum delay if a member has to leave an elastic group first.
 LEAVE_SECONDS = 20.0
 
 
@@ -32,14 +31,14 @@ class Stops(Protocol):
 _started: Living[Stops] = Living()
 #: The objects that get `LEAVE_SECONDS`.
 _leaving: Living[Stops] = Living()
-#: The process that registered it: a forked child inherits the registration, and must not stop its parent's objects.
+#: The process that registered the hook. A forked child inherits the hook, and must not stop its parent's objects.
 _pid = 0
 
 
 def mind(one: Stops, *, leaves: bool = False) -> None:
-    """Have `one` stopped at the end. The hook is set by the first call: importing changes nothing.
+    """Register an object to be stopped at exit. The first call installs the hook, so importing has no side effects.
 
-    leaves: it may have to leave an elastic group, and gets more time."""
+    leaves: whether the object may have to leave an elastic group, in which case it gets more time."""
     global _pid
     if _pid != os.getpid():
         if not _pid:
@@ -57,27 +56,29 @@ def forget(one: Stops) -> None:
 
 
 def exit_on_sigterm(wanted: bool) -> None:
-    """If that is `wanted`, SIGTERM ends this process as `sys.exit` does from now on: `with` statements end, and what
-    still runs is stopped. If the program has a handler of its own, that one decides, and nothing changes.
-    ConfigurationError on another thread than the main one, where Python sets no handler."""
+    """If `wanted` is true, make SIGTERM call `sys.exit`, so that `with` blocks exit and running objects are stopped.
+
+    Does nothing if the application has its own SIGTERM handler. Raises ConfigurationError outside the main thread,
+    because Python only allows the main thread to set signal handlers.
+    """
     if not wanted:
         return
     if threading.current_thread() is not threading.main_thread():
         raise ConfigurationError(
-            "stop_on_sigterm=True: Python sets signal handlers on the main thread only; do this there, or call stop() "
-            "from a handler of your own"
+            "stop_on_sigterm=True requires the main thread, because Python sets signal handlers only there. Make this "
+            "call from the main thread, or call stop() from your own signal handler."
         )
     if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
         signal.signal(signal.SIGTERM, _exit)
 
 
 def _exit(number: int, frame: object) -> None:
-    # A second signal ends the process at once.
+    # A second signal terminates the process immediately.
     signal.signal(number, signal.SIG_DFL)
     if _pid != os.getpid():
-        # There is nothing to stop, as in a forked child: end as without this handler.
+        # There is nothing to stop, for example in a forked child. Terminate as if there were no handler.
         os.kill(os.getpid(), number)
-    # What a shell reports for a process that ended by this signal.
+    # Use the exit status that a shell reports for a process killed by this signal.
     sys.exit(128 + number)
 
 

@@ -50,11 +50,11 @@ _spawning = forks.Guard()
 
 
 class SpawnError(Exception):
-    """No process of this release can be started. The message gives the reason."""
+    """A process running this release could not be started. The message gives the reason."""
 
 
 class Noticeable(SpawnError):
-    """The application could notice a detached process that starts now."""
+    """A detached process was not started, because the application could have noticed it."""
 
 
 class PythonProcess:
@@ -116,8 +116,8 @@ class PythonProcess:
         self.channel.sendall(data, getattr(socket, "MSG_NOSIGNAL", 0))
 
     def close(self, *, kill: bool) -> None:
-        """Reap the process and close the socket. Pass `kill` unless the end of the stream has been read: after that,
-        the pid of a detached process may belong to another process."""
+        """Reap the process and close the socket. Pass `kill=True` only if EOF has not been read from the socket. After
+        EOF, the pid of a detached process may have been reused."""
         if os.getpid() != self._owner or self.channel.fileno() < 0:
             return
         if self._child is not None:
@@ -172,7 +172,7 @@ def _socket_pair() -> tuple[socket.socket, socket.socket]:
 
 
 def _fingerprint() -> str:
-    """Hash the sizes and modification times of this package's files. Versions do not tell all builds apart."""
+    """Hash the sizes and modification times of this package's files. Different builds can share a version number."""
     paths = [_ROOT] if os.path.isfile(_ROOT) else []  # a zip archive
     for directory, directories, files in os.walk(_PACKAGE, followlinks=True):
         directories[:] = [name for name in directories if name != "__pycache__"]
@@ -189,7 +189,7 @@ _FINGERPRINT = _fingerprint()
 
 
 def check_release(fingerprint: str) -> None:
-    """Raise ImportError unless the package is as the parent imported it. The new process checks this after its own
-    imports: in a busy parent, each of the many system calls would have to wait for the GIL."""
+    """Raise ImportError if the package's files have changed since the parent imported them. The new process runs this
+    check after its own imports, because in a busy parent each of the many system calls would wait for the GIL."""
     if _fingerprint() != fingerprint:
         raise ImportError(f"the files in {_PACKAGE} are not those that the application imported")

@@ -1,4 +1,4 @@
-"""Reads text as editors, shells and containers leave it, and escapes it for logs and terminals."""
+"""Parses text from editors, shells and containers, and escapes text for logs and terminals."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ def plain(value: T) -> T:
 
 
 def decode(data: bytes) -> str:
-    """The text of a file: UTF-8, or what its byte-order mark says, as Windows writes it. Raises UnicodeDecodeError."""
+    """Decode a file as UTF-8, or according to its byte-order mark if it has one. Raises UnicodeDecodeError."""
     return data.decode(next((coding for mark, coding in _MARKS.items() if data.startswith(mark)), "utf-8"))
 
 
 def decode_settings(data: bytes) -> str:
     """Decode a file with `#` comments. Comment lines may be in a legacy code page, as older Windows tools save them.
-    Raises ValueError, naming the line, if any other text is: the code page cannot be guessed."""
+    Raises ValueError with the line number if any other line is not UTF-8, because the code page cannot be guessed."""
     with suppress(UnicodeDecodeError):
         return decode(data)
     data = re.sub(rb"(?m)^[ \t]*#[^\r\n]*", b"", data)
@@ -39,8 +39,8 @@ def decode_settings(data: bytes) -> str:
 
 
 def variable(name: str, environment: Mapping[str, str] = os.environ) -> str | None:
-    """The value of an environment variable; None if it is absent or empty, as a container's template may leave it. The
-    quotes around it that `docker run --env-file` does not take away count for nothing."""
+    """Return the value of an environment variable, or None if it is unset or empty (container templates often leave
+    variables empty). Surrounding quotes are removed, because `docker run --env-file` keeps them."""
     return unquote(environment.get(name, "").strip()) or None
 
 
@@ -55,7 +55,7 @@ def split_list(text: str) -> list[str]:
 
 
 def printable(text: str) -> str:
-    """Return `text` with control characters, and all others that are not printable, written as Python escapes."""
+    """Return `text` with control characters and other non-printable characters replaced by Python escape sequences."""
     if text.isprintable():
         return text
     return "".join(letter if letter.isprintable() else letter.encode("unicode_escape").decode() for letter in text)

@@ -1,7 +1,4 @@
-"""How threads wait for each other: one answer, a future, callbacks on a thread of their own.
-
-What must not live here: what the background thread does (`coord.engine.loop`).
-"""
+"""Thread synchronization primitives: waiters, events, futures, and a dispatcher thread for callbacks."""
 
 from __future__ import annotations
 
@@ -28,11 +25,11 @@ from coord.system.logs import Log
 _log = Log("coord.host")
 
 
-#: Seconds until it is tried again to start a thread.
+#: Seconds between attempts to start a thread.
 _NO_THREAD_SECONDS = 0.05
-#: Seconds that a thread needs at most for a condition that it takes only to look at something.
+#: Maximum time in seconds that a thread is expected to hold a condition's lock just to check some state.
 BRIEFLY = 0.02
-#: An answer that does not come within so many seconds is not near.
+#: Seconds that a waiter keeps the switch interval lowered. A response that takes longer is unlikely to arrive soon.
 _SOON = 0.1
 
 
@@ -42,12 +39,12 @@ class Waits(Protocol):
     def wait_for(self, predicate: Callable[[], bool], timeout: float | None = None, /) -> object: ...
 
 
-#: How a reader's thread waits: (what wakes it, predicate to wait for, seconds at most).
+#: A function that blocks a reader's thread. Its arguments are the object to wait on, a predicate and a timeout.
 WaitFor = Callable[[Waits, Callable[[], bool], "float | None"], object]
 
 
 class Waiter:
-    """One caller waiting for one answer. A bare lock is the cheapest thing a thread can sleep on."""
+    """Lets one caller wait for one response. It uses a plain lock, which is the cheapest way to block a thread."""
 
     __slots__ = ("_lock", "answer")
 
@@ -61,8 +58,8 @@ class Waiter:
         self._lock.release()
 
     def wait(self, seconds: float) -> bool:
-        """False: no answer within `seconds`."""
-        # In the thread's name: if an interrupt comes just before it relaxes, its next wait makes up for that.
+        """Wait for the response. Return False if it does not arrive within `seconds`."""
+        # Register by thread id, so that if an interrupt skips `relax`, the thread's next wait cleans up.
         thread = threading.get_ident()
         try:
             hurry(thread)
@@ -73,14 +70,14 @@ class Waiter:
         return seconds > _SOON and self._lock.acquire(timeout=min(seconds - _SOON, threading.TIMEOUT_MAX))
 
 
-#: The threads that callers wait for, each with its process. The garbage collector may run a finalizer there, which uses
-#: the API, and would wait for this very thread, or for one that waits for it.
+#: The threads that callers wait for, each with its pid. The garbage collector may run a finalizer on such a thread. If
+#: the finalizer made a blocking API call, it would deadlock, either directly or through another thread.
 _awaited: dict[int, int] = {}
 
 
 @contextmanager
 def awaited() -> Iterator[None]:
-    """Marks the present thread as one that callers wait for, and that must not wait for any."""
+    """Mark the current thread as one that callers wait for. Such a thread must not block on other threads."""
     number = threading.get_ident()
     _awaited[number] = os.getpid()
     try:
@@ -90,7 +87,7 @@ def awaited() -> Iterator[None]:
 
 
 def is_awaited() -> bool:
-    """Whether callers wait for the present thread."""
+    """Return whether the current thread is one that callers wait for."""
     process = _awaited.get(threading.get_ident())
     return process is not None and process == os.getpid()
 
@@ -118,7 +115,7 @@ def needs_caller(thread: int | None) -> bool:
 
 
 def wait_for(waits: Waits, predicate: Callable[[], bool], seconds: float | None) -> object:
-    """Wait until it is true; but on a thread that others wait for, only look. See also `Cancellation`."""
+    """Wait until `predicate` is true. On a thread that others wait for, check it only once. See also `Cancellation`."""
     if is_awaited():
         return predicate()
     cancellation = _cancellations.get(threading.get_ident())
@@ -162,29 +159,29 @@ class Cancellation:
         return result
 
 
-#: By thread.
+#: The active cancellation of each thread, by thread id.
 _cancellations: dict[int, Cancellation] = {}
 
 
 class Bell:
-    """Wakes threads that wait for something. Unlike a condition it has no lock, for which the thread that rings would
-    have to wait: a signal handler may have interrupted its holder, and wait for that very thread."""
+    """Wakes waiting threads. Unlike a condition variable, it has no lock that the notifying thread must acquire. Such a
+    lock could deadlock if a signal handler interrupted its holder and then waited for the notifying thread."""
 
     def __init__(self) -> None:
         self._waiting: deque[Waiter] = deque()
 
     def ring(self) -> None:
-        """Have all who wait look again. Call it after the change."""
+        """Wake all waiters so that they recheck their predicates. Call this after changing the state."""
         while self._waiting:
             self._waiting.popleft().done(None)
 
     def wait_for(self, predicate: Callable[[], bool], seconds: float | None = None) -> bool:
-        """Wait until `predicate()` is true, at most `seconds`; returns whether it is."""
+        """Wait up to `seconds` for `predicate()` to become true, and return its final result."""
         deadline = clock() + (math.inf if seconds is None else seconds)
         while not predicate():
             waiter = Waiter()
             self._waiting.append(waiter)
-            # What rang before this one was there has changed something that is seen now.
+            # Check again, in case the state changed before this waiter was queued.
             if predicate():
                 return True
             if not waiter.wait(deadline - clock()):
@@ -193,7 +190,7 @@ class Bell:
 
 
 class Highest:
-    """The highest of the numbers that any threads have noted. It has no lock, for the same reason as `Bell`."""
+    """Tracks the maximum of the numbers recorded by any thread. It is lock-free for the same reason as `Bell`."""
 
     __slots__ = ("_negated",)
 
@@ -205,18 +202,18 @@ class Highest:
         return -self._negated[0]
 
     def raise_to(self, number: int) -> None:
-        # A comparison and a store would be two steps, between which another thread may note a higher one.
+        # A compare followed by a store would not be atomic. Another thread could record a higher number in between.
         if -number < self._negated[0]:
             heapq.heappush(self._negated, -number)
             del self._negated[1:]
 
     def reset(self) -> None:
-        """Forget all numbers."""
+        """Reset the maximum to zero."""
         self._negated = [0]
 
 
 def start_thread(thread: threading.Thread, deadline: float) -> None:
-    """Start it. If the system has no thread to give, wait until it has; Unavailable at `deadline`, by `clock`."""
+    """Start `thread`, retrying while the system is out of threads. Raises Unavailable when `clock` hits `deadline`."""
     while True:
         try:
             thread.start()
@@ -224,15 +221,15 @@ def start_thread(thread: threading.Thread, deadline: float) -> None:
         except RuntimeError as error:
             if clock() >= deadline:
                 raise Unavailable(
-                    f"no thread can be started for {thread.name}: {error}; nothing was started; let this process, or "
-                    "its user, have more threads (ulimit -u, pids.max of its container), or run fewer"
+                    f"Cannot start the thread {thread.name}: {error}. Nothing was started. Raise the thread limit of "
+                    "this process or its user (ulimit -u, or the container's pids.max), or run fewer threads."
                 ) from error
-        time.sleep(_NO_THREAD_SECONDS)  # nothing tells when there is one again
+        time.sleep(_NO_THREAD_SECONDS)  # there is no notification when a thread becomes available
 
 
 class Event(threading.Event):
-    """A `threading.Event` that a signal handler may use even if it has interrupted another use of it, on the same
-    thread, which holds the event's own lock."""
+    """A reentrant `threading.Event`. A signal handler can use it even if the interrupted code holds the event's
+    lock."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -254,18 +251,19 @@ class Event(threading.Event):
 
 
 def fresh(error: CoordError) -> CoordError:
-    """A copy to raise. One object raised again and again would gather the frames of every caller it was raised to."""
+    """Return a copy of `error` to raise. Raising the same object repeatedly would accumulate traceback frames."""
     return copy.copy(error).with_traceback(None)
 
 
-#: What a dispatcher runs; the result is ignored.
+#: A function that a dispatcher runs. Its result is ignored.
 Task = Callable[[], object]
 
 
 class Dispatcher:
-    """Runs users' callbacks, in order, on a thread of their own: never on the loop's. Started by the first callback.
+    """Runs application callbacks in order on a dedicated thread, which starts with the first callback.
 
-    Nobody waits for a lock here: a signal handler may have interrupted any other caller, on its thread.
+    Callbacks never run on the loop thread. No method blocks on a lock, because a signal handler may have interrupted
+    another call on the same thread.
     """
 
     def __init__(self, name: str) -> None:
@@ -273,14 +271,15 @@ class Dispatcher:
         self.pid = os.getpid()
         self._tasks: queue.SimpleQueue[Task | None] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None
-        #: Taken for good by whoever has started the thread, or has closed this before there was one.
+        #: Acquired permanently by the call that starts the thread, or by `close` if no thread was started.
         self._begun = threading.Lock()
         self._closed = False
-        #: The thread takes no more tasks, or there never was one.
+        #: True once the thread accepts no more tasks, or if the dispatcher was closed without a thread.
         self._over = False
 
     def run(self, task: Task) -> None:
-        """Run `task` on the dispatcher's thread; after `close` in the caller's, since late is better than never."""
+        """Run `task` on the dispatcher's thread. After `close`, run it on the caller's thread so that it is not
+        lost."""
         self._tasks.put(task)
         if self._over:
             self._run_rest()
@@ -288,7 +287,7 @@ class Dispatcher:
             self.go_on()
 
     def go_on(self) -> None:
-        """Start the thread if tasks wait for it. Call this now and then: the system may have had no thread to give."""
+        """Start the thread if tasks are queued. Call this periodically, because an earlier start may have failed."""
         if self._thread is not None or self._tasks.empty() or not self._begun.acquire(blocking=False):
             return
         thread = self._thread = threading.Thread(target=self._work, name=self._name, daemon=True)
@@ -301,10 +300,10 @@ class Dispatcher:
                 self.close()
             if not isinstance(error, RuntimeError):
                 raise
-            _log.warning("no thread for callbacks can be started now, so they have to wait: %s", error)
+            _log.warning("Cannot start the callback thread, so callbacks are delayed: %s", error)
 
     def close(self) -> None:
-        """The thread ends after what is queued. Does not wait: a callback may be what called `stop`."""
+        """Let the thread exit after the queued tasks. Does not wait, because the caller may itself be a callback."""
         self._closed = True
         if self._begun.acquire(blocking=False):
             self._over = True
@@ -322,7 +321,7 @@ class Dispatcher:
         return self._closed
 
     def join(self, timeout: float) -> None:
-        """After `close`: wait for the thread, unless this is it."""
+        """Wait for the thread to exit after `close`. Returns immediately if called from that thread."""
         thread = self._thread
         if thread is not None and thread is not threading.current_thread() and thread.is_alive():
             thread.join(timeout)
@@ -334,7 +333,7 @@ class Dispatcher:
         self._run_rest()
 
     def _run_rest(self) -> None:
-        """Tasks that came too late for the thread."""
+        """Run the tasks that were queued after the thread stopped accepting them."""
         with suppress(queue.Empty):
             while True:
                 task = self._tasks.get_nowait()
@@ -348,12 +347,12 @@ def attempt(task: Task) -> None:
     except KeyboardInterrupt:
         raise
     except BaseException:
-        # SystemExit and asyncio.CancelledError, too: one callback must not end the thread that runs them all.
-        _log.exception("a callback raised; it will be called again for the next event")
+        # This includes SystemExit and asyncio.CancelledError. One callback must not kill the shared thread.
+        _log.exception("A callback raised an exception. It will be called again for the next event.")
 
 
 class _OnDemand:
-    """A field that only waiting threads need: it is made when it is first read, and then `_in_use` is set already."""
+    """A lazily created field that only waiting threads need. Reading it sets `_in_use` before creating the value."""
 
     def __init__(self, make: Callable[[], Any]) -> None:
         self._make = make
@@ -370,12 +369,14 @@ class _OnDemand:
 
 
 class LoopFuture(Future[Any]):
-    """Completed by the loop's thread, which must never run users' code, so callbacks run on the dispatcher's thread.
-    That thread completes no future, so a callback may wait for another one.
+    """A future that the loop thread completes.
 
-    The condition and the lists for waiting threads are made when the first one waits: most futures are done before
-    anybody looks at them. To make and complete one takes 3 µs, and 9 with the base's own constructor; a write among
-    many takes 60 in all. A test compares the fields with those of `Future` on each Python.
+    The loop thread must never run application code, so callbacks run on the dispatcher's thread. That thread never
+    completes a future, so a callback may safely wait for another future.
+
+    The condition and the waiter lists are created lazily, because most futures finish before any thread waits for them.
+    Creating and completing a future takes 3 µs, compared with 9 µs with the base constructor and about 60 µs for a
+    whole pipelined write. A test compares the fields with those of `Future` on each Python version.
     """
 
     _condition: Any = _OnDemand(threading.Condition)
@@ -384,7 +385,7 @@ class LoopFuture(Future[Any]):
     _invoke_callbacks: Callable[[], None]
 
     def __init__(self, dispatcher: Dispatcher) -> None:
-        # The base's constructor would make all fields. The names here are the base's own, the same since Python 3.2.
+        # Skip the base constructor, which creates every field. These are its field names, unchanged since Python 3.2.
         self._dispatcher = dispatcher
         self._in_use = False
         self._state = RUNNING
@@ -399,14 +400,14 @@ class LoopFuture(Future[Any]):
         self._finish()
 
     def _finish(self) -> None:
-        # In this order: a thread that comes to wait makes the condition first, and then looks at the state.
+        # The order matters. A waiting thread creates the condition first, and then checks the state.
         self._state = FINISHED
         if self._in_use and not self._tell(BRIEFLY):
-            # A signal handler may have interrupted the thread that has the condition, and wait for this thread.
+            # A signal handler may have interrupted the condition's holder, and may be waiting for this thread.
             self._dispatcher.run(self._tell)
 
     def _tell(self, seconds: float = -1) -> bool:
-        """Wake those who wait. False: the condition is taken for so long."""
+        """Wake the waiters and run the callbacks. Return False if the condition stays locked for `seconds`."""
         if not self._condition.acquire(timeout=seconds):
             return False
         try:
@@ -439,7 +440,7 @@ class LoopFuture(Future[Any]):
         return self._state == FINISHED
 
     def add_done_callback(self, fn: Callable[[Future[Any]], object]) -> None:
-        # A callback must not refer to this future, which keeps it: the garbage collector would have to free them.
+        # A callback must not reference this future. That would create a cycle for the garbage collector to free.
         super().add_done_callback(partial(_dispatch, self._dispatcher, fn))
 
 

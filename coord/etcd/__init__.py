@@ -1,1 +1,1 @@
-"""The interface of a coordinator on an etcd cluster. Needs the extra `coord[etcd]`."""
+"""Implements the coordinator API on an etcd cluster. Requires the `coord[etcd]` extra."""

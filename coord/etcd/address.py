@@ -20,7 +20,7 @@ _TLS_FILES = {"ca", "cert", "key"}
 
 @dataclass(slots=True, frozen=True)
 class Address:
-    #: Scheme and servers, without login and files: what may be shown to others.
+    #: The scheme and servers, without credentials or file paths. Safe to display.
     shown: str
     #: (host, port)
     servers: tuple[tuple[str, int], ...]
@@ -35,17 +35,20 @@ class Address:
 
 
 def parse(text: str) -> Address:
-    """Read an address, and the files that it names. ConfigurationError, which never quotes it: it may have a secret."""
+    """Parse an address and load the files that it names.
+
+    Raises ConfigurationError. The error never quotes the address, which may contain a password.
+    """
     found = _ADDRESS.fullmatch(text)
     if found is None:
-        raise _refused("expected one as 'etcd://10.0.0.5:2379,10.0.0.6:2379', without a path")
+        raise _refused("expected a URL such as 'etcd://10.0.0.5:2379,10.0.0.6:2379', without a path")
     scheme, login, servers, query = found.groups("")
     pairs = [pair.partition("=") for pair in query.split("&") if pair]
     files = {name: expand_path(unquote(path)) for name, _, path in pairs}
     if files.keys() - _TLS_FILES - {"password_file"} or not all(files.values()):
-        raise _refused("after '?' there may be ca=, cert=, key= and password_file=, each with a path")
+        raise _refused("the only query parameters are ca=, cert=, key= and password_file=, each with a path")
     if scheme == "etcd" and files.keys() & _TLS_FILES:
-        raise _refused("ca=, cert= and key= are for TLS; begin it with etcds://")
+        raise _refused("ca=, cert= and key= require TLS, so the address must start with etcds://")
     if "key" in files and "cert" not in files:
         raise _refused("key= needs cert=")
     user, _, password = map(unquote, login.partition(":"))
@@ -57,16 +60,16 @@ def parse(text: str) -> Address:
     except (OSError, ValueError) as error:
         raise _refused(f"one of the files {sorted(files.values())} cannot be used: {error}") from error
     if bool(user) != bool(password or password_file):
-        raise _refused("a login needs a user and a password, as 'etcd://app@10.0.0.5?password_file=/run/secret'")
+        raise _refused("a login needs a user and a password, as in 'etcd://app@10.0.0.5?password_file=/run/secret'")
     return Address(f"{scheme}://{servers}", tuple(map(_server, servers.split(","))), tls, user, password_file, password)
 
 
 def _server(text: str) -> tuple[str, int]:
     found = _SERVER.fullmatch(text)
     if found is None or not 0 < (port := int(found[2] or _PORT)) < 1 << 16:
-        raise _refused("expected servers as HOST or HOST:PORT, with commas between them")
+        raise _refused("expected servers as HOST or HOST:PORT, separated by commas")
     return found[1].strip("[]"), port
 
 
 def _refused(why: str) -> ConfigurationError:
-    return ConfigurationError(f"the address of etcd: {why}")
+    return ConfigurationError(f"Invalid etcd address: {why}.")

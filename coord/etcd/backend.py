@@ -1,4 +1,4 @@
-"""The backend of `coord.connect` and `coord.Client` for the address of an etcd cluster."""
+"""The backend that `coord.connect` and `coord.Client` use for an etcd address."""
 
 from __future__ import annotations
 
@@ -47,18 +47,19 @@ class EtcdBackend(ClientBackend):
         )
         if keys is not None or cache or home != "any":
             raise Unsupported(
-                "on etcd there is no keys=, cache= or home=; nothing was started; give a login and certificates in the "
-                "address, and keep a copy by config.watch"
+                "keys=, cache= and home= are not supported on etcd. Nothing was started. Put the login and "
+                "certificates in the address, and use config.watch to keep a local copy."
             )
         self._options = self._caller.options
-        # Some servers must be tried in vain, and the next one answer, before the session is in jeopardy.
+        # The timeout must leave time to fail over past unresponsive servers before the session is in jeopardy.
         self._gateway = Gateway(parse(address), patience=min(2.0, max(0.5, self._options.session_ttl / 5)))
         self._layout = Layout(self._caller.group)
         self._caller.unsupported = UNSUPPORTED
         self._caller.writes_serially = True
 
     def status(self) -> Status:
-        """etcd's term, and its revision for the indexes; no leader and no members. Unavailable without a quorum."""
+        """Return a status with etcd's term, its revision as every index, and no leader or members. Raises Unavailable
+        if etcd has no quorum."""
         loop, view = self._caller.running_loop(), cast(EtcdView, self._caller.view)
         with view.asking(None) as deadline:
             answer = view.probe(deadline)
@@ -83,7 +84,7 @@ class EtcdBackend(ClientBackend):
 
     @property
     def home(self) -> str | None:
-        """Host and port of the server that this client asks; None while none answers."""
+        """The host and port of the server that this client is using, or None while no server responds."""
         self._caller.running_loop().check()
         return None if self._gateway.all_failed else self._gateway.server
 
@@ -115,11 +116,11 @@ class EtcdConfigMap(ConfigMap):
 
 class _EtcdHealth(Health):
     def _make_report(self, loop: Loop) -> NoReturn:
-        raise Unsupported("on etcd there is no report of the members; nothing was done; ask etcd for its metrics")
+        raise Unsupported("The status report is not supported on etcd. Use etcd's own metrics instead.")
 
     def _why_not_ready(self, loop: Loop) -> str:
         view = cast(EtcdView, self._caller.view)
         return "" if view.is_ready() else view.gateway.report()
 
     def _why_not_leader(self, loop: Loop) -> str:
-        return "a server of etcd leads"
+        return "the leader is an etcd server"

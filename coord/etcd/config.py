@@ -1,8 +1,7 @@
-"""The writes of the config map, carried out in etcd. On the thread that writes.
+"""Executes config map writes in etcd. Runs on the writer thread.
 
-A write is judged here, by what was read; etcd then requires that the reasons for that judgement still hold.
-
-What must not live here: that a write happens once (`coord.etcd.session`), reads (`coord.etcd.view`).
+The client reads the keys and evaluates a write's conditions itself. The etcd transaction then checks that the keys have
+not changed in a way that affects the result. `coord.etcd.session` deduplicates retries.
 """
 
 from __future__ import annotations
@@ -23,15 +22,15 @@ from coord.machine.commands import Command
 from coord.machine.replies import Reply
 from coord.system.clock import clock
 
-#: Seconds spent on revoking leases that are of no use any more. They also expire by themselves.
+#: Maximum time in seconds spent revoking unused leases. Any that remain expire automatically.
 _TIDY_SECONDS = 0.5
 
-#: What was read: for each key, or compare that is not about one key, the pairs that were found.
+#: The results of a read. Maps each key, or each compare that is not about a single key, to the pairs that were found.
 Seen = dict[str | Command, list[kv.Pair]]
 
 
 def _changes_in(command: Command) -> tuple[Sequence[Command], Sequence[Command]]:
-    """A put, delete or transaction as the compares and operations of a transaction."""
+    """Convert a put, delete or transaction to a list of compares and a list of operations."""
     if command[0] == commands.TRANSACTION:
         return command[4], command[5]
     expected = [] if command[-1] == commands.ANY else [commands.compare_revision(command[4], command[-1])]
@@ -50,7 +49,7 @@ class Write:
     def run(self) -> Reply:
         if (refusal := self._over_quota()) is not None:
             return refusal
-        # Most keys have no lease, and to try that spares a read.
+        # Most keys have no lease. Assuming so saves a read.
         is_plain = not self._compares and len(self._puts) == len(self._operations)
         seen = {} if is_plain and not any(put[4] for put in self._puts) else self._read()
         retries = self._session.gateway.retries("write to the config map")
@@ -90,11 +89,11 @@ class Write:
         try:
             return dict(zip(spans, self._session.read(*spans.values())[1], strict=True)) if spans else {}
         except QuotaExceeded:
-            # Some gateways pass on no more than 4 MiB. The reads need no common revision: the commit checks each.
+            # Some gateways limit responses to 4 MiB. The reads need not share a revision, since the commit checks each.
             return {name: self._session.read(span)[1][0] for name, span in spans.items()}
 
     def _judge(self, seen: Seen) -> Reply | list[Json]:
-        """The reply that refuses the write; or what etcd has to require, one compare for each key."""
+        """Return a reply that rejects the write, or else the compares that etcd must check, one per key."""
         layout = self._layout
         guards: dict[str | Command, Json] = {}
         for compare in self._compares:
@@ -123,12 +122,12 @@ class Write:
         return list(guards.values())
 
     def _lease(self, key: str, ephemeral: bool, ttl: int, seen: Seen) -> int:
-        """A plain put leaves an ephemeral key to its session."""
+        """Return the lease for a put. A plain put keeps an ephemeral key attached to its session."""
         session = self._session.id if ephemeral else session_of(_pair(seen.get(key, [])))
         if session and ttl:
             raise Unsupported(
-                f"{key!r} cannot be ephemeral and have a ttl, as a key has one lease in etcd; nothing was changed; "
-                "use one of the two"
+                f"{key!r} cannot be ephemeral and have a ttl, because an etcd key has only one lease. Nothing was "
+                "changed. Use one or the other."
             )
         return _grant(self._session, ttl) if ttl else session
 
@@ -143,7 +142,7 @@ def delete_prefix(session: EtcdSession, prefix: str) -> Reply:
     retries = session.gateway.retries(f"delete the prefix {prefix!r}")
     while (found := count(0)) <= commands.PREFIX_KEYS_MAX:
         if revision := session.commit((), [kv.delete(span)]):
-            # Not from the write's answer, which may have been lost.
+            # Count with a separate read, because the write's response may have been lost.
             with suppress(Compacted):
                 found = count(revision - 1)
             return replies.OK, revision, found
@@ -152,7 +151,7 @@ def delete_prefix(session: EtcdSession, prefix: str) -> Reply:
 
 
 def renew(session: EtcdSession, key: str, ttl: int, expected: int) -> Reply:
-    """Renew the key's lease. A lease keeps its length, and only a write would give the key another lease."""
+    """Renew the key's lease. The TTL cannot change, because attaching a different lease would require a write."""
     where = session.layout.key(key)
     retries = session.gateway.retries(f"renew {key!r}")
     while True:
@@ -164,8 +163,8 @@ def renew(session: EtcdSession, key: str, ttl: int, expected: int) -> Reply:
             return replies.OWNED_BY_OTHER, key, pair.lease
         if not pair.lease or session_of(pair) or not _has_length(session, pair.lease, ttl):
             raise Unsupported(
-                f"etcd can renew {key!r} only for the ttl that it was written with; nothing was changed; give it "
-                "another one by compare_and_set(..., ttl=)"
+                f"etcd can renew {key!r} only for the ttl that it was written with. Nothing was changed. To change the "
+                "ttl, use compare_and_set(..., ttl=)."
             )
         session.claim()
         if kv.keep_alive(session.gateway, [pair.lease], where, NEVER) == pair:
@@ -174,11 +173,11 @@ def renew(session: EtcdSession, key: str, ttl: int, expected: int) -> Reply:
 
 
 def _has_length(session: EtcdSession, lease: int, ttl: int) -> bool:
-    """Whether a lease for `ttl` would be as long as this one, or this one is gone."""
+    """Return whether `lease` has the duration that etcd would grant for `ttl`, or no longer exists."""
     granted = kv.lifetime(session.gateway, lease, NEVER)[1]
     if granted in (0, _seconds(ttl)):
         return True
-    # Only a grant tells etcd's minimum.
+    # The only way to learn etcd's minimum TTL is to request a lease.
     trial = session.gateway.ask("lease/grant", {"TTL": 1}, NEVER)
     return granted == max(_seconds(ttl), int(trial["TTL"]))
 
@@ -204,12 +203,12 @@ def _holds(compare: Command, found: list[kv.Pair]) -> bool:
         return bool(found)
     if compare[0] == commands.COMPARE_VALUE:
         return bool(found and from_etcd(found[0].value) == compare[2])
-    assert compare[0] == commands.COMPARE_REVISION, f"compare {compare[0]} is decoded but not judged"
+    assert compare[0] == commands.COMPARE_REVISION, f"Unhandled compare type {compare[0]}."
     return bool(_pair(found).revision == compare[2])
 
 
 def _pair(found: list[kv.Pair]) -> kv.Pair:
-    """An absent key has zeros, as in etcd's compares."""
+    """Return the pair that was found, or a pair of zeros for a missing key, as in etcd's compares."""
     return found[0] if found else kv.Pair(b"", b"", 0, 0, 0, 0)
 
 

@@ -16,16 +16,16 @@ T = TypeVar("T")
 
 
 class Reloading(Generic[T]):
-    """A value that is loaded from files, and loaded again when their contents have changed. For any thread."""
+    """A value that is loaded from files, and reloaded when their contents change. Thread-safe."""
 
     def __init__(self, paths: Sequence[Path], load: Callable[[], T]) -> None:
-        """Raises OSError or ValueError, as `load` does, if the files are unusable."""
+        """Load the value. Propagates OSError or ValueError from `load` if the files are unusable."""
         self._paths, self._load = paths, load
         self._loaded = self._contents(), load()
 
     def current(self) -> T:
-        """Return the value of the files as they are now. While they are unusable, as in the middle of a rotation, log a
-        warning and return the last good value."""
+        """Return the current value. If the files are unusable, for example during a rotation, log a warning and return
+        the last good value."""
         loaded_from, value = self._loaded
         try:
             # Read before loading, so that a change in between is found by the next call.
@@ -58,7 +58,7 @@ def tls_from(ca: Path | None, cert: Path | None, key: Path | None) -> Reloading[
     def load() -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=ca)
         if cert is not None:
-            # With no password at all, OpenSSL would ask the terminal for that of an encrypted key.
+            # Without a password argument, OpenSSL would prompt on the terminal for an encrypted key.
             context.load_cert_chain(cert, key, password="")
         return context
 

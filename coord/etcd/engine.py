@@ -1,10 +1,7 @@
-"""A client of etcd, turn by turn: the counterpart of `coord.remote.engine`. Everything here is on the loop's thread.
+"""The engine of an etcd client, and the counterpart of `coord.remote.engine`. Runs on the loop thread.
 
-Commands run on a worker, one at a time and in order. Renewals run on another, so that no write delays them. A worker's
-thread ends when there is no work, except that a session that is not idle keeps one.
-
-What must not live here: what a command does in etcd (`coord.etcd.config`, `coord.etcd.locks`), reads
-(`coord.etcd.view`).
+Commands run on one worker thread, one at a time and in order. Renewals run on another, so that writes cannot delay
+them. Worker threads exit when there is no work, except that a session that is not idle keeps one thread.
 """
 
 from __future__ import annotations
@@ -48,9 +45,9 @@ from coord.wire.frame import Identity
 
 _log = Log("coord.net")
 
-#: Seconds for which the end waits for its threads. Only one that is connecting takes any time.
+#: Seconds that shutdown waits for worker threads. Only a thread that is still connecting causes any delay.
 _JOIN_SECONDS = 0.5
-#: Seconds for which a thread stays after a write, so that a series of writes does not start a thread for each.
+#: Seconds that a thread stays alive after a write, so that consecutive writes can reuse it.
 _LINGER_SECONDS = 0.05
 _WRITES = (commands.PUT, commands.DELETE, commands.TRANSACTION)
 _OF_LOCKS = {
@@ -66,7 +63,7 @@ _OF_LOCKS = {
 
 
 class _SessionIds(random.Random):
-    """What `OwnSession` draws ids from: they are those of leases, too."""
+    """Generates session ids for `OwnSession`. Each id is also a valid etcd lease id."""
 
     def getrandbits(self, k: int, /) -> int:
         return new_lease(SESSION)
@@ -81,10 +78,10 @@ class _WriteQueue(deque[Proposal]):
 
 
 class EtcdEngine(Turn):
-    """Implements `coord.engine.engine.Engine`. Invariant: the session changes only while the writer is idle, so every
-    unanswered command is then known to have had no effect."""
+    """Implements `coord.engine.engine.Engine`. The session is replaced only while the writer is idle, so every pending
+    command is known to have had no effect at that point."""
 
-    #: Every read asks etcd, and is linearizable by that.
+    #: Every read goes to etcd, and is therefore linearizable.
     reads_until = math.inf
     can_send = True
     is_lone = False
@@ -101,19 +98,19 @@ class EtcdEngine(Turn):
         self.numbering = Numbering(new_lease(SESSION))
         self.own = OwnSession(self, _SessionIds(), alone=False)
         self.requests = Requests(self)
-        #: When the last request began that has shown etcd to have a leader.
+        #: The start time of the latest request that confirmed that etcd has a leader.
         self.heard_at = -math.inf
         self._answers = []
         self._workers = Workers(loop)
         self._writer, self._pulse = Lane(self._workers), Lane(self._workers)
         self.feeds = Feeds(gateway, loop, poller, self._workers)
-        #: The command that the writer is carrying out may make something depend on the lease.
+        #: Whether the command that the writer is executing may attach a key to the session's lease.
         self._writes_on_lease = False
         self.outbox: _WriteQueue = _WriteQueue()
         self._standing: dict[int, Standing] = {}
         self._waiters = Waiters(partial(self.follow, eager=True), self._complain)
         self._serves = False
-        #: No hold's ttl is over before this.
+        #: No hold's TTL expires before this time.
         self._first_end = math.inf
         self._renewal = self._failed_opens = 0
         self._open_at = self._housekeeping_due = self._linger_until = self.now
@@ -156,13 +153,13 @@ class EtcdEngine(Turn):
         if not self._pulse.busy and (self._renewal or is_waking or now >= self._pulse_due):
             self._take_pulse()
         self.own.renew_every(self._pace.interval)
-        # Holds must not depend on the system having a new thread for each renewal.
+        # Keep a thread, so that held locks do not depend on being able to start a new one for each renewal.
         self._workers.shrink(keep=int(not self._pace.idle or now < self._linger_until))
         housekeeping = max(self._housekeeping_due, now if self.unanswered else self._first_end)
         return min(self.own.deadline(), housekeeping, *(at for at in (self._open_at, self._linger_until) if at > now))
 
     def restart_outbox(self) -> None:
-        """Another session begins."""
+        """Reset the per-session state for a new session, and requeue the pending commands."""
         epoch = self._session.epoch
         self._session = EtcdSession(self.gateway, self.layout, self.options, self._owner, self.numbering.session)
         self._session.epoch = epoch
@@ -188,11 +185,11 @@ class EtcdEngine(Turn):
     def close(self, patience: float = 0.0) -> None:
         self._workers.join(self._loop.clock() + _JOIN_SECONDS)
 
-    # -- following keys
+    # -- watches
 
     @property
     def watches(self) -> list[Feed]:
-        """All that is followed now."""
+        """The feeds that are currently open."""
         return self.feeds.open
 
     def start_feed(self, feed: Feed) -> None:
@@ -209,7 +206,7 @@ class EtcdEngine(Turn):
     def follow_lock(
         self, name: str, part: bytes, news: Callable[[LockState], None], ended: Callable[[CoordError], None]
     ) -> Feed:
-        """Call `news` with that `part` of a lock's keys, as they are and after each change."""
+        """Call `news` with the state of that `part` of a lock's keys, initially and after each change."""
         prefix = self.layout.lock(name)
         pairs: dict[bytes, kv.Pair] = {}
 
@@ -230,7 +227,7 @@ class EtcdEngine(Turn):
 
     def _complain(self, name: str, error: CoordError) -> None:
         if self.failure is None:
-            _log.warning("%s: lock %r: %s; trying again", self._loop.name, name, error)
+            _log.warning("%s: An etcd request for lock %r failed and will be retried: %s", self._loop.name, name, error)
 
     # -- the writer
 
@@ -243,7 +240,7 @@ class EtcdEngine(Turn):
         session.proposal = None
         while self.outbox and self.outbox[0].abandoned:
             self.outbox.popleft()
-        # In turns with commands, so that neither starves.
+        # Alternate between waiters and commands, so that neither starves.
         self._serves = bool(self._waiters.due) and not self.own.leaving and not (self._serves and self.outbox)
         if self._serves:
             request = next(iter(self._waiters.due))
@@ -269,7 +266,7 @@ class EtcdEngine(Turn):
             if self.heard_at == -math.inf:
                 self.end(error)
                 return
-            _log.warning("%s: no session can be opened: %s; trying again", self._loop.name, error)
+            _log.warning("%s: Cannot open a session, and will retry: %s", self._loop.name, error)
         elif not isinstance(error, Ended | OutcomeUnknown):
             raise error
         self._failed_opens += 1
@@ -284,7 +281,7 @@ class EtcdEngine(Turn):
     def _done(self, proposal: Proposal, reply: Any) -> None:
         self._take_news(reply)
         self._writes_on_lease, self._linger_until = False, self.now + _LINGER_SECONDS
-        # A key that cannot be deleted would keep its lock closed for as long as the session is renewed.
+        # A key that cannot be deleted would block its lock for as long as the session is renewed.
         stays = proposal.kind in (commands.RELEASE, commands.CANCEL) and isinstance(reply, CoordError)
         if stays or proposal.kind == commands.CLOSE_SESSION:
             self._give_session_up()
@@ -296,7 +293,7 @@ class EtcdEngine(Turn):
             self._answers.append((proposal.done, reply))
 
     def _take_news(self, result: Any) -> None:
-        """What the writer's last task did to the session and its requests."""
+        """Apply the changes that the writer's last task made to the session and its lock requests."""
         self.now = self._loop.clock()
         if isinstance(result, Ended | OutcomeUnknown):
             self._give_session_up()
@@ -323,10 +320,11 @@ class EtcdEngine(Turn):
         self._session.over = True
         self.lease.ended = self.lease.ended or "expired"
 
-    # -- from time to time
+    # -- periodic work
 
     def _take_pulse(self) -> None:
-        """Also when nothing is to be renewed: only requests find out that a server hangs, and move watches on."""
+        """Renew or check the session. This runs even if no renewal is due, because only a request can detect a hung
+        server and move the watches to another one."""
         number, self._renewal = self._renewal, 0
         if self._standing or self._writes_on_lease:
             self._pace.use(self.now)
@@ -343,7 +341,7 @@ class EtcdEngine(Turn):
         if isinstance(pulse, Unavailable):
             return
         if isinstance(pulse, CoordError):
-            _log.error("%s: stopped: %s", self._loop.name, pulse)
+            _log.error("%s: The client has stopped: %s", self._loop.name, pulse)
             self.end(pulse)
             return
         if isinstance(pulse, Exception):
@@ -377,7 +375,7 @@ class EtcdEngine(Turn):
 
 
 def _carry_out(session: EtcdSession, locks: SessionLocks, payload: bytes) -> replies.Reply:
-    """On the writer's thread."""
+    """Decode and execute one command. Runs on the writer thread."""
     try:
         command = command_checks.decode(payload)
     except commands.BadCommand as error:
@@ -391,4 +389,4 @@ def _carry_out(session: EtcdSession, locks: SessionLocks, payload: bytes) -> rep
         return config.delete_prefix(session, command[4])
     if kind in _OF_LOCKS:
         return _OF_LOCKS[kind](locks, command)
-    raise Unsupported(f"etcd has no counterpart for this call (command {kind}); nothing was changed")
+    raise Unsupported(f"This call (command {kind}) is not supported on etcd. Nothing was changed.")

@@ -1,7 +1,7 @@
-"""The epoch of a group in etcd, with which its fencing tokens begin.
+"""The epoch of a group in etcd, which is the prefix of the group's fencing tokens.
 
-Its key also names the cluster in which it was set. A restored backup has older revisions and another cluster id, so
-whoever finds another id there raises the epoch before anything is granted.
+The epoch key also stores the id of the cluster in which it was set. A restored backup has older revisions and a
+different cluster id, so a client that finds a different id increases the epoch before any lock is granted.
 """
 
 from __future__ import annotations
@@ -20,13 +20,15 @@ from coord.member.epoch import founding_epoch
 
 class Epoch(NamedTuple):
     number: int
-    #: Of its key. Each grant requires that this is still so.
+    #: The revision of the epoch key. Every grant checks that it is unchanged.
     revision: int
 
 
 def raise_epoch(gateway: Gateway, layout: Layout, at_least: int, deadline: float) -> Epoch:
-    """See to it that the group has an epoch of this cluster that is `at_least` so high, and return it. Harmless to
-    repeat, also after Unavailable."""
+    """Ensure that the group's epoch belongs to this cluster and is no lower than `at_least`, and return the epoch.
+
+    Idempotent, so it is safe to retry after Unavailable.
+    """
     span = kv.one(layout.epoch)
     retries = gateway.retries("raise the group's epoch", deadline)
     while True:
@@ -35,10 +37,10 @@ def raise_epoch(gateway: Gateway, layout: Layout, at_least: int, deadline: float
         revision, here = found[0].revision if found else 0, f"{gateway.cluster_id:x}"
         if cluster == here and number >= at_least:
             return Epoch(number, revision)
-        # By the clock, too: the same backup may have been restored before.
+        # Also use the wall clock, because the same backup may have been restored before.
         number = at_least if cluster == here else max(at_least, number + 1, founding_epoch())
         if number > EPOCH_MAX:
-            raise QuotaExceeded(f"epoch {number} is more than a token can hold; nothing was changed; check the clock")
+            raise QuotaExceeded(f"Epoch {number} is too large for a token. Nothing was changed. Check the clock.")
         write = kv.put(layout.epoch, to_json({"epoch": number, "cluster": here}))
         answer = gateway.ask("kv/txn", kv.txn([kv.compare(span, "MOD", revision)], [write]), deadline)
         if answer.get("succeeded"):
@@ -51,4 +53,6 @@ def _read(pair: kv.Pair) -> tuple[int, str]:
         found = json.loads(pair.value)
         if type(found["epoch"]) is int and 0 < found["epoch"] <= EPOCH_MAX:
             return found["epoch"], str(found["cluster"])
-    raise IdentityError(f"{pair.key!r} in etcd is no epoch of coord; put back what it held, or use another group")
+    raise IdentityError(
+        f"The etcd key {pair.key!r} does not hold a valid coord epoch. Restore its value, or use another group."
+    )

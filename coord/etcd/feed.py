@@ -1,8 +1,6 @@
-"""Follows some keys of etcd without a gap, from server to server.
+"""Watches a range of etcd keys without missing changes, even when the client fails over to another server.
 
-A worker lists the keys and sends the watch request. The loop's thread then reads the connection without blocking.
-
-What must not live here: what the keys mean, and who is notified (`coord.etcd.view`, `coord.etcd.engine`).
+A worker thread lists the keys and sends the watch request. The loop thread then reads the connection without blocking.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ from coord.system.clock import clock
 from coord.transports.poller import Poller
 
 READ_SECONDS = 60.0
-#: Seconds in which a server must confirm a new watch. A watch that lasts this long also resets the backoff.
+#: Seconds within which a server must confirm a new watch. A watch that lasts this long also resets the backoff.
 _CONFIRM_SECONDS = 10.0
 #: The first and the longest delay before a reconnect, in seconds.
 _RETRY_SECONDS = 0.2, 2.0
@@ -35,7 +33,7 @@ Changed = Callable[[list[kv.Pair], int], None]
 
 
 class FeedContext(NamedTuple):
-    """What the feeds of one client share."""
+    """The objects that all feeds of one client share."""
 
     gateway: Gateway
     loop: Loop
@@ -44,9 +42,11 @@ class FeedContext(NamedTuple):
 
 
 class Feed:
-    """Its callbacks run on the loop's thread, and not after `close`. It ends only by `close`, or by calling `ended`.
+    """A watch that reconnects automatically. It runs until `close` is called, or until it fails and calls `ended`.
 
-    While it has a stream, only the loop's thread uses its state; while it connects, only the worker does."""
+    Callbacks run on the loop thread, and never after `close`. The feed's state belongs to the loop thread while a
+    stream is open, and to the worker thread while the feed is connecting.
+    """
 
     def __init__(
         self,
@@ -60,10 +60,14 @@ class Feed:
         initial: bool = True,
         eager: bool = False,
     ) -> None:
-        """first: start with the changes of this revision, not with the existing keys. jumps: if etcd has compacted
-        undelivered changes, deliver their net effect instead of ending with Compacted. initial: False if the first call
-        of `changed` does not need the existing keys. eager: send the first watch request before the listing. A watch
-        that starts at a past revision gets its first events up to 100 ms late, from etcd's periodic catch-up."""
+        """Create a feed that has not started yet.
+
+        first: start with the changes of this revision instead of the existing keys.
+        jumps: if etcd has compacted undelivered changes, deliver their net effect instead of failing with Compacted.
+        initial: False if the first call of `changed` does not need the existing keys.
+        eager: send the first watch request before listing the keys. A watch that starts at a past revision receives its
+            first events up to 100 ms late, from etcd's periodic catch-up.
+        """
         self._gateway, self._loop, self._poller, self._lane = context
         self._span, self._changed, self._ended = span, changed, ended
         self._first, self._jumps, self._initial = first, jumps and first is None, initial
@@ -71,9 +75,9 @@ class Feed:
         self._eager = eager
         #: All changes up to this revision were delivered; -1 before the start.
         self._revision = -1
-        #: The revision of each key, if the feed jumps.
+        #: The revision of each key. Tracked only if `jumps` is set.
         self._known: dict[bytes, int] = {}
-        #: What the worker must do before it sends the next watch request.
+        #: The step that the worker must run before it sends the next watch request.
         self._prepare: Callable[[], object] | None = self._begin
         self._stream: Stream | None = None
         #: The events of a response that is still missing fragments.
@@ -88,7 +92,7 @@ class Feed:
             self._lane.begin(self._open, self._opened)
 
     def close(self) -> None:
-        """From any thread. Idempotent; never blocks."""
+        """Close the feed. Thread-safe, idempotent and non-blocking."""
         if not self.closed:
             self.closed = True
             self._loop.post(self._disconnect)
@@ -102,7 +106,7 @@ class Feed:
     # -- silent connections
 
     def is_silent(self, since: float) -> bool:
-        """Return whether the feed jumps, and its connection has been open and silent since that time."""
+        """Return whether `jumps` is set and the connection has been open without any message since the time `since`."""
         return self._jumps and self._stream is not None and max(self._opened_at, self._heard_at) < since
 
     def missed_changes_query(self) -> Json:
@@ -110,7 +114,8 @@ class Feed:
         return {**self._span, "keys_only": True, "limit": 1, "min_mod_revision": str(self._revision + 1)}
 
     def reconnect_if_behind(self, answer: Json) -> None:
-        """Take the answer to `missed_changes_query`. The feed must have been silent since that call."""
+        """Reconnect if the response to `missed_changes_query` shows a change. The feed must have received no message
+        since the query was built."""
         if answer.get("kvs") or int(answer.get("count", 0)) != len(self._known):
             self._reconnect()
 
@@ -164,7 +169,7 @@ class Feed:
         revision, keys = self._scan(keys_only=True)
         count = sum(pair.revision > self._revision for pair in keys)
         changes: list[kv.Pair] = []
-        # etcd filters the whole range again for each page, so this only pays if most keys are unchanged.
+        # etcd filters the whole range again for each page, so this is only worthwhile if most keys are unchanged.
         if 0 < count <= len(keys) // 2:
             changes = self._scan(min_mod_revision=str(self._revision + 1), max_mod_revision=str(revision))[1]
         if len(changes) != count:  # also if a key has changed again between the two scans
@@ -251,11 +256,12 @@ class Feed:
     def _cancelled(self, compacted: int) -> None:
         if compacted and not self._jumps:
             raise Compacted(
-                f"etcd has compacted its history up to revision {compacted}, and this watch is at {self._revision}; "
-                "read the present state, then watch from its revision",
+                f"etcd has compacted its history up to revision {compacted}, and this watch is at {self._revision}. "
+                "Read the current state, then watch from its revision.",
                 revision=compacted + 1,
             )
-        # etcd reports an expired login and a lost permission alike. A read renews the first, and raises the second.
+        # etcd reports an expired login and a revoked permission in the same way. A read logs in again in the first
+        # case, and raises an error in the second.
         self._prepare = self._catch_up if compacted else partial(self._probe, 0)
         self._reconnect()
 
@@ -263,7 +269,7 @@ class Feed:
         if isinstance(error, Unavailable | OutcomeUnknown):
             self._reconnect()
         else:
-            self.end(error if isinstance(error, CoordError) else CoordError(f"a watch of etcd failed: {error!r}"))
+            self.end(error if isinstance(error, CoordError) else CoordError(f"An etcd watch failed: {error!r}"))
 
     def _reconnect(self) -> None:
         self._disconnect()

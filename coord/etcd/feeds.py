@@ -1,4 +1,4 @@
-"""The feeds of one client, and the check that a silent connection is not hiding changes. On the loop's thread.
+"""Manages one client's feeds, and checks that quiet connections are not missing changes. Runs on the loop thread.
 
 A proxy can keep a dead connection open. Replacing every silent watch would make etcd reread its history since that
 watch's last message, so a read first checks whether the keys have changed.

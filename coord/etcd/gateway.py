@@ -1,9 +1,7 @@
-"""Requests to etcd's JSON gateway: connections, the login, and the change to another server. For any thread.
+"""A thread-safe client for etcd's JSON gateway, which handles connections, login and failover between servers.
 
-It keeps connections itself, not in urllib3's pools: it has to know whether a request has left, to end a stream from
-another thread, and to let go after a fork.
-
-What must not live here: what requests contain (`coord.etcd.kv`), which keys a group has (`coord.etcd.layout`).
+It manages its own connections instead of using urllib3's pools. It needs to know whether a request was sent, to close a
+stream from another thread, and to release connections after a fork.
 """
 
 from __future__ import annotations
@@ -49,11 +47,11 @@ _BROKEN = (OSError, HTTPException, HTTPError, ValueError, RecursionError)
 _IDLE_MAX = 8
 _ANSWER_BYTES_MAX = 256 << 20
 _PIECE_BYTES = 64 << 10
-#: A server that is slow gets up to so many times the usual patience.
+#: On retries, the request timeout grows to at most this multiple of its initial value.
 _PATIENCE_TIMES = 5
 #: The usual timeout of a login. When a fleet logs in together, each login takes as long as all of them.
 _LOGIN_SECONDS = 20.0
-#: The system finds out within half a minute that a silent connection is dead.
+#: TCP keepalive detects a dead connection within half a minute.
 _SOCKET_OPTIONS: list[tuple[int, int, int | bytes]] = [
     (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
@@ -66,7 +64,7 @@ _SOCKET_OPTIONS: list[tuple[int, int, int | bytes]] = [
 
 
 class NoLease(CoordError):
-    """The lease has expired, or was revoked; the request had no effect."""
+    """The lease has expired or was revoked. The request had no effect."""
 
 
 class LeaseExists(CoordError):
@@ -74,71 +72,72 @@ class LeaseExists(CoordError):
 
 
 class FutureRevision(CoordError):
-    """etcd has not come to this revision yet."""
+    """etcd has not reached this revision yet."""
 
 
 class _LoggedOut(Unavailable):
-    """The client has no valid token; the request had no effect, and the server is not at fault."""
+    """The client has no valid token. The request had no effect, and the server is not at fault."""
 
 
 class _AuthenticationDisabled(AuthenticationError):
     """etcd has authentication disabled, and so refuses a login."""
 
 
-_LOGIN = "check the user and the password in the address, and that its role may read and write the group's prefix"
+_LOGIN = "Check the user and password in the address, and that the user's role can read and write the group's prefix."
 _NO_GATEWAY = (
     "the server has no JSON gateway (404 page not found). etcd's gRPC proxy and peer port have none. Use the client "
     "ports of etcd's own servers, and set `enable-grpc-gateway: true` if they are configured by a file"
 )
-_LESS = "nothing was changed; write less at once, or raise etcd's"
-#: By etcd's words, as its codes are too coarse. After any other error a write may still happen.
+_LESS = "Nothing was changed. Send smaller requests, or raise etcd's"
+#: Errors are matched by message, because etcd's codes are too coarse. After any other error, a write may still apply.
 _REFUSALS: tuple[tuple[str, type[CoordError], str], ...] = (
-    ("requested lease not found", NoLease, "nothing was changed"),
-    ("lease already exists", LeaseExists, "nothing was changed"),
-    ("is a future revision", FutureRevision, "nothing was read"),
-    ("has been compacted", Compacted, "read the present state"),
-    ("too many operations", QuotaExceeded, f"{_LESS} --max-txn-ops"),
-    ("request is too large", QuotaExceeded, f"{_LESS} --max-request-bytes"),
-    ("larger than max", QuotaExceeded, f"{_LESS} --max-request-bytes"),
-    ("space exceeded", QuotaExceeded, "compact and defragment etcd, then disarm its alarm"),
-    ("too many requests", Unavailable, "it had no effect"),
-    ("invalid auth token", _LoggedOut, "it had no effect"),
-    ("revision of auth store is old", _LoggedOut, "it had no effect"),
-    ("revision in header is old", _LoggedOut, "it had no effect"),
-    # Not "authentication handshake failed", which is a gateway that cannot reach its own server.
+    ("requested lease not found", NoLease, "Nothing was changed."),
+    ("lease already exists", LeaseExists, "Nothing was changed."),
+    ("is a future revision", FutureRevision, "Nothing was read."),
+    ("has been compacted", Compacted, "Read the current state instead."),
+    ("too many operations", QuotaExceeded, f"{_LESS} --max-txn-ops."),
+    ("request is too large", QuotaExceeded, f"{_LESS} --max-request-bytes."),
+    ("larger than max", QuotaExceeded, f"{_LESS} --max-request-bytes."),
+    ("space exceeded", QuotaExceeded, "Compact and defragment etcd, then disarm its alarm."),
+    ("too many requests", Unavailable, "The request had no effect."),
+    ("invalid auth token", _LoggedOut, "The request had no effect."),
+    ("revision of auth store is old", _LoggedOut, "The request had no effect."),
+    ("revision in header is old", _LoggedOut, "The request had no effect."),
+    # This must not match "authentication handshake failed", which means that a gateway cannot reach its own server.
     ("authentication failed", AuthenticationError, _LOGIN),
-    ("authentication is not enabled", _AuthenticationDisabled, "no login is needed"),
+    ("authentication is not enabled", _AuthenticationDisabled, "No login is needed."),
     ("user name is empty", AuthenticationError, _LOGIN),
     ("permission denied", AuthenticationError, _LOGIN),
-    ("CommonName", AuthenticationError, "use a certificate without a common name, and log in by password"),
+    ("CommonName", AuthenticationError, "Use a certificate without a common name, and log in with a password."),
 )
 
 
 class Gateway:
-    """Speaks to one server of a cluster at a time, and to the next when that one fails. Deadlines go by `clock`."""
+    """Sends requests to one etcd server at a time, and fails over to the next. Deadlines are `clock` times."""
 
     def __init__(self, address: Address, patience: float = 2.0) -> None:
-        """patience: seconds that a server has to answer, before the next one is asked."""
+        """Create a gateway. `patience` is the timeout in seconds after which a request fails over to the next
+        server."""
         self.address = address
         self._patience = patience
-        #: Of the first answer. An answer with another one raises IdentityError.
+        #: The cluster id from the first response. A response with a different id raises IdentityError.
         self.cluster_id = 0
-        #: A revision that etcd has reached. If it later has a lower one, it `went_back`: IdentityError from then on.
+        #: The highest revision seen. A lower one later sets `went_back`, after which requests raise IdentityError.
         self.revision = 0
         self.went_back = False
         self._server = random.SystemRandom().choice(address.servers)
         self._login = Login(address, self._authenticate, self.sleep, longest_backoff=2 * patience)
-        #: Why servers have failed, since the last answer.
+        #: The reason for each server's failure since the last successful response.
         self._failures: dict[tuple[str, int], str] = {}
         self._idle: deque[tuple[tuple[str, int], HTTPConnection]] = deque()
-        #: With their sockets, once connected. A connection forgets its own when an answer says "Connection: close".
+        #: Each connection's socket, once connected. A connection drops its own reference after "Connection: close".
         self._open: dict[HTTPConnection, socket.socket | None] = {}
         self._streams: set[HTTPConnection] = set()
         self._closed = Event()
 
     @property
     def server(self) -> str:
-        """The server that is asked next."""
+        """The server that will receive the next request."""
         return "{}:{}".format(*self._server)
 
     @property
@@ -146,30 +145,34 @@ class Gateway:
         return len(self._failures) == len(set(self.address.servers))
 
     def report(self) -> str:
-        """Why there is no answer, as far as is known."""
+        """Describe why requests are failing, as far as is known."""
         failures = "; ".join(f"{host}:{port}: {why}" for (host, port), why in sorted(self._failures.copy().items()))
         if not failures and self._login.token is None:
             return f"not logged in to etcd at {self.server} ({self._login.problem})"
-        return f"etcd does not answer ({failures or self.server})"
+        return f"etcd is not responding ({failures or self.server})"
 
     def ask(self, path: str, request: Json, deadline: float) -> Json:
-        """Send a request that is harmless to repeat, as "kv/range", until a server answers; Unavailable at `deadline`.
-        Other errors as for `send`."""
+        """Send an idempotent request, such as "kv/range", and retry until a server responds.
+
+        Raises Unavailable at `deadline`. Other errors are the same as for `send`.
+        """
         attempt = 0
         while clock() < deadline:
             with suppress(Unavailable, OutcomeUnknown):
                 return self.send(path, request, deadline, attempt=attempt)
             attempt += 1
-        raise Unavailable(f"{self.report()}; try again")
+        raise Unavailable(f"{self.report()}. Try again.")
 
     def send(
         self, path: str, request: Json, deadline: float, *, attempt: int = 0, leaving: Callable[[], None] | None = None
     ) -> Json:
-        """Send a request once. Unavailable: it had no effect. OutcomeUnknown: it may have had. QuotaExceeded,
-        AuthenticationError, Compacted, NoLease and the like: etcd has refused it.
+        """Send a request once.
 
-        attempt: how many went before. After each round of the servers there is a pause, and they get more time.
-        leaving: called just before the first byte leaves; it may raise.
+        Raises Unavailable if the request had no effect, and OutcomeUnknown if it may have taken effect. Errors such as
+        QuotaExceeded, AuthenticationError, Compacted and NoLease mean that etcd rejected it.
+
+        attempt: the number of earlier attempts. Each full pass over the servers adds a backoff and raises the timeout.
+        leaving: called just before the first byte is sent. It may raise an exception to abort the request.
         """
         rounds, place = divmod(attempt, len(self.address.servers))
         if rounds and not place:
@@ -211,7 +214,7 @@ class Gateway:
         return Retries(self.sleep, action, deadline)
 
     def close(self) -> None:
-        """Break all requests; later ones raise ClosedError. Idempotent."""
+        """Abort all requests in flight. Later requests raise ClosedError. Idempotent."""
         self._closed.set()
         for connection in self._open.copy():
             self._interrupt(connection)
@@ -220,21 +223,21 @@ class Gateway:
                 self._drop(self._idle.pop()[1])
 
     def abandon(self) -> None:
-        """In a forked child: let go of the parent's connections without disturbing them."""
+        """Close a forked child's copies of the sockets, without affecting the parent's connections."""
         for connection, wire in self._open.copy().items():
             if (wire := wire or connection.sock) is not None:
                 with suppress(OSError):
                     os.close(wire.detach())
 
-    # -- within
+    # -- internals
 
     def _check_open(self) -> None:
         if self._closed.is_set():
-            raise ClosedError("this client of etcd has been stopped; start a new one")
+            raise ClosedError("This etcd client has been stopped. Start a new one.")
         if self.went_back:
             raise IdentityError(
-                f"{self.address.shown} had revision {self.revision}, and has gone back: it was restored from a backup, "
-                "or has lost its data; start a new client"
+                f"The revision of {self.address.shown} has dropped below {self.revision}. The cluster was restored "
+                "from a backup or has lost its data. Start a new client."
             )
 
     def _leave(self, server: tuple[str, int], why: str) -> None:
@@ -242,12 +245,12 @@ class Gateway:
         if server == self._server:
             servers = list(dict.fromkeys(self.address.servers))
             self._server = servers[(servers.index(server) + 1) % len(servers)]
-            # A watch of a server that hangs looks like one of keys that do not change.
+            # A watch on a hung server is indistinguishable from a watch on keys that do not change.
             for connection in self._streams.copy():
                 self._interrupt(connection)
 
     def _failed(self, server: tuple[str, int], error: CoordError) -> None:
-        """Move on from a server that failed a request. Raises ConfigurationError if no server has a JSON gateway."""
+        """Fail over from a server that failed a request. Raises ConfigurationError if no server has a JSON gateway."""
         self._leave(server, str(error))
         if not self.cluster_id and self.all_failed and set(self._failures.copy().values()) == {_NO_GATEWAY}:
             raise ConfigurationError(f"Cannot use {self.address.shown}: {_NO_GATEWAY}.") from None
@@ -263,7 +266,7 @@ class Gateway:
         server, times = self._server, min(1 + attempt, _PATIENCE_TIMES)
         probe, login = {"key": "AA==", "serializable": True}, {"name": self.address.user, "password": password}
         try:
-            # A login is waited for a long time, so a cheap request first rules out a hung or overloaded server.
+            # A login has a long timeout, so a cheap request first rules out a hung or overloaded server.
             with suppress(_LoggedOut):
                 self._exchange(server, "kv/range", probe, "", clock() + times * self._patience, None)
             answer = self._exchange(server, "auth/authenticate", login, "", clock() + times * _LOGIN_SECONDS, None)
@@ -292,7 +295,7 @@ class Gateway:
                 self._login.expire(token)
             raise
         except (Unavailable, OutcomeUnknown) as error:
-            # A caller in a hurry says nothing about the server.
+            # If the caller's own deadline expired, the server may be healthy.
             if clock() < deadline:
                 self._failed(server, error)
             raise
@@ -331,7 +334,7 @@ class Gateway:
         except AuthenticationError as error:
             # Without a token, etcd reports an empty user name or, with client certificates, a missing permission.
             if self.address.user and not token and path != "auth/authenticate":
-                raise _LoggedOut("etcd requires a login; the request had no effect") from error
+                raise _LoggedOut("etcd requires a login. The request had no effect.") from error
             raise
 
     def _connect(self, server: tuple[str, int], until: float) -> HTTPConnection:
@@ -356,7 +359,7 @@ class Gateway:
         except BaseException as error:
             self._drop(connection)
             if isinstance(error, ssl.SSLCertVerificationError) and not self.cluster_id and self.all_failed:
-                raise AuthenticationError(f"etcd's certificate is not trusted: {error}; check ca=") from error
+                raise AuthenticationError(f"etcd's certificate is not trusted: {error}. Check ca=.") from error
             if isinstance(error, _BROKEN):
                 raise Unavailable(str(error.__cause__ or error)) from error
             raise
@@ -368,7 +371,7 @@ class Gateway:
         return connection.getresponse()
 
     def _request(self, connection: HTTPConnection, path: str, request: Json, token: str, until: float) -> None:
-        # With this header, a server without a leader refuses requests and ends watches instead of keeping silent.
+        # With this header, a server without a leader rejects requests and closes watches instead of hanging.
         headers = {"Content-Type": "application/json", "Grpc-Metadata-Hasleader": "true"}
         if token:
             headers["Authorization"] = token
@@ -384,22 +387,23 @@ class Gateway:
                 raise self._refusal(str((error if isinstance(error, dict) else whole)["message"]))
             cluster_id = int(answer["header"].get("cluster_id", 0))
         except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
-            raise self._refusal(f"not an answer of etcd's JSON gateway: {bytes(line[:120])!r}") from None
+            raise self._refusal(f"Unexpected response from etcd's JSON gateway: {bytes(line[:120])!r}") from None
         self.cluster_id = self.cluster_id or cluster_id
         if cluster_id not in (0, self.cluster_id):
             raise IdentityError(
-                f"{self.address.shown} was etcd cluster {self.cluster_id:x}, and answers as {cluster_id:x}: it was "
-                "restored from a backup, or these are servers of two clusters; check them, and start a new client"
+                f"The cluster id of {self.address.shown} changed from {self.cluster_id:x} to {cluster_id:x}. Either "
+                "etcd was restored from a backup, or the address lists servers of two clusters. Check the servers, "
+                "then start a new client."
             )
         return answer
 
     def _refusal(self, words: str) -> CoordError:
-        """The error that etcd means by `words`."""
+        """Return the exception that corresponds to the etcd error message `words`."""
         if "404 page not found" in words:
             return Unavailable(_NO_GATEWAY)
         for sign, kind, advice in _REFUSALS:
             if sign in words:
-                return kind(f"etcd says: {words:.200}; {advice}")
+                return kind(f"etcd rejected the request: {words:.200}. {advice}")
         return OutcomeUnknown(f"{words:.200}")
 
     def _drop(self, connection: HTTPConnection) -> None:
@@ -408,7 +412,8 @@ class Gateway:
         connection.close()
 
     def _interrupt(self, connection: HTTPConnection) -> None:
-        """Wake the thread that uses it, which then closes it. Below TLS, whose state is that thread's."""
+        """Shut down the socket to wake the thread that is using it, which then closes the connection. This bypasses
+        TLS, because only that thread may touch the TLS state."""
         if (wire := self._open.get(connection) or connection.sock) is not None:
             with suppress(OSError):
                 if isinstance(wire, ssl.SSLSocket):
@@ -427,4 +432,4 @@ def _left(until: float) -> float:
 def _gather(body: bytearray, piece: bytes) -> None:
     body += piece
     if len(body) > _ANSWER_BYTES_MAX:
-        raise ValueError(f"an answer of more than {_ANSWER_BYTES_MAX} bytes")
+        raise ValueError(f"the response is larger than {_ANSWER_BYTES_MAX} bytes")

@@ -1,7 +1,4 @@
-"""etcd's keys and leases in the gateway's JSON: the parts of requests, and requests that are harmless to repeat.
-
-What must not live here: which keys a group has (`coord.etcd.layout`).
-"""
+"""Builds JSON requests for etcd's key and lease APIs, and sends the idempotent ones. A span is a range of keys."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ _FIELDS = {"MOD": "mod_revision", "CREATE": "create_revision", "VERSION": "versi
 
 
 class Pair(NamedTuple):
-    """A key of etcd, and what it holds. In the event of a delete, `version` is 0."""
+    """An etcd key with its value and metadata. In a delete event, `version` is 0."""
 
     key: bytes
     value: bytes
@@ -49,18 +46,21 @@ def term_of(answer: Json) -> int:
 
 
 def one(key: bytes) -> Json:
-    """The span of just this key."""
+    """Return the span that contains only `key`."""
     return {"key": _text(key)}
 
 
 def under(prefix: bytes) -> Json:
-    """The span of all keys with `prefix`, which is UTF-8, and so does not end with the highest byte."""
+    """Return the span of all keys that start with `prefix`. The prefix is UTF-8, so its last byte is never 0xff."""
     return {"key": _text(prefix), "range_end": _text(prefix[:-1] + bytes([prefix[-1] + 1]))}
 
 
 def compare(span: Json, target: str, number: int, result: str = "EQUAL") -> Json:
-    """The "MOD", "CREATE", "VERSION" or "LEASE" of each key in `span` is "EQUAL" to `number`, "LESS" or "GREATER". An
-    empty span counts as one key with zeros."""
+    """Return a compare of one field of every key in `span` with `number`.
+
+    `target` is "MOD", "CREATE", "VERSION" or "LEASE", and `result` is "EQUAL", "LESS" or "GREATER". An empty span is
+    treated as one key whose fields are all zero.
+    """
     return {**span, "target": target, "result": result, _FIELDS[target]: str(number)}
 
 
@@ -73,12 +73,12 @@ def delete(span: Json) -> Json:
 
 
 def txn(compares: Sequence[Json], operations: Sequence[Json], otherwise: Sequence[Json] = ()) -> Json:
-    """The request for "kv/txn". otherwise: spans to read if a compare fails. The answer has "succeeded" if none did."""
+    """Build a "kv/txn" request. If a compare fails, etcd reads the spans in `otherwise` and omits "succeeded"."""
     return {"compare": compares, "success": operations, "failure": [{"request_range": span} for span in otherwise]}
 
 
 def ranges_of(answer: Json) -> list[list[Pair]]:
-    """What a transaction has read."""
+    """Return the results of a transaction's range reads."""
     return [pairs_of(response["response_range"]) for response in answer.get("responses", ())]
 
 
@@ -90,15 +90,15 @@ def _text(data: bytes) -> str:
 
 
 def read(gateway: Gateway, spans: Sequence[Json], deadline: float) -> tuple[int, list[list[Pair]]]:
-    """A revision, and what each span had then."""
-    # A server answers a transaction without operations alone, and its revision may be an old one.
-    assert spans, "a read of nothing is not linearizable"
+    """Read all `spans` at one revision. Return that revision and the keys in each span."""
+    # A server handles an empty transaction locally, and may return a stale revision.
+    assert spans, "A read with no spans is not linearizable."
     answer = gateway.ask("kv/txn", txn((), [{"request_range": span} for span in spans]), deadline)
     return revision_of(answer), ranges_of(answer)
 
 
 def scan(gateway: Gateway, span: Json, deadline: float) -> tuple[int, list[Pair]]:
-    """As `read`, for one span of any size, page by page."""
+    """Read one span of any size at one revision, using pagination. Return that revision and the keys."""
     found: list[Pair] = []
     revision, limit = 0, _PAGE_KEYS
     retries = gateway.retries("list keys at one revision", deadline)
@@ -110,7 +110,7 @@ def scan(gateway: Gateway, span: Json, deadline: float) -> tuple[int, list[Pair]
             retries.failed()
             found, revision = [], 0
         except QuotaExceeded:
-            # Some gateways pass on no more than 4 MiB.
+            # Some gateways limit responses to 4 MiB.
             if limit == 1:
                 raise
             limit = max(1, limit // 8)
@@ -122,7 +122,7 @@ def scan(gateway: Gateway, span: Json, deadline: float) -> tuple[int, list[Pair]
 
 
 def grant(gateway: Gateway, lease: int, seconds: int, deadline: float) -> int:
-    """Have a lease with this random id, which is returned. etcd raises `seconds` to its minimum."""
+    """Create a lease with the random id `lease` unless it exists, and return the id. etcd enforces a minimum TTL."""
     with suppress(LeaseExists):
         gateway.ask("lease/grant", {"ID": str(lease), "TTL": seconds}, deadline)
     return lease
@@ -134,17 +134,19 @@ def revoke(gateway: Gateway, lease: int, deadline: float) -> None:
 
 
 def lifetime(gateway: Gateway, lease: int, deadline: float) -> tuple[int, int]:
-    """The whole seconds that a lease has left, and those that it was granted; zeros if it is gone."""
+    """Return a lease's remaining TTL and its granted TTL in whole seconds, or zeros if the lease does not exist."""
     answer = gateway.ask("lease/timetolive", {"ID": str(lease)}, deadline)
     granted = int(answer.get("grantedTTL", 0))
     return max(0, min(granted, int(answer.get("TTL", 0)))), granted
 
 
 def keep_alive(gateway: Gateway, leases: Sequence[int], key: bytes, deadline: float) -> Pair | None:
-    """Renew `leases`, and return what `key` holds afterwards; None if it or a lease is gone.
+    """Renew `leases`, then read and return `key`. Return None if the key or any of the leases no longer exists.
 
-    A leader renews without asking a quorum, even if it was deposed and does not know (etcd 15247). So a renewal counts
-    only if a linearizable read after it finds the same term; any later leader counts the lease's time anew."""
+    An etcd leader renews leases without a quorum, even if it has been deposed without noticing (etcd issue 15247). A
+    renewal therefore counts only if a subsequent linearizable read returns the same term. Any later leader restarts the
+    lease's TTL.
+    """
     retries = gateway.retries("renew a lease within one term", deadline)
     while True:
         renewals = [gateway.ask("lease/keepalive", {"ID": str(lease)}, deadline) for lease in leases]

@@ -1,6 +1,6 @@
-"""Which keys a group has in etcd, how values are written there, and what the id of a lease tells.
+"""Defines a group's key layout in etcd, the encoding of values, and the meaning of lease ids.
 
-Programs in other languages rely on all of this: docs/guides/etcd.md describes it. What must not live here: requests.
+Programs in other languages depend on this format, which is documented in docs/guides/etcd.md.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from coord.etcd.kv import Pair
 from coord.machine.records import Record
 from coord.machine.values import decode_value, encode_value
 
-#: What a lease is for, which is the remainder of its id. So a key shows whether it is ephemeral, and its value need
-#: not. ONE_KEY: the `ttl` of a single key; whoever replaces the key revokes it.
+#: A lease's purpose is encoded as its id modulo `_MODULUS`, so a key's lease shows whether the key is ephemeral.
+#: A ONE_KEY lease implements the `ttl` of a single key, and is revoked by the client that replaces the key.
 SESSION, ONE_KEY, OTHER = 1, 2, 3
 _MODULUS = 65_521
 _PACKED = b"msgpack:"
@@ -30,11 +30,12 @@ class Layout:
     def __init__(self, group: str) -> None:
         self.group = group
         self.root = b"/coord/" + _segment(group)
-        #: Tells the sequencers of two groups in one cluster apart.
+        #: Distinguishes the sequencers of different groups in one cluster.
         self.fingerprint = int.from_bytes(blake2b(self.root, digest_size=8).digest(), "big")
         #: See `coord.etcd.epoch`.
         self.epoch = self.root + b"epoch"
-        #: Exists while a move into this group is under way; no session begins then. Its value is the mover's own.
+        #: Exists while a move into this group is in progress, and blocks new sessions. Only `coord move` uses its
+        #: value.
         self.moving = self.root + b"moving"
         #: Prefixes.
         self.config = self.root + b"config/"
@@ -42,18 +43,18 @@ class Layout:
         self.locks = self.root + b"locks/"
 
     def key(self, key: str) -> bytes:
-        """Where a key, or a prefix, of the config map is."""
+        """Return the etcd key for a config key or prefix."""
         return self.config + key.encode()
 
     def name(self, key: bytes) -> str:
-        """The reverse of `key`."""
+        """Return the config key for an etcd key. This is the inverse of `key`."""
         return key[len(self.config) :].decode(errors="backslashreplace")
 
     def session(self, session: int) -> bytes:
         return self.sessions + b"%016x" % session
 
     def lock(self, name: str) -> bytes:
-        """The prefix of a lock's keys: see `coord.etcd.lock_state`."""
+        """Return the prefix of a lock's keys. See `coord.etcd.lock_state`."""
         return self.locks + _segment(name)
 
 
@@ -62,7 +63,7 @@ def _segment(name: str) -> bytes:
 
 
 def new_lease(purpose: int) -> int:
-    """A random id for a lease."""
+    """Return a random lease id that encodes `purpose`."""
     return random.SystemRandom().randrange(1, (1 << 63) // _MODULUS) * _MODULUS + purpose
 
 
@@ -75,7 +76,7 @@ def to_json(value: Any) -> bytes:
 
 
 def to_etcd(encoded: bytes) -> bytes:
-    """What etcd keeps for a value that `encode_value` has encoded: JSON, unless there are bytes in it."""
+    """Convert a value from `encode_value` to its etcd format, which is JSON unless the value contains bytes."""
     try:
         return to_json(decode_value(encoded))
     except TypeError:
@@ -83,7 +84,7 @@ def to_etcd(encoded: bytes) -> bytes:
 
 
 def from_etcd(stored: bytes) -> bytes:
-    """The reverse of `to_etcd`. Whatever else another program has written is a str, or else bytes."""
+    """Reverse `to_etcd`. A value that another program wrote in any other format becomes a str if possible, or bytes."""
     with suppress(ValueError, RecursionError):
         if stored.startswith(_PACKED):
             return encode_value(decode_value(b64decode(stored[len(_PACKED) :], validate=True)))
@@ -95,7 +96,7 @@ def from_etcd(stored: bytes) -> bytes:
 
 
 def session_of(pair: Pair) -> int:
-    """The session with which the key ends, or 0."""
+    """Return the id of the session that owns an ephemeral key, or 0 for any other key."""
     return pair.lease if purpose_of(pair.lease) == SESSION else 0
 
 

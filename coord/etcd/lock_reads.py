@@ -1,8 +1,6 @@
-"""Reads the part of a lock that decides whether one request may take it, so that a long queue costs a client no more.
+"""Reads only the keys that decide whether a request can acquire a lock, so that a long queue adds no client cost.
 
 etcd sorts a range by value or by creation, and returns only the first keys. Sorting by value sorts by `Claim.rank`.
-
-What must not live here: who may take the lock (`coord.etcd.lock_state`), writes (`coord.etcd.locks`).
 """
 
 from __future__ import annotations
@@ -43,7 +41,7 @@ def read_for(read: Read, prefix: bytes, claim: Claim, created: int, extra: Seque
     while True:  # Ends at the latest when `limit` exceeds the length of the queue.
         revision, found = read([*spans, *({**sample, "limit": limit} for sample in samples)])
         state = LockState(prefix, revision, {pair for pairs in found for pair in pairs})
-        # The rank at which each sample was cut off; None if the sample is complete.
+        # The rank at which each sample was truncated, or None if the sample is complete.
         cuts = [rank_of(pairs[-1]) if len(pairs) == limit else None for pairs in found[len(spans) :]]
         if not created:
             is_decided = cuts[0] is None
@@ -56,8 +54,8 @@ def read_for(read: Read, prefix: bytes, claim: Claim, created: int, extra: Seque
 
 
 def _includes_all_ahead(rank: str, earlier_cut: str | None, later_cut: str | None) -> bool:
-    """Return whether no waiter beyond the cuts can be ahead of a waiter with `rank`. A waiter without a rank can be
-    anywhere in the queue, and one with the same rank is ahead if it came earlier."""
+    """Return whether the samples include every waiter that is ahead of a waiter with `rank`. A waiter without a rank
+    can be anywhere in the queue, and a waiter with the same rank is ahead if it arrived earlier."""
     return (earlier_cut is None or earlier_cut > rank) and (
         later_cut is None or (later_cut != "" and later_cut >= rank)
     )

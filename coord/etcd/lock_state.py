@@ -1,10 +1,9 @@
-"""One lock as its keys in etcd describe it, and who may take it next.
+"""Derives a lock's state from its etcd keys, and decides which request can acquire the lock next. Performs no I/O.
 
-Under the lock's prefix, a request has `waiting/ID` or else `taken/exclusive/ID` or `taken/shared/ID`, on its session's
-lease. A hold with a lock-delay also has `taken/delay/ID`, on a lease that lasts so much longer; a release deletes both.
-So a delay key without its hold is what a lost holder has left, and keeps the slot closed.
-
-What must not live here: requests to etcd (`coord.etcd.locks`).
+Under the lock's prefix, each request has one of the keys `waiting/ID`, `taken/exclusive/ID` or `taken/shared/ID`,
+attached to its session's lease. A hold with a lock-delay also has `taken/delay/ID`, whose lease is longer by that
+delay. A release deletes both keys. A delay key without a hold therefore means that the holder was lost, and it blocks
+the slot until it expires.
 """
 
 from __future__ import annotations
@@ -38,17 +37,17 @@ class Claim(NamedTuple):
     shared: bool = False
     permits: int = 1
     priority: int = 0
-    #: The lock-delay, whole seconds.
+    #: The lock-delay in whole seconds.
     delay: int = 0
-    #: What it publishes, as `layout.to_etcd` writes it; "": nothing.
+    #: The published value, encoded by `layout.to_etcd`, or "" if there is none.
     value: str = ""
-    #: When it was asked for or granted, nanoseconds since 1970 by its owner's clock. Only shown to people.
+    #: The time of the request or grant, in nanoseconds since 1970 on the owner's clock. For display only.
     since: int = 0
-    #: The revision at which a holder named it as its successor, or 0.
+    #: The revision at which a holder named this request as its successor, or 0.
     named: int = 0
     slot: int = 0
     epoch: int = 0
-    #: The token of the shared holds that it has joined, or 0.
+    #: The token of the shared holds that this request joined, or 0.
     joined: int = 0
 
     @property
@@ -67,12 +66,15 @@ class Claim(NamedTuple):
         return self.key(prefix, SHARED if self.shared else EXCLUSIVE)
 
     def token(self, created: int) -> int:
-        """created: the revision that created its `held_key`."""
+        """Return the fencing token. `created` is the revision that created the `held_key`."""
         return self.joined or (self.epoch << EPOCH_SHIFT) + created
 
     def encode(self) -> bytes:
-        """The value starts with the rank, so that etcd can sort the queue. Values without one start with "owner" and
-        sort first. That includes the values of older releases, which ignore the rank when they read."""
+        """Encode the claim as JSON with the rank first, so that etcd can sort the queue by value.
+
+        Values without a rank start with "owner" and sort first. This includes values written by older releases, which
+        ignore the rank when reading.
+        """
         return to_json({"rank": self.rank, **self._asdict()} if self.rank else self._asdict())
 
 
@@ -86,7 +88,8 @@ class Found(NamedTuple):
 
 
 class LockState:
-    """All three tables are by (session, request), and in order: the oldest hold, or the next waiter, is the first.
+    """A lock's holders, delays and queue. Each is keyed by (session, request), with the oldest hold or the next waiter
+    first.
 
     A state may be built from only some of the lock's keys: see `coord.etcd.lock_reads`."""
 
@@ -94,7 +97,7 @@ class LockState:
         self.prefix, self.revision = prefix, revision
         self._pairs = sorted(pairs, key=lambda pair: pair.created)
         found = [Found(_claim(pair), pair) for pair in self._pairs]
-        #: 0: nobody uses the lock.
+        #: 0 if the lock is not in use.
         self.permits = found[0].claim.permits if found else 0
         self.holders = self._table(found, EXCLUSIVE, SHARED)
         self.delays = {id: one for id, one in self._table(found, DELAY).items() if id not in self.holders}
@@ -111,8 +114,11 @@ class LockState:
         return list(takewhile(lambda one: one.claim.id != claim.id, self.queue.values()))
 
     def slot_for(self, claim: Claim) -> int:
-        """The slot that `claim` may take now; -1: none. Those ahead of it in the queue take theirs themselves, so these
-        are left for them. One that is not in the queue comes last."""
+        """Return the slot that `claim` can take now, or -1 if there is none.
+
+        Waiters acquire their own slots, so slots are reserved for the waiters ahead of `claim`. A claim that is not
+        queued is treated as last.
+        """
         taken = [one.claim for one in (*self.holders.values(), *self.delays.values())]
         for ahead, _ in self._ahead_of(claim):
             if (slot := _free_slot(ahead, taken)) < 0:
@@ -121,14 +127,17 @@ class LockState:
         return _free_slot(claim, taken)
 
     def reclaimable(self, owner: str) -> list[Found]:
-        """The delays of a slot that is closed only because `owner` was lost."""
+        """Return the delay keys of a slot that is blocked only by the lock-delay of `owner`."""
         others = [*self.holders.values(), *(one for one in self.delays.values() if one.claim.owner != owner)]
         slots = {one.claim.slot for one in self.delays.values()} - {one.claim.slot for one in others}
         return [one for one in self.delays.values() if one.claim.slot == min(slots, default=-1)]
 
     def blockers(self, claim: Claim) -> list[Found]:
-        """Return the keys that a blocked waiter must watch besides its own: while they are unchanged, it stays blocked
-        (see `WATCHED_MAX` for the exception). The nearest waiters are preferred, so a release wakes only the first."""
+        """Return the keys that a blocked waiter must watch in addition to its own.
+
+        The waiter stays blocked while these keys are unchanged (see `WATCHED_MAX` for the exception). The nearest
+        waiters are preferred, so that a release wakes only the first one.
+        """
         taken = [*self.delays.values(), *self.holders.values()]
         ahead = self._ahead_of(claim)
         if mismatched := [one for one in taken + ahead if one.claim.permits != claim.permits]:
@@ -178,4 +187,6 @@ def _claim(pair: Pair) -> Claim:
         claim = Claim(*(fields[name] for name in Claim._fields))
         if list(map(type, claim)) == list(map(type, Claim())) and 0 < claim.permits <= PERMITS_MAX:
             return claim
-    raise IdentityError(f"{pair.key!r} in etcd was not written by coord, so its lock cannot be used; delete that key")
+    raise IdentityError(
+        f"The etcd key {pair.key!r} was not written by coord, so its lock cannot be used. Delete that key."
+    )

@@ -1,11 +1,9 @@
-"""The lock commands of one session, carried out in etcd. On the thread that writes.
+"""Executes one session's lock commands in etcd. Runs on the writer thread.
 
-A request takes the lock itself, by a write that requires that nobody has taken it since the request looked.
+Each client acquires a lock itself, with a transaction that fails if another client has acquired it since the last read.
 
-A key has one lease. So a hold with a ttl is on a lease of its own if that is shorter than the session's; and either way
-this process ends it when the ttl is over.
-
-What must not live here: who may take it (`coord.etcd.lock_state`), when to check again (`coord.etcd.waiters`).
+An etcd key has only one lease. A hold whose TTL is shorter than the session's therefore gets a separate lease. In
+either case, this process ends the hold when its TTL expires.
 """
 
 from __future__ import annotations
@@ -37,16 +35,16 @@ _RACES_MAX = 3
 
 
 class Standing(NamedTuple):
-    """How a request of this session stands."""
+    """The current state of one of this session's lock requests."""
 
     name: str
     claim: Claim
-    #: 0 while it waits.
+    #: 0 while the request is waiting.
     token: int
-    #: Seconds for which it is granted, and when they are over, by `clock`.
+    #: The hold's TTL in seconds, and its expiry time on `clock`.
     ttl: float
     ends_at: float = math.inf
-    #: While it waits: the revision that created its key, and the result of `_watched`.
+    #: For a waiting request, the revision that created its key, and the result of `_watched`.
     created: int = 0
     watched: Mapping[bytes, Sequence[kv.Pair]] = {}
 
@@ -58,7 +56,7 @@ class SessionLocks:
         self._news: dict[int, Standing | None] = {}
 
     def take_news(self) -> dict[int, Standing | None]:
-        """The requests that have changed since the last call; None for those that are gone."""
+        """Return the requests that have changed since the last call. A request that has ended maps to None."""
         news, self._news = self._news, {}
         return news
 
@@ -67,7 +65,7 @@ class SessionLocks:
         session, ttl = self._session, command[12] / NANOSECONDS if command[12:] else math.inf
         seconds = -(-delay // NANOSECONDS)
         claim = Claim(session.owner, id, request, shared, permits, priority, seconds, _text(value), time.time_ns())
-        # Most locks are free, and to try that spares a read.
+        # Most locks are free. Assuming so saves a read.
         state = LockState(session.layout.lock(name), 0, ())
         retries, races = session.gateway.retries(f"acquire {name!r}"), 0
         while state.permits in (0, permits):
@@ -88,8 +86,8 @@ class SessionLocks:
         return replies.PERMITS_DIFFER, state.permits
 
     def serve(self, request: int) -> None:
-        """Take the lock for a waiting request, or record the keys that it waits for. End a request if its key is gone
-        or its ttl is over."""
+        """Acquire the lock for a waiting request, or record the keys that block it. End the request if its key was
+        deleted or its TTL has expired."""
         standing = self._requests.get(request)
         if standing is None:
             return
@@ -120,7 +118,7 @@ class SessionLocks:
         return self._delete(*command[4:6])
 
     def close(self, command: Command) -> Reply:
-        """End the session, and first the holds that may not be on its lease."""
+        """End the session. First delete the holds with a TTL, because they may be on separate leases."""
         for request, standing in list(self._requests.items()):
             if standing.ends_at < math.inf:
                 self._delete(standing.name, request)
@@ -156,7 +154,8 @@ class SessionLocks:
         return self._while_held(command, write)
 
     def _delete(self, name: str, request: int) -> Reply:
-        """These keys are never made again, so this is harmless to repeat; and it works while etcd is full."""
+        """Delete a request's keys. This is idempotent because they are never recreated, and works even if etcd is
+        full."""
         session = self._session
         prefix, claim = session.layout.lock(name), Claim(session=session.id, request=request)
         deletes = [kv.delete(kv.one(claim.key(prefix, kind))) for kind in (DELAY, WAITING, EXCLUSIVE, SHARED)]
@@ -201,7 +200,7 @@ class SessionLocks:
         return {self._session.layout.lock(shards + slash)[:-1]: [pair for pairs in watched.values() for pair in pairs]}
 
     def _take(self, name: str, state: LockState, claim: Claim, replaced: Sequence[Found], ttl: float) -> int:
-        """Make `claim` a hold, in place of the `replaced` keys. Returns its token; 0: `state` is out of date."""
+        """Turn `claim` into a hold that replaces the `replaced` keys. Return its token, or 0 if `state` is stale."""
         session, prefix = self._session, state.prefix
         joined = [one for one in state.holders.values() if one.claim.shared][:1]
         claim = claim._replace(epoch=session.epoch.number, joined=joined[0].token if joined else 0)
@@ -212,7 +211,7 @@ class SessionLocks:
         compares = [
             *(kv.compare(kv.under(prefix + part), "MOD", state.revision + 1, "LESS") for part in unchanged),
             kv.compare(kv.one(session.layout.epoch), "MOD", session.epoch.revision),
-            # Had the joined hold ended, an exclusive one with a higher token could have come and gone.
+            # If the joined hold had ended, an exclusive hold with a higher token could have existed in the meantime.
             *map(still_there, (*replaced, *joined)),
         ]
         writes = [kv.delete(kv.one(one.pair.key)) for one in replaced]
@@ -224,7 +223,7 @@ class SessionLocks:
         return claim.token(revision)
 
     def _puts(self, name: str, claim: Claim, ttl: float) -> list[Json]:
-        """Write the keys of a hold."""
+        """Return the put operations that write the keys of a hold."""
         session, prefix = self._session, self._session.layout.lock(name)
         is_short = ttl < session.options.session_ttl
         puts = [kv.put(claim.held_key(prefix), claim.encode(), self._lease(ttl) if is_short else session.id)]
@@ -249,7 +248,8 @@ class SessionLocks:
             retries.failed()
 
     def _lose(self, name: str, claim: Claim) -> None:
-        """End a request that was not released. Its delay begins now: the lease that it has may be renewed for ever."""
+        """End a request that was lost instead of released. Its lock-delay moves to a new lease that starts now, because
+        the current lease may be renewed indefinitely."""
         retries = self._session.gateway.retries(f"end the lost hold of {name!r}")
         while claim.id in (state := self._read(name, TAKEN)).holders or claim.id in state.delays:
             writes = [kv.delete(kv.one(claim.held_key(state.prefix)))]
@@ -266,7 +266,7 @@ class SessionLocks:
         return LockState(prefix, revision, pairs)
 
     def _read_for(self, name: str, claim: Claim, created: int) -> LockState:
-        """See `read_for`. Also reads this session's previous waiting request, which `LockState.watched` prefers."""
+        """Call `read_for`, and also read this session's previous waiting request, which `LockState.watched` prefers."""
         prefix = self._session.layout.lock(name)
         earlier = (
             one.claim.key(prefix, WAITING)

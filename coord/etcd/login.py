@@ -1,9 +1,7 @@
-"""A client's login to etcd: one at a time, shared by all threads, with backoff.
+"""Logs a client in to etcd. All threads share one login attempt at a time, and retries use backoff.
 
-Each login costs etcd a bcrypt check, which it completes even if the client has given up. So a login runs on a thread of
-its own, which exists only meanwhile, and outlives the callers that wait for it.
-
-What must not live here: requests and the choice of a server (`coord.etcd.gateway`).
+Each login costs etcd a bcrypt check, which etcd completes even if the client has given up. A login therefore runs on a
+temporary thread, and continues even if the callers that are waiting for it time out.
 """
 
 from __future__ import annotations
@@ -23,27 +21,27 @@ from coord.system.threads import Event, awaited, fresh, is_awaited, start_thread
 _log = Log("coord.net")
 
 _FIRST_BACKOFF = 0.1
-#: A login continues a series, and its backoff, if it begins within so many seconds of the previous one's end.
+#: A login that starts within this many seconds of the previous one continues the same backoff series.
 _SERIES_SECONDS = 10.0
-#: A password file and etcd cannot change at the same moment. Seconds for which they may disagree.
+#: Seconds for which the password file and etcd may disagree during a rotation, since they cannot change atomically.
 ROTATION_SECONDS = 120.0
 #: Seconds until a rejected password is sent again. A different one is sent without this delay.
 RESEND_SECONDS = 10.0
 
 
 class LoginPending(Exception):
-    """The login did not succeed this time, but may the next time."""
+    """The login failed, but a retry may succeed."""
 
 
 @dataclass(slots=True)
 class _Attempt:
     done: Event = field(default_factory=Event)
-    #: Why the client cannot continue, if so.
+    #: The fatal error, if there was one.
     error: CoordError | None = None
 
 
 class Login:
-    """For any thread."""
+    """Holds a client's auth token, and logs in when a new one is needed. Thread-safe."""
 
     def __init__(
         self,
@@ -52,11 +50,11 @@ class Login:
         sleep: Callable[[float], None],
         longest_backoff: float,
     ) -> None:
-        """authenticate: given the password and the number of earlier attempts in this series, returns a token or raises
-        LoginPending."""
+        """Create the login state. `authenticate` takes the password and the number of earlier attempts in this series,
+        and returns a token or raises LoginPending."""
         self._address, self._authenticate = address, authenticate
         self._sleep, self._longest_backoff = sleep, longest_backoff
-        #: None: a login is needed. Empty: there is no user, or etcd has authentication disabled.
+        #: None if a login is needed. Empty if there is no user, or if etcd has authentication disabled.
         self.token: str | None = None if address.user else ""
         #: Why there is no token, for error messages.
         self.problem = "the login is in progress"
@@ -75,8 +73,8 @@ class Login:
                 self.token, self.problem = None, "the login is in progress"
 
     def await_token(self, deadline: float) -> str | None:
-        """Return the token, after logging in if necessary. None: this attempt failed, or is still in flight at
-        `deadline`. Raises AuthenticationError and other errors after which the client cannot continue."""
+        """Return the token, logging in first if necessary. Return None if the attempt failed or is still in flight at
+        `deadline`. Raises AuthenticationError and other fatal errors."""
         if self.token is None and (attempt := self._begin()) is not None:
             attempt.done.wait(max(0.0, min(deadline - clock(), threading.TIMEOUT_MAX)))
             if attempt.error is not None:
@@ -98,8 +96,11 @@ class Login:
         return attempt
 
     def _start_thread(self, attempt: _Attempt) -> bool:
-        """Return False if the system has no thread and the caller is a worker, which then logs in itself so that holds
-        survive. A user's thread gets Unavailable instead, because a login may outlast its timeout."""
+        """Start the login thread, and return whether it started.
+
+        If no thread is available, a worker gets False and logs in inline, so that its locks survive. An application
+        thread gets Unavailable instead, because a login may take longer than its timeout.
+        """
 
         def run() -> None:
             with awaited():

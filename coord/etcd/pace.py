@@ -1,10 +1,8 @@
-"""Decides how often a session is renewed, and how thoroughly. On the loop's thread.
+"""Decides how often a session is renewed, and which renewals are verified. Runs on the loop thread.
 
 A session is idle while no hold, waiter or ephemeral key depends on its lease. An idle session is renewed less often,
 and mostly without the read that verifies a renewal (see `coord.etcd.kv.keep_alive`). So before a command makes anything
 depend on the lease again, it waits for a verified renewal.
-
-What must not live here: requests (`coord.etcd.pulse`).
 """
 
 from __future__ import annotations
@@ -16,20 +14,20 @@ from coord.engine.proposals import Proposal
 from coord.machine import commands
 from coord.options import Options
 
-#: Seconds between two verified renewals of an idle session, at most. Only they notice a revoked permission.
+#: Maximum seconds between verified renewals of an idle session. Only a verified renewal detects a revoked permission.
 _VERIFY_SECONDS = 30.0
 
 
 class Plan(NamedTuple):
-    """What one renewal does besides extending the session's lease."""
+    """The checks that a renewal performs in addition to extending the session's lease."""
 
     verifies: bool
-    #: Ask etcd whether any key other than the session's own is on the lease. Anybody may delete an ephemeral key.
+    #: Check whether the lease has any key besides the session's own. Any client may have deleted an ephemeral key.
     checks_use: bool
 
 
 class Pace:
-    """The pace of one session."""
+    """The renewal schedule of one session."""
 
     def __init__(self, options: Options) -> None:
         self._options = options
@@ -48,7 +46,7 @@ class Pace:
     def use(self, now: float) -> bool:
         """Record that something depends on the lease, or is about to. Returns whether the lease is verified."""
         self.waking, self.idle = self.waking or self.idle, False
-        # The delay spares a client that takes locks in quick succession the extra renewal before each.
+        # With this delay, a client that takes locks in quick succession needs no extra renewal before each one.
         self._check_at = now + self._idle_interval
         return not self.waking
 
@@ -58,7 +56,7 @@ class Pace:
         return Plan(verifies=True, checks_use=not self.waking and now >= self._check_at)
 
     def renewed(self, plan: Plan, began: float, unused: bool) -> None:
-        """Record a successful renewal. `unused`: the result of its check."""
+        """Record a successful renewal. `unused` is whether the renewal found that nothing depends on the lease."""
         if plan.verifies:
             self.waking, self._verify_at = False, began + _VERIFY_SECONDS
         if plan.checks_use and self._check_at <= began:  # otherwise a command has used the lease since

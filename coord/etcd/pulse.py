@@ -1,7 +1,4 @@
-"""The requests of one renewal, which also check that the session and its holds still exist. On a worker.
-
-What must not live here: when to renew, and how thoroughly (`coord.etcd.pace`).
-"""
+"""Renews a session, and checks that the session and its holds still exist. Runs on a worker thread."""
 
 from __future__ import annotations
 
@@ -30,8 +27,8 @@ class Pulse(NamedTuple):
 
 
 def take_pulse(session: EtcdSession, holds: Sequence[Standing], plan: Plan | None) -> Pulse:
-    """Renew the session, or only read its key if `plan` is None. Unavailable means that nothing is known. After any
-    other error the client cannot continue."""
+    """Renew the session, or only read its key if `plan` is None. Raises Unavailable if the session's state is unknown.
+    Any other error is fatal for the client."""
     gateway, layout = session.gateway, session.layout
     deadline = clock() + max(1.0, session.options.jeopardy)
     try:
@@ -52,7 +49,7 @@ def take_pulse(session: EtcdSession, holds: Sequence[Standing], plan: Plan | Non
         return Pulse(False, missing, plan.checks_use and _is_unused(session))
     except IdentityError:
         if gateway.went_back:
-            # Restored under its old cluster id, which no new client can tell.
+            # etcd was restored with its old cluster id, which a new client could not detect.
             with closing(Gateway(gateway.address)) as other, suppress(CoordError):
                 raise_epoch(other, layout, session.epoch.number + 1, clock() + session.options.default_timeout)
         raise
@@ -71,5 +68,5 @@ def _is_unused(session: EtcdSession) -> bool:
     try:
         answer = session.gateway.ask("lease/timetolive", request, clock() + session.options.keepalive)
     except CoordError:
-        return False  # the renewal counts all the same
+        return False  # the renewal is still valid
     return len(answer.get("keys", ())) == 1

@@ -1,4 +1,4 @@
-"""Backoff and bounds for the retry loops of the etcd back end.
+"""Backoff and attempt limits for the retry loops of the etcd backend.
 
 A loop that waits for etcd to come back sleeps for `backoff(failures)`, and ends at its deadline or when the client
 stops. A loop that repeats a step which etcd answered, such as a transaction whose compare failed, uses `Retries`.
@@ -28,7 +28,7 @@ def backoff(failures: int, first: float = 0.05, longest: float = 0.5) -> float:
 
 
 class Retries:
-    """Paces and bounds one loop whose failed attempts have no effect. Get one from `Gateway.retries`."""
+    """Applies backoff and an attempt limit to a loop whose failed attempts have no effect. See `Gateway.retries`."""
 
     def __init__(self, sleep: Callable[[float], None], action: str, deadline: float = math.inf) -> None:
         self._sleep, self._action, self._deadline = sleep, action, deadline

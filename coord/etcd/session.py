@@ -1,9 +1,9 @@
-"""A session in etcd: a lease, and a key on it that makes each write happen once and in order.
+"""An etcd session, which consists of a lease and a session key that deduplicates and orders writes.
 
-Every write requires the version of that key, and puts its own number there. So of all copies of a write one at most
-happens, none after a later write or after the session's end, and the key tells what became of one whose answer is lost.
-
-What must not live here: when to renew, and how long to rely on that (`coord.engine.session`).
+Every write compares the version of the session key, and stores its own sequence number in that key. As a result, at
+most
+one copy of a retried write is applied, and never after a later write or after the session has ended. If a response is
+lost, the key shows whether the write was applied.
 """
 
 from __future__ import annotations
@@ -20,49 +20,49 @@ from coord.etcd.gateway import Gateway, Json, NoLease
 from coord.etcd.layout import OTHER, Layout, new_lease, to_json
 from coord.options import Options
 
-#: The deadline of what goes on until etcd answers, or the client stops. Callers have their own.
+#: The deadline for requests that are retried until etcd responds or the client stops. Callers have their own timeouts.
 NEVER = math.inf
 
 
 class Ended(Exception):
-    """The session is over; the command had no effect."""
+    """The session has ended. The command had no effect."""
 
 
 class GivenUp(Exception):
-    """The caller waits no more; the command had no effect."""
+    """The caller has stopped waiting. The command had no effect."""
 
 
 class EtcdSession:
-    """For the task that writes, except for `renew` and `drop_delay_leases`. Calls that need etcd block."""
+    """One session in etcd. Its requests block. Only the writer uses it, except for `renew` and `drop_delay_leases`."""
 
     def __init__(self, gateway: Gateway, layout: Layout, options: Options, owner: str, id: int) -> None:
         self.gateway, self.layout, self.options, self.owner = gateway, layout, options, owner
-        #: Also the id of its lease.
+        #: The session id, which is also the id of its lease.
         self.id = id
         self.epoch = Epoch(0, 0)
-        #: The revision of its last write.
+        #: The revision of the session's last write.
         self.revision = 0
-        #: It has ended, or was given up. Any thread may set this.
+        #: Whether the session has ended or was abandoned. Any thread may set this.
         self.over = False
-        #: The proposal that is being carried out, if any.
+        #: The proposal that is being executed, if any.
         self.proposal: Proposal | None = None
         self._key = layout.session(id)
         self._version = 0
-        #: How many answers in a row were lost. A slow etcd gets more time with each.
+        #: The number of consecutive lost responses. Each one increases the timeout, in case etcd is slow.
         self._lost = 0
         self._writes = itertools.count(1)
-        #: Leases that outlast the session's, by the seconds that they do.
+        #: The lock-delay leases, keyed by the number of seconds by which they outlast the session's lease.
         self._delays: dict[int, int] = {}
 
     def open(self) -> None:
-        """Unavailable while a move into the group is under way."""
+        """Create the session's lease and key. Raises Unavailable while a move into the group is in progress."""
         moving = kv.one(self.layout.moving)
         retries = self.gateway.retries("open a session")
         while not self._version:
             if self.read(moving)[1][0]:
                 raise Unavailable(
-                    f"a move of group {self.layout.group!r} into this etcd is under way, or was cut off; nothing was "
-                    "started; wait for `coord move` to end, or repeat or undo it"
+                    f"A move of group {self.layout.group!r} into this etcd cluster is in progress or was interrupted. "
+                    "Nothing was started. Wait for `coord move` to finish, or repeat or undo the move."
                 )
             self.read_epoch()
             kv.grant(self.gateway, self.id, math.ceil(self.options.session_ttl), NEVER)
@@ -73,7 +73,8 @@ class EtcdSession:
         self.epoch = raise_epoch(self.gateway, self.layout, self.epoch.number, NEVER)
 
     def renew(self, deadline: float) -> bool:
-        """Whether it lives, and for `session_ttl` from the beginning of this call. Unavailable: not known."""
+        """Renew the session, and return whether it is alive. If so, it is valid for `session_ttl` from the start of
+        this call. Raises Unavailable if its state is unknown."""
         return kv.keep_alive(self.gateway, [self.id, *self._delays.copy().values()], self._key, deadline) is not None
 
     def drop_delay_leases(self) -> None:
@@ -81,12 +82,12 @@ class EtcdSession:
         self._delays = {}
 
     def close(self) -> None:
-        """End it, and free its locks without a delay."""
+        """End the session, and release its locks without a lock-delay."""
         for lease in (*self._delays.values(), self.id):
             kv.revoke(self.gateway, lease, NEVER)
 
     def outlasting(self, seconds: int) -> int:
-        """A lease that ends `seconds` after the session has expired."""
+        """Return a lease that expires `seconds` after the session does."""
         if seconds not in self._delays:
             ttl = math.ceil(self.options.session_ttl) + seconds
             self._delays[seconds] = kv.grant(self.gateway, new_lease(OTHER), ttl, NEVER)
@@ -96,8 +97,12 @@ class EtcdSession:
         return kv.read(self.gateway, spans, NEVER)
 
     def commit(self, compares: Sequence[Json], operations: Sequence[Json]) -> int:
-        """Do `operations` if `compares` hold, and return the revision. 0: nothing happened; look, and try again. Ended,
-        GivenUp; OutcomeUnknown if an answer was lost and nothing can tell any more: the session must be given up."""
+        """Apply `operations` if `compares` succeed, and return the revision of the write.
+
+        Returns 0 if nothing was written, in which case the caller should read again and retry. Raises Ended or GivenUp
+        if the command had no effect. Raises OutcomeUnknown if a response was lost and the outcome can no longer be
+        determined. The session must then be abandoned.
+        """
         span, mark = kv.one(self._key), self._mark()
         guard = kv.compare(span, "VERSION", self._version)
         request = kv.txn([guard, *compares], [kv.put(self._key, mark, self.id), *operations], [span])
@@ -107,7 +112,7 @@ class EtcdSession:
             self._lost += 1
             return self._settle(mark)
         except (NoLease, QuotaExceeded) as error:
-            # The write that fills etcd's disk quota is both done and refused.
+            # etcd applies the write that exceeds its disk quota, but still returns an error for it.
             found = self.read(span)[1][0]
             if isinstance(error, QuotaExceeded) and not (found and found[0].value == mark):
                 raise
@@ -130,10 +135,11 @@ class EtcdSession:
                 attempt += 1
 
     def _settle(self, mark: bytes) -> int:
-        """The answer to a write is lost. Use its version up, so that it has happened or never will, and look which."""
+        """Determine the outcome of a write whose response was lost. First advance the session key's version, so that
+        the write has either been applied already or never will be."""
         span = kv.one(self._key)
         fence = kv.txn([kv.compare(span, "VERSION", self._version)], [kv.put(self._key, self._mark(), self.id)])
-        why = "its session has ended since"
+        why = "the session has since ended"
         try:
             if self._version:
                 self.gateway.ask("kv/txn", fence, NEVER)
@@ -141,16 +147,19 @@ class EtcdSession:
                 return self._outcome(found[0], mark)
         except CoordError as error:
             why = str(error)
-        raise OutcomeUnknown(f"etcd's answer to the write was lost, and {why}; read before repeating it")
+        raise OutcomeUnknown(
+            f"etcd's response to the write was lost, and its outcome is unknown ({why}). "
+            "Check whether it took effect before retrying."
+        )
 
     def _outcome(self, found: kv.Pair, mark: bytes) -> int:
         if found.version < self._version:
-            raise Ended  # this is the session as a backup had it
+            raise Ended  # this is an older version of the session, restored from a backup
         self._version, self.revision = found.version, found.revision
         return found.revision if found.value == mark else 0
 
     def claim(self) -> None:
-        """From here on the proposal may have happened."""
+        """Mark the current proposal as possibly sent. Raises GivenUp if its caller has stopped waiting."""
         if self.proposal is not None and not self.proposal.may_be_sent():
             raise GivenUp
 

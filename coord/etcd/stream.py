@@ -1,8 +1,6 @@
 """Reads the response to a watch request from a non-blocking socket, so that a watch needs no thread.
 
 `http.client` can only read with blocking calls, so this module decodes the HTTP response itself.
-
-What must not live here: connecting and logging in (`coord.etcd.gateway`), what the messages mean (`coord.etcd.feed`).
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ from coord.errors import Unavailable
 
 #: More than one TLS record, so that no decrypted bytes remain where polling would miss them.
 _RECEIVE_BYTES = 64 << 10
-#: One `read` receives at most this often, so that a busy watch cannot delay the loop's other work.
+#: Maximum number of `recv` calls per `read`, so that a busy watch cannot delay the loop's other work.
 _RECEIVES_MAX = 8
 _HEAD_BYTES_MAX = 64 << 10
 _LINE_BYTES_MAX = 256 << 20
@@ -48,7 +46,7 @@ class LineDecoder:
         self.ended = self.ended or not data
         self._line += body
         if len(self._line) > _LINE_BYTES_MAX:
-            raise ValueError(f"a message of more than {_LINE_BYTES_MAX} bytes")
+            raise ValueError(f"a message is larger than {_LINE_BYTES_MAX} bytes")
         lines: list[bytearray] = []
         if b"\n" in body:
             *lines, self._line = self._line.split(b"\n")
@@ -97,7 +95,7 @@ class LineDecoder:
 
     def _check_framing(self) -> None:
         if len(self._input) > _HEAD_BYTES_MAX:
-            raise ValueError(f"an HTTP header of more than {_HEAD_BYTES_MAX} bytes")
+            raise ValueError(f"an HTTP header is larger than {_HEAD_BYTES_MAX} bytes")
 
 
 class Stream:
@@ -106,7 +104,7 @@ class Stream:
     def __init__(
         self, wire: socket.socket, parse: Callable[[bytearray], dict[str, Any]], close: Callable[[], None]
     ) -> None:
-        """`parse` decodes one line, and raises the error that the line reports, if any."""
+        """Wrap the socket `wire`. `parse` decodes one line, and raises the error that the line reports, if any."""
         wire.setblocking(False)
         self.descriptor, self.close = wire.fileno(), close
         self._wire, self._parse, self._decoder = wire, parse, LineDecoder()

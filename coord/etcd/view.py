@@ -1,6 +1,6 @@
-"""How handles read a group in etcd: in the caller's thread, and always linearizably.
+"""Implements reads for a group in etcd. They run on the caller's thread and are always linearizable.
 
-So reads never go back, whichever server answers. What must not live here: writes (`coord.etcd.engine`).
+A read therefore never returns older data than a previous read, regardless of which server responds.
 """
 
 from __future__ import annotations
@@ -33,19 +33,20 @@ from coord.remote.subscriptions import Mirror, WatchSink
 from coord.system.threads import fresh
 from coord.wire.owner_names import shown
 
-#: The longest pause between two looks whether etcd has come to a revision, in seconds.
+#: Maximum seconds between polls while waiting for etcd to reach a revision.
 _LOOK_SECONDS = 0.1
 
 
 #: The features that etcd lacks, each with the message of its error.
 UNSUPPORTED: dict[Feature, str] = {
-    "cluster": "on etcd there is no `cluster`; nothing was done; manage etcd's members with etcdctl",
+    "cluster": "`cluster` is not supported on etcd. Nothing was done. Manage etcd's members with etcdctl.",
     "registers": (
-        "on etcd there is no register or decision; nothing was done; use config.compare_and_set or config.setdefault"
+        "Registers and decisions are not supported on etcd. Nothing was done. Use config.compare_and_set or "
+        "config.setdefault instead."
     ),
     "transactions": (
-        "on etcd there is no transaction with participants; nothing was done; config.transaction() changes the config "
-        "map alone"
+        "Transactions with participants are not supported on etcd. Nothing was done. To change only the config map, "
+        "use config.transaction()."
     ),
 }
 
@@ -78,7 +79,7 @@ class EtcdView:
 
     @contextmanager
     def asking(self, timeout: float | None, min_revision: int = 0) -> Iterator[float]:
-        """Around the requests of one call; gives their deadline."""
+        """Wait for etcd to reach `min_revision`, then yield the deadline for the requests of one API call."""
         loop = self._caller.running_loop()
         loop.check()
         loop.waiter()  # which raises on a thread that must not wait
@@ -89,11 +90,11 @@ class EtcdView:
             yield deadline
         except Unavailable:
             if self.gateway.revision < min_revision and not self.gateway.all_failed:
-                raise Unavailable(f"etcd has not come to revision {min_revision} in time; nothing was read") from None
+                raise Unavailable(f"etcd did not reach revision {min_revision} in time. Nothing was read.") from None
             raise self._caller.no_answer(True, timeout) from None
 
     def probe(self, deadline: float) -> Json:
-        """An answer of a quorum, for the sake of its header."""
+        """Make a linearizable read to get a response header with the current revision and term."""
         return self.gateway.ask("kv/range", kv.one(self.layout.epoch), deadline)
 
     # -- the config map
@@ -107,20 +108,20 @@ class EtcdView:
         return self._loop.clock() - self.engine.heard_at
 
     def group_time(self) -> int:
-        """etcd tells durations only, so any clock will do."""
+        """Return the local time in nanoseconds. etcd only reports durations, so any clock works."""
         return int(self._loop.clock() * NANOSECONDS)
 
     def local_member(self) -> None:
-        """etcd has no members of this library."""
+        """Return None, because a group in etcd has no coord members."""
 
     def saw(self, revision: int) -> None:
-        """Every read includes it anyway."""
+        """Do nothing. Reads are linearizable, so they already include this revision."""
 
     def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:
         loop, layout, waiter = self._loop, self.layout, self._loop.waiter()
         loop.check()
         if not is_possible(watch.prefix):
-            return  # no key can start like that
+            return  # no valid key has this prefix
         sink = WatchSink(watch, initial, watch.conflates, waiter.done, lambda: feed.close())
         tell = sink.begin
 
@@ -242,7 +243,7 @@ class EtcdReader:
             return next((self._with_end(pair, deadline) for pair in self._find(key, deadline)), None)
 
     def entries(self, prefix: str) -> list[Entry]:
-        """Unlike `range`, this tells when keys end, which takes a request for each that has a ttl."""
+        """Return the entries with their expiry times, unlike `range`. This costs one request per key that has a TTL."""
         with self._asking() as deadline:
             pairs = self._scan(prefix, keys_only=False)[1]
             records = [(self._layout.name(pair.key), self._with_end(pair, deadline)) for pair in pairs]
@@ -275,7 +276,7 @@ class EtcdReader:
 
 
 class _Copy(Mirror):
-    """The keys that a recipe's keeper follows. On the loop's thread."""
+    """A local copy of the keys that a recipe watches. Runs on the loop thread."""
 
     def __init__(
         self, engine: EtcdEngine, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]

@@ -1,7 +1,6 @@
 """Watches the keys that a session's waiting requests depend on, and records which requests the writer must serve.
 
-Everything here is on the loop's thread. What must not live here: which keys block a request (`coord.etcd.lock_state`),
-taking the lock (`coord.etcd.locks`).
+All of this module runs on the loop thread.
 """
 
 from __future__ import annotations
@@ -30,7 +29,8 @@ class _Watch:
         self.revisions: dict[bytes, int] = {}
 
     def has_changed(self, request: int) -> bool:
-        """Compare revisions instead of waiting for events: a key may change before its watch starts."""
+        """Return whether a watched key has changed. This compares revisions instead of relying on events, because a
+        key may change before its watch starts."""
         return any(
             pair.revision <= self.revision and self.revisions.get(pair.key) != pair.revision
             for pair in self.expected[request]
@@ -42,10 +42,11 @@ class _Watch:
 
 
 class Waiters:
-    """Requests that depend on the same prefix share one watch."""
+    """Tracks a session's waiting lock requests. Requests that depend on the same prefix share one watch."""
 
     def __init__(self, follow: Follow, failed: Callable[[str, CoordError], None]) -> None:
-        """failed: called with the name of a lock when one of its watches ends. `retry` starts the watch again."""
+        """Create an empty tracker. `failed` is called with a lock's name when one of its watches fails. `retry`
+        restarts such watches."""
         self._follow, self._failed = follow, failed
         self._watches: dict[bytes, _Watch] = {}
         self._prefixes: dict[int, set[bytes]] = {}
@@ -53,7 +54,7 @@ class Waiters:
         self.due: dict[int, None] = {}
 
     def wait(self, request: int, name: str, watched: Mapping[bytes, Sequence[kv.Pair]]) -> None:
-        """Make `request` due when a key in `watched` changes, or immediately if `watched` is empty."""
+        """Add `request` to `due` when a key in `watched` changes, or immediately if `watched` is empty."""
         self.due.pop(request, None)
         self._unwatch(request, self._prefixes.get(request, set()) - watched.keys())
         self._prefixes[request] = set(watched)
@@ -73,7 +74,7 @@ class Waiters:
             self.remove(request)
 
     def retry(self) -> None:
-        """Restart the watches that have ended, and make requests due if serving them failed or a watch is behind."""
+        """Restart failed watches. Add a request to `due` if serving it failed or one of its watches is behind."""
         for watch in self._watches.values():
             if watch.feed.closed:
                 self._start(watch)

@@ -1,4 +1,4 @@
-"""Threads that make blocking requests to etcd for the loop's thread, and what that thread sleeps on meanwhile."""
+"""Worker threads that make blocking etcd requests for the loop thread, and the poller that the loop waits on."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Workers:
 
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
-        #: None ends the thread that takes it.
+        #: A None entry stops the thread that receives it.
         self._queue: SimpleQueue[tuple[Task, Done] | None] = SimpleQueue()
         self._threads: list[threading.Thread] = []
         #: Tasks that have not finished, and threads that were not asked to end.
@@ -44,13 +44,13 @@ class Workers:
                 self._grow()
 
     def shrink(self, keep: int) -> None:
-        """End the threads that have no task, as long as more than `keep` threads exist."""
+        """Stop idle threads, but keep at least `keep` threads."""
         while self._size > max(self._tasks, keep):
             self._size -= 1
             self._queue.put(None)
 
     def close(self) -> None:
-        """End each thread after its current task."""
+        """Stop each thread after its current task."""
         self._closed = True
         for _ in range(self._size):
             self._queue.put(None)
@@ -157,7 +157,7 @@ class Wakeups:
         self.wake, self.poll = self.poller.wake, self.poller.poll
 
     def start(self) -> None:
-        """Connections are made when they are needed."""
+        """Do nothing, because connections are opened on demand."""
 
     def close(self) -> None:
         self._gateway.close()

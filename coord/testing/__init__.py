@@ -1,6 +1,7 @@
-"""Tools for tests: an in-memory group for an application's handle, a group with faults, and checkers of histories.
+"""Testing tools: an in-memory group for an application's coordinator, fault injection, and history checkers.
 
-See docs/guides/testing.md. `coord.testing.plugin` has the pytest fixtures. Nothing else in `coord` imports this package.
+See docs/guides/testing.md. `coord.testing.plugin` has the pytest fixtures. Nothing else in `coord` imports this
+package.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ __all__ = ["QUICK", "Group", "check_participant", "in_memory"]
 
 
 def __getattr__(name: str) -> Any:
-    """Import the tools on first use: every run of pytest loads this package, even on Windows or if no test needs it."""
+    """Import the tools on first use, because pytest always loads this package, even on Windows or if no test needs
+    it."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from coord.testing import group, isolation, participants

@@ -1,8 +1,4 @@
-"""The names of everything that can be wrong with a history, and the report in which a checker lists what it found.
-
-What must not live here: the checks (`coord.testing.linearizability`, `coord.testing.revisions`,
-`coord.testing.watches`).
-"""
+"""The names of the anomalies that a history can contain, and the report in which a checker lists them."""
 
 from __future__ import annotations
 
@@ -11,11 +7,11 @@ from dataclasses import dataclass, field
 
 from coord.testing.history import Operation
 
-#: A read missed a write that had been acknowledged, or seen by another read, before this read began.
+#: A read missed a write that had been acknowledged, or seen by another read, before this read started.
 STALE_READ = "stale read"
-#: A read returned a write that had not been asked for yet, or that the copy it read had not applied yet.
+#: A read returned a write that had not been invoked yet, or that the replica had not applied yet.
 FUTURE_READ = "read of the future"
-#: A read found the value of a write that had failed or met a conflict.
+#: A read returned the value of a write that had failed or was rejected with a conflict.
 DIRTY_READ = "dirty read of a failed write"
 #: A value, a delete or a revision that no recorded write explains.
 NEVER_WRITTEN = "never written"
@@ -23,32 +19,32 @@ NEVER_WRITTEN = "never written"
 WRONG_VALUE = "wrong value"
 #: A conditional write overwrote a newer change that its client had not seen.
 LOST_UPDATE = "lost update"
-#: Two writes with the same condition both succeeded, though only one can have met it.
+#: Two writes with the same condition both succeeded, although the condition could only be true for one of them.
 TWO_WINNERS = "two winners of a compare-and-set"
-#: Some of a transaction's changes were there without the others.
+#: Only some of a transaction's changes were visible.
 SPLIT_TRANSACTION = "split transaction"
 #: A write reported a conflict although its condition was met.
 FALSE_CONFLICT = "false conflict"
 #: The order of the revisions contradicts the times at which the operations ran.
 OUT_OF_ORDER = "revisions out of order"
-#: One revision, two writes.
+#: Two writes have the same revision.
 REVISION_REUSED = "revision used twice"
-#: One write, two revisions.
+#: One write was applied at two revisions.
 WRITTEN_TWICE = "written twice"
 #: An acknowledged write is not in the log.
 LOST_WRITE = "lost write"
-#: `created` or `version` cannot be right.
+#: `created` or `version` is inconsistent with the history.
 WRONG_VERSION = "wrong version"
 #: A delete reported that its key existed when it did not, or the other way round.
 WRONG_DELETE = "wrong answer to a delete"
-#: A process's own copy showed an older state than before.
+#: A local read returned older state than an earlier read in the same process.
 WENT_BACK = "copy went back"
-#: A process's own copy did not show what that process had written.
+#: A local read missed an earlier write by the same process.
 OWN_WRITE_NOT_SEEN = "own write not seen"
 WATCH_GAP = "watch gap"
 WATCH_DUPLICATE = "watch duplicate"
 WATCH_REORDER = "watch reorder"
-#: A watch reported a change that it was not asked for, or that never happened.
+#: A watch reported a change that is outside its range, or that never happened.
 WATCH_FOREIGN = "watch of something foreign"
 
 #: How many anomalies a report prints.
@@ -56,7 +52,7 @@ _SHOWN = 10
 
 
 class HistoryViolation(AssertionError):
-    """A history breaks a promise of coord, or the checker could not decide whether it does."""
+    """A history violates one of coord's guarantees, or the checker could not decide whether it does."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -71,7 +67,7 @@ class Anomaly:
 
 @dataclass(slots=True)
 class Report:
-    """What a checker found. Tests call `require_ok`."""
+    """The anomalies that a checker found. Tests call `require_ok`."""
 
     anomalies: list[Anomaly] = field(default_factory=list)
     #: How many operations or events were checked. If there were none, the report proves nothing.

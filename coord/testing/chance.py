@@ -1,7 +1,6 @@
-"""Random numbers for simulations: each purpose has its own stream, which depends only on the seed and on that purpose.
+"""Random numbers for simulations. Each purpose has its own stream, which depends only on the seed and the purpose.
 
-So adding or removing one fault changes no other random number, and a run can be shortened without becoming another.
-What must not live here: what the numbers decide.
+Adding or removing one fault therefore leaves all other random numbers unchanged, so a failing run can be minimized.
 """
 
 from __future__ import annotations
@@ -10,5 +9,5 @@ import random
 
 
 def stream(seed: int, *purpose: str | int) -> random.Random:
-    """The random stream for `purpose`. `random` hashes a text seed in the same way in every process."""
+    """Return the random stream for `purpose`. `random` hashes a string seed identically in every process."""
     return random.Random(repr((seed, *purpose)))

@@ -1,7 +1,7 @@
-"""One notation for messages, commands and states: in simulation traces and the tests' golden conversations.
+"""Formats messages, commands and states for simulation traces and golden test files.
 
-Entries are written index/term, runs first-last/term: "4/2" is the entry at index 4 of term 2. Nothing here decides
-anything, and nothing parses this text.
+An entry is written as index/term, and a range of entries as first-last/term. For example, "4/2" is the entry at index 4
+in term 2. The text is only for display, and is never parsed.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ def describe_batch(batch: Batch) -> str:
 
 
 def describe_log(log: Log) -> str:
-    """The whole log, and how far it is known durable if that is not all of it."""
+    """Describe the whole log, including the last durable index if some entries are not durable yet."""
     start = [] if log.base == 0 else [f"(from {log.base}/{'?' if log.base_term is None else log.base_term})"]
     batches = [describe_batch(batch) for batch in log.between(log.first_index, log.last_index)]
     pending = [] if log.persisted == log.last_index else [f"(durable to {log.persisted})"]
@@ -96,7 +96,7 @@ def describe_membership(membership: Membership) -> str:
 
 
 def _standing(member: MemberRecord) -> str:
-    """Whether a member votes, learns or leaves, and whether it was seen yet."""
+    """Describe whether a member is a voter, a learner or leaving, and whether it has been seen yet."""
     if member.voter:
         text = ""
     else:
@@ -105,7 +105,7 @@ def _standing(member: MemberRecord) -> str:
 
 
 def describe_progress(progress: Progress) -> str:
-    """A leader's view of one follower."""
+    """Describe the leader's view of one follower."""
     text = f"{progress.state} match {progress.match} next {progress.next}"
     if progress.state == PROBE and progress.paused:
         text += " paused"
@@ -115,7 +115,7 @@ def describe_progress(progress: Progress) -> str:
 
 
 def describe_core(core: State) -> str:
-    """One line: the member, its role, its leader, and how far its log is."""
+    """Describe a member's name, role, leader and log position in one line."""
     text = f"{core.name} {core.role} term {core.term}"
     if core.role != LEADER and core.leader is not None:
         text += f" of {core.leader}"
@@ -134,7 +134,7 @@ def describe_send(sender: str, send: Send) -> str:
 
 
 def describe_command(command: Command) -> str:
-    """What a core asked its driver to do. A message is described without its sender, which the driver knows."""
+    """Describe a command from the Raft core to its driver. Messages omit the sender, which the driver knows."""
     return _COMMANDS[type(command)](command)
 
 

@@ -1,8 +1,8 @@
-"""The disk of a simulated member: a disk in memory that can also misplace writes and rot, and the real storage on it.
+"""An in-memory disk for simulated members that can misdirect writes and corrupt data, and the real storage on top of
+it.
 
-`SimDisk.view` holds what is truly durable, whatever the storage believes, so that promises can be compared with it.
-`SimStorage` is `DiskStorage` without its thread: the simulation says when a sync is done.
-What must not live here: when a disk fails, or how long a sync takes.
+`SimDisk.view` tracks the data that is actually durable, so that checkers can compare it with what the storage reported.
+`SimStorage` is `DiskStorage` without its thread. The simulation decides when each sync completes.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ DATA = "/data"
 
 
 class View:
-    """Term, vote and log as they are on a disk."""
+    """The term, vote and log stored on a disk."""
 
     def __init__(self) -> None:
         self.hard_state = HardState()
@@ -66,7 +66,7 @@ class View:
         del self.batches[count:], self._firsts[count:]
 
     def term_at(self, index: int) -> int | None:
-        """The term of the entry at `index`; None if it is not there, or only in a snapshot."""
+        """Return the term of the entry at `index`, or None if the entry is missing or only in a snapshot."""
         if index == self.base:
             return self.base_term
         if not self.base < index <= self.last:
@@ -74,12 +74,13 @@ class View:
         return self.batches[bisect_right(self._firsts, index) - 1].term
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether that entry is there. All entries below `base` are: a snapshot covers only what is committed."""
+        """Return whether the entry exists. Entries below `base` always do, because snapshots cover only committed
+        data."""
         return index < self.base or self.term_at(index) == term
 
 
 class SimDisk(MemoryDisk):
-    """A `MemoryDisk` that can also put a write in the wrong place, and rot."""
+    """A `MemoryDisk` that can also simulate misdirected writes and bit rot."""
 
     def __init__(self, capacity: int | None = None) -> None:
         super().__init__(capacity)
@@ -88,14 +89,14 @@ class SimDisk(MemoryDisk):
         self.asked: list[Persist] = []
         #: Why the data on this disk can no longer be trusted; "" if it can.
         self.harm = ""
-        #: A write went to the wrong place, and no later record shows that yet: a start now would trust the log.
+        #: A write was misdirected and no later record reveals it yet, so recovery would trust the log.
         self.lying = False
         #: If set, the next write to the log goes to a wrong place, which this random stream chooses.
         self.misdirect: random.Random | None = None
         #: Segments written to since their last sync, and from which offset.
         self._written: dict[str, int] = {}
         self._lied = False
-        #: Where the last commit of the log began: (file, offset). The log states that all before it is durable.
+        #: The (file, offset) where the log's last commit started. The log marks all earlier data as durable.
         self._last_commit: tuple[str, int] = ("", 0)
 
     # For the storage.
@@ -130,7 +131,7 @@ class SimDisk(MemoryDisk):
             self.lying, self._lied = self._lied, False
 
     def _log_name(self, handle: int) -> str:
-        """The name of the log segment behind `handle`, even while it has a temporary name; "" for any other file."""
+        """Return the log segment name for `handle`, even while the file has a temporary name, or "" for other files."""
         file = self._handles.get(handle)
         for names in self._names.values():
             for name, known in names.items():
@@ -139,7 +140,7 @@ class SimDisk(MemoryDisk):
         return ""
 
     def log_is_synced(self) -> bool:
-        """Whether all bytes and names of the log are synced. A mark does not count, because it promises nothing."""
+        """Return whether all log data and file names are synced. Marks are ignored, because they guarantee nothing."""
         names: set[str] = set()
         files = {id(file): name for entries in self._names.values() for name, file in entries.items()}
         for change in self._pending:
@@ -150,7 +151,7 @@ class SimDisk(MemoryDisk):
         return not any(is_segment_name(name) for name in names)
 
     def settle(self, seq: int) -> None:
-        """The storage says that everything up to `seq` is durable. Add it to `view` if the disk agrees."""
+        """Add the writes up to `seq`, which the storage reports as durable, to `view` if they really are synced."""
         if self.log_is_synced():
             while self.asked and self.asked[0].seq <= seq:
                 self.view.apply(self.asked.pop(0))
@@ -158,7 +159,7 @@ class SimDisk(MemoryDisk):
     # For the simulation.
 
     def used(self) -> int:
-        """Bytes its files take."""
+        """Return the total size of the files in bytes."""
         files = {id(file): file.size for names in self._names.values() for file in names.values()}
         return sum(files.values())
 
@@ -167,7 +168,7 @@ class SimDisk(MemoryDisk):
         self._failures.clear()
 
     def lose(self, rng: random.Random, *, power: bool) -> SimDisk:
-        """The disk that the next process finds after this one has died; with `power`, after a power cut."""
+        """Return the disk as the next process finds it after a crash, or after a power failure if `power` is set."""
         if not power:
             self.restart()
             return self
@@ -179,8 +180,8 @@ class SimDisk(MemoryDisk):
         return survivor
 
     def rot(self, rng: random.Random) -> str:
-        """Change one bit of the newest snapshot, or of what the log states to be durable: damage after that would look
-        like an unfinished write. Returns where, or "" when there is nothing to rot."""
+        """Flip one bit in the newest snapshot or in the part of the log that is marked durable. Corruption beyond that
+        part would look like a torn write. Return the location, or "" if there is no such data."""
         names = [name for name in self._names.get(DATA, {}) if not name.endswith((".tmp", ".broken"))]
         logs = sorted(name for name in names if name.startswith(SEGMENT_PREFIX))
         places = [(name, self._names[DATA][name].size) for name in logs[:-1]]
@@ -198,8 +199,10 @@ class SimDisk(MemoryDisk):
         return f"{name} at {offset}"
 
     def compare(self, recovered: Recovered) -> str:
-        """Check that a start found everything durable and after it, in order, only writes that were under way. Returns
-        "" and takes what was found as the new `view`, or returns what is wrong."""
+        """Check that recovery found all durable writes, followed only by a prefix of the writes that were in flight.
+
+        On success, make the recovered state the new `view` and return "". Otherwise describe the mismatch.
+        """
         found = View()
         found.hard_state, found.commit = recovered.hard_state, recovered.commit
         snapshot = recovered.snapshot
@@ -233,8 +236,8 @@ def _same(found: View, expected: View, snapshot: SnapshotMeta | None) -> bool:
 
 
 class SimStorage(DiskStorage):
-    """The real storage without its thread: it calls `ask` when there is something to do, and `work` does it. `inline`:
-    writes are done at once, and `work` is needed only after the disk was full."""
+    """The real storage without its thread. It calls `ask` when work is pending, and `work` performs it. With `inline`,
+    writes complete immediately, and `work` is needed only after the disk was full."""
 
     def __init__(
         self,
@@ -247,7 +250,7 @@ class SimStorage(DiskStorage):
         ask: Callable[[], None],
     ) -> None:
         super().__init__(directory, mint=mint, fsync="inline" if inline else "thread", segment_bytes=segment_bytes)
-        #: What `recover` found.
+        #: The result of `recover`.
         self.recovered: Recovered | None = None
         self._disk = disk
         self._ask = ask
@@ -257,7 +260,7 @@ class SimStorage(DiskStorage):
         return self.recovered
 
     def _start_thread(self) -> None:
-        # Never started: its presence alone makes `DiskStorage` leave the work to a thread, whose part `work` plays.
+        # The thread is never started. Its presence makes `DiskStorage` queue its writes, which `work` then performs.
         self._thread = threading.Thread()
 
     def write(self, persist: Persist) -> None:
@@ -281,14 +284,14 @@ class SimStorage(DiskStorage):
         return self.failure is None and (not self._inbox.empty() or self.full)
 
     def work(self) -> None:
-        """Write what is queued, or try again what the disk had no room for."""
+        """Perform the queued writes, or retry the writes that failed because the disk was full."""
         if not self._inbox.empty():
             self._work()
         else:
             self.idle()
 
     def idle(self) -> None:
-        """Do what the sync thread does when nothing has come for a while."""
+        """Run the housekeeping that the sync thread performs when it is idle."""
         if self.failure is None and self._thread is not None:
             try:
                 self._idle()

@@ -1,7 +1,6 @@
-"""`coord.testing.Group`: a group of members in this process, and the faults that a test can cause in it.
+"""`coord.testing.Group`, an in-process group of members with fault injection.
 
-What must not live here: how members run and how time passes. There are two worlds for that: `coord.testing.realtime`
-with threads, and `coord.testing.virtual` without.
+`coord.testing.realtime` runs the members on threads, and `coord.testing.virtual` runs them in virtual time.
 """
 
 from __future__ import annotations
@@ -35,12 +34,12 @@ Link = tuple[str, str]
 
 
 class World(Protocol):
-    """Runs the members, in real or in virtual time. `Group` checks every request first, so a world need not."""
+    """Runs the members in real or virtual time. `Group` validates every request before passing it on."""
 
     virtual: bool
 
     def now(self) -> float:
-        """Seconds since this world was made."""
+        """Return the seconds since this object was created."""
         ...
 
     def start(self, name: str) -> Node:
@@ -54,11 +53,11 @@ class World(Protocol):
     def resume(self, name: str) -> None: ...
 
     def cut(self, links: Collection[Link]) -> None:
-        """Cut these links as well."""
+        """Cut these links, in addition to any that are already cut."""
         ...
 
     def partition(self, sides: Sequence[Collection[str]]) -> None:
-        """Cut the links between these sides, and mend all others."""
+        """Cut the links between these sides, and restore all other links."""
         ...
 
     def heal(self) -> None: ...
@@ -66,25 +65,25 @@ class World(Protocol):
     def set_conditions(self, *, loss: float, delay: float) -> None: ...
 
     def wait(self, condition: Callable[[], object], seconds: float) -> bool:
-        """Wait until `condition()` is true; False if it is not within `seconds`."""
+        """Wait until `condition()` is true. Return False if it is still false after `seconds`."""
         ...
 
     def close(self) -> None: ...
 
 
 class Group:
-    """A group of members in this process: real nodes, on a simulated network and simulated disks.
+    """An in-process group of real nodes that run on a simulated network and simulated disks.
 
-    `group["a"]` is the `coord.Node` of member `a`: hand it to the code you test, then cause a fault. What members wrote
-    to disk survives `kill` and `restart`. The group uses neither a port nor your own disk.
+    `group["a"]` is the `coord.Node` of member `a`. Pass it to the code under test, then inject a fault. Data that
+    members wrote to disk survives `kill` and `restart`. The group opens no ports and writes no real files.
 
-    In real time (the default) every node has its background thread, and elections are quick (`coord.testing.QUICK`). In
-    virtual time the only thread is yours: calls to the group and its nodes let simulated time pass until they have
-    their answer, so nothing takes long, and the same `seed` gives the same run.
+    In real time (the default), every node has its own background thread and uses short election timeouts
+    (`coord.testing.QUICK`). In virtual time, everything runs on the calling thread. Calls to the group and its nodes
+    advance simulated time until they complete, so tests run quickly, and the same `seed` reproduces the same run.
 
-    Give members by name or as a `coord.Node`. Misuse raises KeyError (no such member), RuntimeError (not possible in
-    the present state) or ValueError (a wrong value), with a message that says what to do. A wait that takes too long
-    raises TimeoutError, with the state of the group.
+    Methods accept a member's name or its `coord.Node`. They raise KeyError for an unknown member, RuntimeError for an
+    operation that is not possible in the current state, and ValueError for an invalid value. A wait that times out
+    raises TimeoutError, whose message includes the state of the group.
     """
 
     def __init__(
@@ -99,13 +98,14 @@ class Group:
         delay: float | None = None,
         trace: Callable[[str], None] | None = None,
     ) -> None:
-        """names: the names of the members, an odd number of them. None: a, b, c and so on.
-        members: how many there are, if `names` is None; an odd number. None: 3.
-        options: `coord.Options` of all members, or a dict by name. None: `QUICK` in real time, else `Options()`.
-        seed: decides everything random; in real time only which messages are lost.
+        """names: an odd number of member names. Defaults to a, b, c and so on.
+        members: the number of members if `names` is None. Must be odd. Defaults to 3.
+        options: one `coord.Options` for all members, or a dict by member name. Defaults to `QUICK` in real time and to
+            `Options()` in virtual time.
+        seed: the seed for all random choices. In real time, it only determines which messages are lost.
         virtual: whether the group runs in virtual time.
-        loss, delay: see the properties. delay=None: no delay in real time, a millisecond in virtual time.
-        trace: called with a line of text for everything that happens; in virtual time only.
+        loss, delay: see the properties of the same names. `delay` defaults to 0 in real time and 1 ms in virtual time.
+        trace: a function that is called with a line of text for every event. Requires virtual time.
         """
         self.names = _names(names, members)
         self.seed = seed
@@ -114,7 +114,7 @@ class Group:
         if virtual:
             self._world = VirtualWorld(self.names, each, seed, None if trace is None else _checked(trace, "trace"))
         elif trace is not None:
-            raise ValueError("trace: what happens in real time happens in several threads; only with virtual=True")
+            raise ValueError("trace is supported only with virtual=True, because real time uses several threads.")
         else:
             self._world = RealWorld(self.names, each, seed)
         self._nodes: dict[str, Node] = {}
@@ -125,15 +125,15 @@ class Group:
         #: The name of the leader that was found last.
         self._found = ""
         self._loss, self._delay = 0.0, 0.0
-        self._state = "not started; call start(), or use it in a with statement"
+        self._state = "not started. Call start(), or use it in a with statement."
         self._condition(loss, _VIRTUAL_DELAY if delay is None and virtual else delay or 0.0)
 
-    # -- life
+    # -- lifecycle
 
     def start(self) -> Group:
-        """Start all members; returns this group. They may not have a leader yet: calls wait for one."""
+        """Start all members and return this group. There may be no leader yet, in which case calls wait for one."""
         if self._nodes or self._state == _CLOSED:
-            raise RuntimeError(f"this group was {'closed' if self._state else 'started already'}; make another")
+            raise RuntimeError(f"This group was {'closed' if self._state else 'started already'}. Create a new one.")
         self._state = ""
         try:
             for name in self.names:
@@ -144,7 +144,7 @@ class Group:
         return self
 
     def close(self) -> None:
-        """End all members, as if all were killed. Idempotent; always returns."""
+        """Stop all members as if they were killed. Idempotent, and never hangs."""
         if self._state != _CLOSED:
             self._state = _CLOSED
             self._world.close()
@@ -160,7 +160,7 @@ class Group:
         self.close()
 
     def __getitem__(self, name: str) -> Node:
-        """The member's present node; `restart` replaces it."""
+        """Return the member's current node, which `restart` replaces."""
         return self._nodes[self._known(name)]
 
     def __repr__(self) -> str:
@@ -169,33 +169,36 @@ class Group:
 
     @property
     def now(self) -> float:
-        """Seconds since the group was made, in its own time, real or virtual."""
+        """Seconds of real or virtual time since the group was created."""
         return self._world.now()
 
-    # -- who is who
+    # -- roles
 
     @property
     def running(self) -> list[Node]:
-        """The nodes that run, including paused ones."""
+        """The running nodes, including paused ones."""
         self._check_open()
         return [self._nodes[name] for name in self.names if self._runs(name)]
 
     def leader(self, timeout: float = PATIENCE) -> Node:
-        """Wait for a leader that can serve, and that all members within its reach follow. Returns its node."""
+        """Wait for a leader that can serve requests and that all reachable members follow, and return its node."""
         self.wait_until(self._find_leader, timeout, "a leader")
         # It may have lost its leadership again by now; then the last leader found is as good an answer as any.
         return self._nodes[self._found]
 
     def followers(self, timeout: float = PATIENCE) -> list[Node]:
-        """Wait for a `leader`. Returns the nodes that follow it."""
+        """Wait for a `leader`, and return the nodes that follow it."""
         leader = self.leader(timeout)
         return [self._nodes[name] for name in self._awake() if self._core(name).leader == leader.name != name]
 
     # -- faults
 
     def kill(self, member: str | Node) -> None:
-        """Kill the member's process: it neither closes its session nor hands over leadership. The other members learn
-        of it at once, unless they are cut off from it. Calls that wait for this member raise; its disk stays."""
+        """Simulate killing the member's process, without closing its session or transferring leadership.
+
+        The other members detect the failure immediately, unless they are partitioned from the member. Calls that are
+        waiting for the member raise an exception. Its disk is preserved.
+        """
         with self._lock:
             name = self._must_run(member, "killed")
             self._world.kill(name)
@@ -203,65 +206,65 @@ class Group:
             self._paused.discard(name)
 
     def restart(self, member: str | Node) -> Node:
-        """Start a member again, on its old disk, after it was killed, was stopped or has stopped itself. Returns its
-        new node, which from now on is also `group[name]`."""
+        """Restart a killed, stopped or failed member with its existing disk. Return its new node, which also becomes
+        `group[name]`."""
         with self._lock:
             name = self._known(member)
             if self._runs(name):
-                raise RuntimeError(f"member {name!r} runs, so it cannot be started again; kill() or stop() it first")
+                raise RuntimeError(f"Cannot restart member {name!r} while it is running. Call kill() or stop() first.")
             self._paused.discard(name)
             self._nodes[name] = node = self._world.start(name)
             self._killed.discard(name)
             return node
 
     def pause(self, member: str | Node) -> None:
-        """Suspend the member, as SIGSTOP does, until `resume`: messages to it queue, and calls to its node wait and
-        time out. Your own code goes on running, and local reads still work."""
+        """Suspend the member until `resume`, as SIGSTOP does. Messages to it are queued, and calls to its node block
+        until they time out. Your own code keeps running, and local reads still work."""
         with self._lock:
             name = self._must_run(member, "paused")
             if name in self._paused:
-                raise RuntimeError(f"member {name!r} is paused already; resume() it first")
+                raise RuntimeError(f"Member {name!r} is already paused. Call resume() first.")
             if not self._world.pause(name):
                 self._world.resume(name)
-                raise RuntimeError(f"member {name!r} could not be paused: its thread hangs, or has just ended")
+                raise RuntimeError(f"Member {name!r} could not be paused. Its thread is hung or has just exited.")
             self._paused.add(name)
 
     def resume(self, member: str | Node) -> None:
-        """Let a paused member go on. It then handles all messages that have queued."""
+        """Resume a paused member, which then handles all queued messages."""
         with self._lock:
             name = self._must_run(member, "resumed")
             if name not in self._paused:
-                raise RuntimeError(f"member {name!r} is not paused, so it cannot be resumed")
+                raise RuntimeError(f"Member {name!r} is not paused, so it cannot be resumed.")
             self._paused.discard(name)
             self._world.resume(name)
 
     def partition(self, *sides: Iterable[str | Node] | str) -> None:
-        """Split the network into sides: only members of the same side reach each other. Members that you do not name
-        form one more side, so `partition(["a"])` cuts off `a`. Replaces all earlier cuts."""
+        """Partition the network so that only members on the same side can reach each other. Unlisted members form one
+        more side, so `partition(["a"])` isolates `a`. Replaces all earlier partitions and cuts."""
         with self._lock:
             named = [[self._known(member) for member in ([side] if isinstance(side, str) else side)] for side in sides]
             flat = [name for side in named for name in side]
             twice = sorted({name for name in flat if flat.count(name) > 1})
             if twice:
-                raise ValueError(f"member {twice[0]!r} is named twice; each is on one side")
+                raise ValueError(f"Member {twice[0]!r} is listed twice. Each member must be on exactly one side.")
             groups = [side for side in (*named, [name for name in self.names if name not in flat]) if side]
             if len(groups) < 2:
-                raise ValueError("all members are on one side, so nothing would be cut; heal() ends cuts")
+                raise ValueError("All members are on one side, so there is no partition. To end one, call heal().")
             self._world.partition(groups)
             side_of = {name: number for number, side in enumerate(groups) for name in side}
             self._cuts = {(one, other) for one in self.names for other in self.names if side_of[one] != side_of[other]}
 
     def cut(self, source: str | Node, target: str | Node) -> None:
-        """Nothing that `source` sends arrives at `target`; the other direction still works. Earlier cuts stay."""
+        """Drop all messages from `source` to `target`. The other direction and any earlier cuts are unaffected."""
         with self._lock:
             link = self._known(source), self._known(target)
             if link[0] == link[1]:
-                raise ValueError(f"member {link[0]!r} sends itself nothing; name two members")
+                raise ValueError(f"Cannot cut the link from member {link[0]!r} to itself. Pass two different members.")
             self._world.cut([link])
             self._cuts.add(link)
 
     def heal(self) -> None:
-        """End all cuts. Paused members stay paused, killed ones stay killed."""
+        """Remove all partitions and cuts. Paused members stay paused, and killed members stay down."""
         with self._lock:
             self._check_open()
             self._world.heal()
@@ -269,7 +272,7 @@ class Group:
 
     @property
     def loss(self) -> float:
-        """The share of messages that are lost, from 0 to 1. May be set at any time."""
+        """The fraction of messages that are lost, from 0 to 1. May be set at any time."""
         return self._loss
 
     @loss.setter
@@ -278,7 +281,7 @@ class Group:
 
     @property
     def delay(self) -> float:
-        """How long a message is on its way, in seconds. May be set at any time."""
+        """The one-way network latency in seconds. May be set at any time."""
         return self._delay
 
     @delay.setter
@@ -286,10 +289,10 @@ class Group:
         self._condition(self._loss, seconds)
 
     def lose_lock_now(self, member: str | Node, timeout: float = PATIENCE) -> None:
-        """End the member's session at once, so that it loses its locks, leaderships and ephemeral keys.
+        """End the member's session immediately, so that it loses its locks, leaderships and ephemeral keys.
 
-        Nothing else happens to the member: if it runs, it soon has another session. Returns when the leader and every
-        member within its reach know that the session has ended. A member that is cut off or paused learns it later.
+        The member is otherwise unaffected, and soon opens a new session if it is running. Returns once the leader and
+        every member that it can reach know that the session has ended. A partitioned or paused member finds out later.
         """
         name = self._known(member)
         deadline = self.now + timeout
@@ -304,15 +307,18 @@ class Group:
             if index and self._everywhere(replica, index, max(0.0, deadline - self.now)):
                 return
             if index is None and not self._runs(name):
-                raise RuntimeError(f"member {name!r} does not run and has no session any more; it holds nothing")
+                raise RuntimeError(f"Member {name!r} is not running and has no session, so it holds no locks.")
             moved = partial(_has_moved, replica, replica.machine.applied_index, refused=index == 0)
             self.wait_until(moved, max(0.0, deadline - self.now), f"a session of {name!r} to end")
 
     # -- time
 
     def wait_until(self, condition: Callable[[], Any], timeout: float = PATIENCE, what: str = "") -> Any:
-        """Wait until `condition()` is true; returns what it returned. It is called whenever a member has done
-        something, and may be slow. Raises TimeoutError, with the state of the group, after `timeout` seconds."""
+        """Wait until `condition()` returns a true value, and return that value.
+
+        The condition is checked after any activity of a member, and may be slow. Raises TimeoutError with the state of
+        the group after `timeout` seconds.
+        """
         self._check_open()
         check_sync(condition, "wait_until")
         found: list[Any] = []
@@ -322,30 +328,35 @@ class Group:
             return bool(found[0])
 
         if not self._world.wait(look, timeout):
-            raise TimeoutError(f"{what or 'the condition'} did not come within {timeout:g} s\n{self.describe()}")
+            raise TimeoutError(
+                f"Timed out after {timeout:g} s waiting for {what or 'the condition'}.\n{self.describe()}"
+            )
         return found[0]
 
     def wait_converged(self, timeout: float = PATIENCE) -> str:
         """Wait until every running member has applied the leader's whole log. Returns their common state hash."""
-        state_hash: str = self.wait_until(self._find_hash, timeout, "an equal state on all members that run")
+        state_hash: str = self.wait_until(self._find_hash, timeout, "all running members to converge")
         return state_hash
 
     def run(self, seconds: float) -> None:
-        """Let `seconds` of virtual time pass. Can replace `time.sleep` in the code you test."""
-        self._virtual_only("run()", "wait for what you mean, with wait_until()")
+        """Advance virtual time by `seconds`. Can replace `time.sleep` in the code under test."""
+        self._virtual_only("run()", "wait for a specific condition with wait_until()")
         if not seconds >= 0:
-            raise ValueError(f"seconds={seconds!r}: time passes in one direction only")
+            raise ValueError(f"Invalid seconds={seconds!r}: time can only move forward.")
         self._world.wait(lambda: False, seconds)
 
     def after(self, seconds: float, action: Callable[..., Any], *arguments: Any) -> None:
-        """Call `action(*arguments)` after `seconds` of virtual time, for example in the middle of a call that waits:
-        `group.after(0.5, group.kill, "a")`. If it raises, so does the call that lets the time pass."""
-        self._virtual_only("after()", "use a threading.Timer, or a thread for the call that waits")
+        """Call `action(*arguments)` after `seconds` of virtual time, even in the middle of a blocking call.
+
+        An example is `group.after(0.5, group.kill, "a")`. An exception from `action` propagates to the call that is
+        advancing the time.
+        """
+        self._virtual_only("after()", "use a threading.Timer, or make the blocking call in another thread")
         assert isinstance(self._world, VirtualWorld)
         self._world.simulation.timeline.after(seconds, _checked(action, "after"), *arguments)
 
     def describe(self) -> str:
-        """The state of the group, as several lines of text. Never waits."""
+        """Return the state of the group as multi-line text. Never blocks."""
         lines = [f"{self!r}, {self.now:.3f} s after its start{f': {self._state}' if self._state else ''}"]
         lines += [f"  {name}: {self._describe(name)}" for name in self._nodes]
         if self._cuts:
@@ -366,33 +377,34 @@ class Group:
 
     def _condition(self, loss: float, delay: float) -> None:
         if not 0 <= loss <= 1:
-            raise ValueError(f"loss={loss!r}: expected a share, from 0 to 1")
+            raise ValueError(f"Invalid loss={loss!r}: expected a fraction from 0 to 1.")
         if not 0 <= delay < float("inf"):
-            raise ValueError(f"delay={delay!r}: expected seconds, 0 or more")
+            raise ValueError(f"Invalid delay={delay!r}: expected a non-negative number of seconds.")
         self._world.set_conditions(loss=loss, delay=delay)
         self._loss, self._delay = loss, delay
 
     def _check_open(self) -> None:
         if self._state:
-            raise RuntimeError(f"this group is {self._state}")
+            raise RuntimeError(f"This group is {self._state}")
 
     def _virtual_only(self, what: str, instead: str) -> None:
         self._check_open()
         if not self._world.virtual:
-            raise RuntimeError(f"{what} is for virtual time; in real time it passes by itself: {instead}")
+            raise RuntimeError(f"{what} requires virtual time. In real time, {instead}.")
 
     def _known(self, member: str | Node) -> str:
         self._check_open()
         name = member.name if isinstance(member, Node) else member
         if name not in self.names:
-            raise KeyError(f"no member {name!r} in this group; its members are {', '.join(self.names)}")
+            raise KeyError(f"There is no member {name!r} in this group. Its members are {', '.join(self.names)}.")
         return name
 
     def _must_run(self, member: str | Node, done: str) -> str:
         name = self._known(member)
         if not self._runs(name):
             raise RuntimeError(
-                f"member {name!r} cannot be {done}, it does not run: {self._why_not(name)}; restart({name!r}) first"
+                f"Member {name!r} cannot be {done} because it is not running ({self._why_not(name)}). "
+                f"Call restart({name!r}) first."
             )
         return name
 
@@ -419,11 +431,11 @@ class Group:
         return [name for name in self.names if self._runs(name) and name not in self._paused]
 
     def _reached_by(self, source: str) -> list[str]:
-        """The members that can exchange messages with `source`, itself included."""
+        """Return the members that can exchange messages with `source`, including `source` itself."""
         return [name for name in self._awake() if (name, source) not in self._cuts and (source, name) not in self._cuts]
 
     def _find_leader(self) -> bool:
-        """Whether a leader can serve: it reaches a majority, and all that it reaches follow it. Sets `_found`."""
+        """Return whether a leader reaches a majority and is followed by every member that it reaches. Sets `_found`."""
         awake = self._awake()
         leading = [name for name in awake if self._core(name).leads_surely]
         if not leading:
@@ -432,12 +444,12 @@ class Group:
         term = self._core(leader).term
         self._found = leader
         reached = self._reached_by(leader)
-        # Members that are cut off from the leader may not know of it yet, so they are not asked.
+        # Members that are partitioned from the leader may not know about it yet, so they are ignored.
         agree = all((self._core(name).leader, self._core(name).term) == (leader, term) for name in reached)
         return agree and len(reached) > len(self.names) // 2
 
     def _find_hash(self) -> str:
-        """The common state hash of all running members, or "" while they differ."""
+        """Return the common state hash of all running members, or "" while they differ."""
         if not self._find_leader():
             return ""
         last = self._core(self._found).log.last_index
@@ -457,8 +469,8 @@ class Group:
         return hashes.pop()
 
     def _everywhere(self, replica: Replica, index: int, timeout: float) -> bool:
-        """Wait until the leader and all members within its reach have applied `index`, or until it leads no more.
-        Returns whether it has applied `index` itself."""
+        """Wait until the leader and every member that it reaches have applied `index`, or until it steps down. Return
+        whether the leader itself has applied `index`."""
         name = replica.identity.name
 
         def known() -> bool:
@@ -466,11 +478,11 @@ class Group:
                 self._replica(other).machine.applied_index >= index for other in self._reached_by(name)
             )
 
-        self.wait_until(known, timeout, f"the end of a session, at index {index}, on all members")
+        self.wait_until(known, timeout, f"all members to apply the end of the session at index {index}")
         return replica.machine.applied_index >= index
 
 
-_CLOSED = "closed; make another"
+_CLOSED = "closed. Create a new one."
 
 
 def _checked(callback: Callable[..., object], what: str) -> Callable[..., None]:
@@ -482,15 +494,15 @@ def _names(names: Iterable[str] | None, members: int | None) -> tuple[str, ...]:
     if names is None:
         count = 3 if members is None else members
         if not isinstance(count, int) or not 1 <= count <= 25 or count % 2 == 0:
-            raise ValueError(f"members={count!r}: expected an odd number, from 1 to 25")
+            raise ValueError(f"Invalid members={count!r}: expected an odd number from 1 to 25.")
         return tuple("abcdefghijklmnopqrstuvwxyz"[:count])
     if isinstance(names, str):
-        raise ValueError(f"names={names!r}: expected several, as ('a', 'b', 'c')")
+        raise ValueError(f"Invalid names={names!r}: expected a sequence of names, such as ('a', 'b', 'c').")
     given = tuple(names)
     if len(set(given)) != len(given) or len(given) % 2 == 0:
-        raise ValueError(f"names={given!r}: expected an odd number of different names")
+        raise ValueError(f"Invalid names={given!r}: expected an odd number of different names.")
     if members is not None and members != len(given):
-        raise ValueError(f"members={members}, but there are {len(given)} names; give one of the two")
+        raise ValueError(f"members={members}, but there are {len(given)} names. Pass either members or names.")
     return given
 
 
@@ -502,7 +514,7 @@ def _options(
         return dict.fromkeys(names, options or usual)
     unknown = sorted(set(options) - set(names))
     if unknown:
-        raise ValueError(f"options names {unknown[0]!r}, which is no member; the members are {', '.join(names)}")
+        raise ValueError(f"options contains {unknown[0]!r}, which is not a member. The members are {', '.join(names)}.")
     return {name: options.get(name, usual) for name in names}
 
 
@@ -515,13 +527,13 @@ def _has_applied_or_resigned(replica: Replica, index: int) -> bool:
 
 
 def _has_moved(replica: Replica, applied: int, *, refused: bool) -> bool:
-    """Whether anything has changed since the last attempt, so that another one may succeed."""
+    """Return whether the state has changed since the last attempt, so that a retry may succeed."""
     return not _leads(replica) or replica.machine.applied_index != applied or (refused and replica.core.accepting)
 
 
 def _end_session(replica: Replica, owner: str) -> int | None:
-    """On the leader's thread: end the session of member `owner`, through the log. Returns the log index; 0 if the
-    leader refused; None if the member has no session."""
+    """Propose the expiry of the session of member `owner`. Runs on the leader's thread. Return the log index, 0 if the
+    leader rejected the proposal, or None if the member has no session."""
     core = replica.core
     for session, (name, _) in replica.machine.session_ttls().items():
         if name == owner:

@@ -10,32 +10,32 @@ from coord.member.seeds import Seeds
 
 @dataclass(slots=True)
 class Hardware:
-    """How fast a simulated member's disk and thread are. Times in seconds."""
+    """The speed of a simulated member's disk and thread. Times are in seconds."""
 
-    #: A sync takes from this long to twice as long. 0: it is done within the turn, as with `fsync="inline"`.
+    #: A sync takes between this time and twice as long. If 0, it is synchronous, as with `fsync="inline"`.
     sync_time: float = 0.0
     #: Writing a snapshot takes up to this long.
     snapshot_time: float = 0.0
-    #: A member waits up to this long before it handles what has arrived, so that a turn gets several messages at once.
+    #: The maximum delay before a member handles incoming messages, so that one loop iteration can get several.
     turn_delay: float = 0.0
-    #: A member is up to this late at its own timers.
+    #: The maximum delay with which a member runs its timers.
     timer_delay: float = 0.0
     segment_bytes: int = 4096
 
 
 @dataclass(slots=True, frozen=True)
 class Start:
-    """The arguments that a member is started with: those of `coord.Node`, but `expect` is 0 instead of None."""
+    """A member's startup arguments. They match those of `coord.Node`, except that `expect` is 0 instead of None."""
 
     peers: Mapping[str, str]
     expect: int = 0
     join: bool = False
-    #: With these, `peers` has only the member itself.
+    #: If set, `peers` contains only the member itself.
     seeds: Seeds | None = None
 
 
 class Clock:
-    """A member's own clock: it runs a little fast or slow, and the simulation can make it jump ahead."""
+    """A member's local clock, which runs slightly fast or slow. The simulation can make it jump ahead."""
 
     def __init__(self, rate: float, offset: float) -> None:
         self.rate = rate

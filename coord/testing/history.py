@@ -1,9 +1,8 @@
-"""Records what clients asked for, what they were told, and when. Checkers judge the history after the test.
+"""Records clients' requests and responses with their times, for checkers to verify after a test.
 
-A history is kept in memory; it can be dumped and loaded again. It can also be written to a file line by line, so that
-the operations that a killed process had under way are known. Files of several processes on one machine can be loaded as
-one history, because these processes share a clock (`coord.system.clock`).
-What must not live here: which histories are correct (`coord.testing.linearizability`, `coord.testing.revisions`).
+A history is kept in memory, and can be dumped and reloaded. It can also be streamed to a file, which preserves the
+operations that were in flight when a process was killed. Files from several processes on one machine can be loaded as
+one history, because the processes share a clock (`coord.system.clock`).
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ from typing import IO, Any
 #: it may have happened, or may still happen; also the outcome of an operation that never ended.
 OK, CONFLICT, FAILED, UNKNOWN = "ok", "conflict", "failed", "unknown"
 
-#: Reads of the config map: GET is confirmed by a quorum, LOOK reads the process's own copy.
+#: Reads of the config map. GET is confirmed by a quorum, and LOOK reads the process's local copy.
 GET, LOOK = "get", "look"
 PUT, DELETE, COMPARE_AND_SET, TRANSACTION = "put", "delete", "compare_and_set", "transaction"
-#: Operations on locks. No client calls EXPIRE: it says that a silent holder may lose the lock from now on. HOLDER asks
-#: who holds the lock.
+#: Lock operations. EXPIRE is not a client call, but marks the time from which an unresponsive holder may lose the lock.
+#: HOLDER queries the current holder.
 ACQUIRE, TRY_ACQUIRE, RELEASE, EXPIRE, HOLDER = "acquire", "try_acquire", "release", "expire", "holder"
 
 WRITES = frozenset((PUT, DELETE, COMPARE_AND_SET, TRANSACTION))
@@ -38,13 +37,13 @@ class _Unsaid:
         return "UNSAID"
 
 
-#: As `found`: the answer did not say what is there. None means that nothing is there.
+#: A value of `found` for a response that did not include the key's state. None means that the key is absent.
 UNSAID = _Unsaid()
 
 
 @dataclass(slots=True, frozen=True)
 class Found:
-    """What an operation found at a key. A number is 0 if the answer did not contain it."""
+    """The state of a key as an operation observed it. A number is 0 if the response did not include it."""
 
     value: Any
     revision: int = 0
@@ -73,29 +72,29 @@ class Operation:
     """One operation of one client."""
 
     number: int
-    #: The coordinator whose copy it read and whose session it used; several clients may share one.
+    #: The coordinator whose local copy and session the operation used. Several clients may share one.
     process: str
     client: str
     kind: str
     invoked: float
     #: The key that is read, or the lock; after a conflict, the key that caused it.
     key: str = ""
-    #: The changes that were asked for; a delete and a put are transactions of one key.
+    #: The requested changes. A delete or a put is recorded as a single-key transaction.
     puts: Mapping[str, Any] = field(default_factory=dict)
     deletes: tuple[str, ...] = ()
-    #: The revisions at which keys had to be; 0: absent.
+    #: The required revision of each key. 0 means that the key must be absent.
     requires: Mapping[str, int] = field(default_factory=dict)
     returned: float = FOREVER
     outcome: str = UNKNOWN
-    #: The revision of a write that returned; 0: not known.
+    #: The revision of a completed write, or 0 if unknown.
     revision: int = 0
-    #: What a read or a conflict found.
+    #: The state that a read or a conflict returned.
     found: Found | _Unsaid | None = UNSAID
-    #: Whether a delete found something to delete, a release something to release; None: not known.
+    #: Whether the deleted key or the released hold existed, or None if unknown.
     existed: bool | None = None
-    #: The log index up to which the copy was applied when it was read; 0: not known.
+    #: The applied index of the local copy at the time of the read, or 0 if unknown.
     at: int = 0
-    #: The fencing token that was granted, was released, may expire or is held; 0: none, or not known.
+    #: The fencing token that the lock operation refers to, or 0 if there is none or it is unknown.
     token: int = 0
 
     @property
@@ -135,13 +134,13 @@ class Operation:
 
 
 def _time(seconds: float) -> str:
-    """Precise to the microsecond, so that one can see which operation was first."""
+    """Format a time with microsecond precision, so that the order of operations is visible."""
     return f"{seconds:.6f}".rstrip("0").rstrip(".")
 
 
 @dataclass(slots=True, eq=False)
 class Watched:
-    """One watch: what it was asked for, and the changes that it reported, in order."""
+    """A watch's parameters, and the changes that it reported, in order."""
 
     process: str
     name: str
@@ -156,8 +155,8 @@ class Watched:
 
 
 def identity(value: Any) -> Hashable:
-    """A hashable form of `value`, to compare values and to keep them in sets: 1, 1.0 and True are three values, and
-    lists work too."""
+    """Return a hashable form of `value` for comparisons and sets. It supports lists, and distinguishes 1, 1.0 and
+    True."""
     kind = type(value)
     if kind is str or kind is bytes or value is None:
         return value  # type: ignore[no-any-return]
@@ -167,20 +166,24 @@ def identity(value: Any) -> Hashable:
 
 
 class HistoryError(ValueError):
-    """A history was recorded wrongly, or its file cannot be read."""
+    """A history was recorded incorrectly, or its file cannot be read."""
 
 
 class History:
-    """Records operations. Any thread may use it. A client has one operation at a time.
+    """A thread-safe record of operations. Each client can have one operation in flight at a time.
 
-    An operation of unknown outcome stays open to the end of the history, so its client may not go on under the same
-    name: `begin` refuses that name, and `name_for` gives the next one.
+    An operation with an unknown outcome stays open until the end of the history, so its client must continue under a
+    new name. `begin` rejects the old name, and `name_for` returns the new one.
     """
 
     def __init__(self, *, process: str = "", path: str | os.PathLike[str] | None = None) -> None:
-        """`process`: the process that operations belong to unless `begin` names another; usually the coordinator's name
-        and incarnation. Without it, each client counts as a process of its own. `path`: also write everything to this
-        file, line by line."""
+        """Create an empty history.
+
+        process: the default process of operations, usually the coordinator's name and incarnation. If empty, each
+        client
+            counts as a separate process.
+        path: a file to which every event is also appended.
+        """
         self._process = process
         self._lock = threading.Lock()
         self._operations: list[Operation] = []
@@ -201,7 +204,7 @@ class History:
     # -- recording
 
     def name_for(self, client: str, *, process: str = "") -> str:
-        """The name under which `client` may go on. It changes after each unknown outcome."""
+        """Return the name that `client` must use for its next operation. It changes after each unknown outcome."""
         with self._lock:
             generation = self._generations.get(client, 0)
             while True:
@@ -226,9 +229,11 @@ class History:
         token: int = 0,
         process: str = "",
     ) -> Operation:
-        """A client is about to send an operation. A put has `key` and `value`, and `revision` if the key must be at
-        one; a transaction has `puts`, `deletes` and `requires`. `key` is also a lock's name, and `token` what to
-        release."""
+        """Record that a client is about to send an operation.
+
+        For a put, pass `key` and `value`, and `revision` if the put is conditional. For a transaction, pass `puts`,
+        `deletes` and `requires`. For a lock operation, `key` is the lock's name and `token` is the token to release.
+        """
         puts, requires, deletes = dict(puts or {}), dict(requires or {}), tuple(deletes)
         if kind in (PUT, COMPARE_AND_SET):
             puts[key] = value
@@ -258,41 +263,42 @@ class History:
         at: int = 0,
         token: int = 0,
     ) -> None:
-        """The operation succeeded. A write gives its `revision`, a read what it `found`, a delete or release whether
-        there was something to end (`existed`), a lock operation the `token`. No token means that `try_acquire` did not
-        get the lock, or that the lock has no holder.
+        """Record that the operation succeeded.
 
-        Read the clock for `now` after the answer has arrived. `ok(clock(), op, revision=config.put(...))` is wrong:
-        Python reads the clock first, so the history would say that the write returned before it was made.
+        Pass `revision` for a write, `found` for a read, `existed` for a delete or release, and `token` for a lock
+        operation. A missing token means that `try_acquire` did not get the lock, or that the lock has no holder.
+
+        Read the clock for `now` after the response has arrived. `ok(clock(), op, revision=config.put(...))` is wrong,
+        because Python evaluates `clock()` first, and the write would appear to return before it was made.
         """
         if operation.kind in (GET, LOOK) and isinstance(found, _Unsaid):
-            raise HistoryError(f"{operation}: a read that returned found something, or nothing")
+            raise HistoryError(f"{operation}: a successful read requires found=, which is None for a missing key.")
         if min(revision, at, token) < 0:
-            raise HistoryError(f"{operation}: revisions and tokens are not negative")
+            raise HistoryError(f"{operation}: revisions and tokens must not be negative.")
         if operation.kind == ACQUIRE and not token:
-            raise HistoryError(f"{operation}: an acquire that returned has a token")
+            raise HistoryError(f"{operation}: a successful acquire requires a token.")
         answer = {"revision": revision, "found": found, "existed": existed, "at": at, "token": token}
         self._end(operation, OK, now, answer)
 
     def conflict(
         self, now: float, operation: Operation, *, key: str = "", found: Found | _Unsaid | None = UNSAID
     ) -> None:
-        """The operation had no effect, because `key` was not at the required revision. `found`: what was there instead,
-        if the answer said so."""
+        """Record that the operation had no effect because `key` was not at the required revision. `found` is the key's
+        actual state, if the response included it."""
         if not operation.requires:
-            raise HistoryError(f"{operation}: it required nothing, so nothing can conflict")
+            raise HistoryError(f"{operation}: an unconditional operation cannot have a conflict.")
         if not key and len(operation.requires) == 1:
             key = next(iter(operation.requires))
         if key not in operation.requires and not (key == "" and isinstance(found, _Unsaid)):
-            raise HistoryError(f"{operation}: a conflict over {key!r}, of which it required nothing")
+            raise HistoryError(f"{operation}: the conflict is on {key!r}, but there is no condition on that key.")
         self._end(operation, CONFLICT, now, {"found": found, "key": key})
 
     def failed(self, operation: Operation) -> None:
-        """The operation certainly had no effect, and never will."""
+        """Record that the operation had no effect and never will."""
         self._end(operation, FAILED, FOREVER, {})
 
     def unknown(self, operation: Operation) -> None:
-        """The outcome is unknown. Unless the operation only read, its client needs a new name."""
+        """Record that the outcome is unknown. Unless the operation was a read, its client then needs a new name."""
         self._end(operation, UNKNOWN, FOREVER, {})
 
     def watch(
@@ -305,7 +311,7 @@ class History:
         conflate: bool = True,
         process: str = "",
     ) -> Watched:
-        """A watch is about to begin. A watch that is resumed counts as another one."""
+        """Record that a watch is about to start. A resumed watch counts as a new watch."""
         watched = Watched(process or self._process or name, name, prefix, from_revision, initial, conflate)
         with self._lock:
             self._add_watch(watched)
@@ -313,16 +319,16 @@ class History:
         return watched
 
     def told(self, watched: Watched, change: Change) -> None:
-        """The watch reported a change."""
+        """Record a change that the watch reported."""
         with self._lock:
             watched.events.append(change)
             self._write(_told(watched, change))
 
-    # -- what was recorded
+    # -- results
 
     @property
     def operations(self) -> list[Operation]:
-        """All operations, in the order in which they began."""
+        """All operations, in the order in which they were invoked."""
         with self._lock:
             return sorted(self._operations, key=lambda operation: operation.invoked)
 
@@ -332,7 +338,7 @@ class History:
             return list(self._watches)
 
     def dump(self, path: str | os.PathLike[str]) -> None:
-        """Write everything to a new file at `path`, to be loaded again."""
+        """Write the history to a new file at `path`, which `load` can read."""
         with self._lock, open(path, "xb") as file:
             for operation in self._operations:
                 file.write(_line(_began(operation)))
@@ -345,8 +351,8 @@ class History:
 
     @classmethod
     def load(cls, *paths: str | os.PathLike[str]) -> History:
-        """Load files that `dump` made, or that one or several processes wrote line by line. An incomplete last line is
-        left out: the process was killed while it wrote it."""
+        """Load files that were written by `dump` or streamed by one or more processes. An incomplete last line is
+        ignored, because it means that the process was killed while writing."""
         history = cls()
         for path in paths:
             with open(path, "rb") as file:
@@ -358,9 +364,11 @@ class History:
     def _begin(self, operation: Operation) -> None:
         name = (operation.process, operation.client)
         if name in self._retired:
-            raise HistoryError(f"{operation.client} has an operation open to the end; go on as `name_for` says")
+            raise HistoryError(
+                f"{operation.client} has an operation with an unknown outcome. Use `name_for` to rename it."
+            )
         if name in self._busy:
-            raise HistoryError(f"{operation.client} asks for more before the end of {self._busy[name]}")
+            raise HistoryError(f"{operation.client} already has an operation in flight: {self._busy[name]}")
         self._busy[name] = operation
         self._operations.append(operation)
 
@@ -382,7 +390,7 @@ class History:
 
     def _add_watch(self, watched: Watched) -> None:
         if any((known.process, known.name) == (watched.process, watched.name) for known in self._watches):
-            raise HistoryError(f"{watched}: that name is taken")
+            raise HistoryError(f"{watched}: that name is already in use.")
         self._watches.append(watched)
 
     def _write(self, line: dict[str, Any]) -> None:
@@ -424,24 +432,24 @@ class History:
             change = Change(line["revision"], line["key"], _from_json(line["value"]), line["deleted"])
             watches[line["process"], line["name"]].events.append(change)
         else:
-            raise HistoryError(f"what is {what!r}?")
+            raise HistoryError(f"Unknown line type {what!r}.")
 
 
 def _check_asked(
     kind: str, key: str, puts: Mapping[str, Any], deletes: tuple[str, ...], requires: Mapping[str, int]
 ) -> None:
     if kind not in KINDS:
-        raise HistoryError(f"{kind!r} is no kind of operation; these are: {', '.join(sorted(KINDS))}")
+        raise HistoryError(f"Unknown operation kind {kind!r}. Expected one of: {', '.join(sorted(KINDS))}.")
     if kind in WRITES and not (puts or deletes or requires):
-        raise HistoryError(f"{kind}: of what?")
+        raise HistoryError(f"{kind} requires at least one put, delete or condition.")
     if kind not in WRITES and not key:
-        raise HistoryError(f"{kind}: of which key?")
+        raise HistoryError(f"{kind} requires a key.")
     if any(isinstance(value, _Unsaid) for value in puts.values()):
-        raise HistoryError(f"{kind} {key}: of which value?")
+        raise HistoryError(f"{kind} {key} requires a value.")
     if kind == COMPARE_AND_SET and not requires:
-        raise HistoryError(f"{kind} {key}: at which revision?")
+        raise HistoryError(f"{kind} {key} requires a revision.")
     if not puts.keys().isdisjoint(deletes):
-        raise HistoryError(f"{kind}: a key is put and deleted")
+        raise HistoryError(f"{kind} cannot both put and delete the same key.")
 
 
 def _began(operation: Operation) -> dict[str, Any]:
@@ -501,8 +509,8 @@ _BYTES = "$bytes"
 
 
 def _to_json(value: Any) -> Any:
-    """`value` as JSON. Bytes become an object with one special key; other keys that begin with "$" get one more "$", so
-    that none can be mistaken for it."""
+    """Convert `value` to a JSON-compatible form. Bytes become an object with one special key. Other keys that start
+    with "$" are escaped with a second "$", so that they cannot be mistaken for that key."""
     if isinstance(value, bytes):
         return {_BYTES: value.hex()}
     if isinstance(value, dict):

@@ -1,4 +1,4 @@
-"""Points an application's coordinator at an empty group in memory, so that tests leave the real group alone."""
+"""Redirects an application's coordinator to an empty in-memory group, so that tests do not touch the real group."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ _log = Log("coord.host")
 
 @contextmanager
 def in_memory(coordinator: Coordinator | aio.Coordinator) -> Iterator[Node]:
-    """Make `coordinator` a client of a new, empty group in memory for the duration of the block.
+    """Make `coordinator` a client of a new, empty in-memory group for the duration of the block.
 
     Its decorators, hooks and handles use that group. It starts at its first use, and may be stopped and started again
-    without losing the group's data. The block receives the group's only member, which can play another worker.
+    without losing the group's data. The block receives the group's only member, which can act as another worker.
     Scheduled jobs run only when they are called, so that a test's result does not depend on the time of day.
     Transactions are recovered only by `transactions.resolve`, so no background thread connects to a database.
 

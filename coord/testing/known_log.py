@@ -1,10 +1,9 @@
 """Reconstructs the log from a history: which operation wrote what, and at which revision.
 
-An acknowledged write says its revision. The revision of a write of unknown outcome follows from what readers found, and
-from the changes of the log if they are given; but only if no other write has the same value, so write each value once.
-Contradictions that show already here are reported: a revision used twice, a value that no client wrote, a value whose
-write had failed.
-What must not live here: checks of times (`coord.testing.revisions`).
+An acknowledged write reports its revision. The revision of a write with an unknown outcome is inferred from later reads
+and from the log's changes, if they are given. This works only if no other write has the same value, so write each value
+once. Contradictions found along the way are reported, such as a revision used twice, a value that no client wrote, or a
+value from a failed write.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ from coord.testing.history import (
 
 
 def nobody_else(key: str) -> bool:
-    """`may_vanish` for a config map in which only clients delete keys."""
+    """Return False. This is the `may_vanish` function for a config map in which only clients delete keys."""
     return False
 
 
@@ -52,7 +51,7 @@ _DELETED = _Deleted()
 
 
 def _show(value: Hashable) -> str:
-    """The result of `identity`, as text for people."""
+    """Format the result of `identity` for display."""
     return str(value[1]) if isinstance(value, tuple) else repr(value)
 
 
@@ -71,7 +70,7 @@ class KnownLog:
         self._may_vanish = may_vanish
         self._operations = operations
         self._authors: dict[int, Operation] = {}
-        #: The revisions of operations whose answers did not contain one.
+        #: The inferred revisions of operations whose responses did not contain one.
         self._places: dict[Operation, int] = {}
         #: Changes known from readers or from the log: the value, and the reader if there was one.
         self._told: dict[tuple[str, int], tuple[Hashable, Operation | None]] = {}
@@ -98,7 +97,7 @@ class KnownLog:
         if changes is not None:
             self._check_whole(changes)
 
-    # -- questions
+    # -- queries
 
     @property
     def is_whole(self) -> bool:
@@ -106,7 +105,7 @@ class KnownLog:
         return self._changes is not None
 
     def place_of(self, operation: Operation) -> int:
-        """The revision of a write; 0: not known."""
+        """Return the revision of a write, or 0 if it is unknown."""
         return operation.revision or self._places.get(operation, 0)
 
     def placed(self) -> Iterator[tuple[int, Operation]]:
@@ -116,13 +115,13 @@ class KnownLog:
         return self._authors.get(revision)
 
     def last_change(self, key: str, up_to: int) -> int:
-        """The last revision, at or below `up_to`, at which `key` changed; 0: none."""
+        """Return the last revision at or below `up_to` at which `key` changed, or 0."""
         revisions = self._revisions.get(key)
         position = bisect_right(revisions, up_to) if revisions else 0
         return revisions[position - 1] if revisions and position else 0
 
     def next_change(self, key: str, after: int) -> int:
-        """The first revision above `after` at which `key` changed; 0: none."""
+        """Return the first revision above `after` at which `key` changed, or 0."""
         revisions = self._revisions.get(key, ())
         position = bisect_right(revisions, after)
         return revisions[position] if position < len(revisions) else 0
@@ -140,17 +139,17 @@ class KnownLog:
         return self._states[key][revision] is _DELETED
 
     def may_be_deleted(self, key: str) -> bool:
-        """Whether `key` may have been deleted at a revision that is not known."""
+        """Return whether `key` may have been deleted at an unknown revision."""
         deletes = self._unplaced_deletes.get(key, ())
         return not self.is_whole and (self._may_vanish(key) or any(not self.place_of(op) for op in deletes))
 
     def may_be_put(self, key: str) -> bool:
-        """Whether `key` may have been put at a revision that is not known."""
+        """Return whether `key` may have been put at an unknown revision."""
         puts = self._unplaced_puts.get(key, ())
         return not self.is_whole and any(not self.place_of(operation) for operation in puts)
 
     def revision_of(self, key: str, value: Hashable) -> int:
-        """The revision at which `key` became `value`, if that happened once; else 0."""
+        """Return the revision at which `key` was set to `value` if that happened exactly once, or else 0."""
         if self._values is None:
             self._values = defaultdict(list)
             for name, states in self._states.items():
@@ -197,7 +196,7 @@ class KnownLog:
                 self._report.add(WRONG_VALUE, text, [op for op in (known[1], operation) if op is not None])
 
     def _attribute(self, key: str, revision: int, value: Hashable, who: Operation | None) -> None:
-        """A reader (`who`) or the log told that `key` became `value` at `revision`: find the write that did it."""
+        """Find the write that set `key` to `value` at `revision`, as reported by the log or by the read `who`."""
         author = self._authors.get(revision)
         if author is not None:
             put = identity(author.puts[key]) if key in author.puts else _DELETED if key in author.deletes else None
@@ -223,7 +222,7 @@ class KnownLog:
             self._put_at(candidates[0], key, revision)
 
     def _put_at(self, operation: Operation, key: str, revision: int) -> None:
-        """`operation`, which changed `key`, happened at `revision`."""
+        """Record that `operation`, which changed `key`, was applied at `revision`."""
         place = self._places.setdefault(operation, revision)
         if place == revision:
             self._authors[revision] = operation
@@ -255,7 +254,7 @@ class KnownLog:
             self._report.add(NEVER_WRITTEN, f"nobody wrote {key} = {shown}, found at {revision}", told)
 
     def _check_value(self, operation: Operation, value: Hashable) -> None:
-        """A read found a value without a revision: some client must have asked for that write before the read ended."""
+        """Check that a value read without a revision comes from a write that was invoked before the read returned."""
         wrote = [op for op in self._writers(operation.key, value) if op.outcome in (OK, UNKNOWN)]
         if any(op.invoked <= operation.returned for op in wrote):
             return
@@ -273,7 +272,7 @@ class KnownLog:
         return self._by_value.get((key, value), [])
 
     def _place_required(self) -> None:
-        """A condition that was met shows that some operation had put the key at that revision."""
+        """Infer revisions from successful conditions, each of which shows that the key was put at that revision."""
         for operation in list(self._authors.values()):
             for key, required in operation.requires.items():
                 if not required or required in self._authors or (key, required) in self._told:
@@ -283,7 +282,7 @@ class KnownLog:
                     self._put_at(candidates[0], key, required)
 
     def _check_ambiguous(self) -> None:
-        """No value was written more often than it was asked for."""
+        """Check that no value was written more often than clients requested."""
         for (key, value), revisions in self._ambiguous.items():
             candidates = self._unplaced[key, value]
             if len(revisions) > len(candidates):

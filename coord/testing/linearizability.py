@@ -1,12 +1,13 @@
-"""Searches for an order, one operation after the other, in which all of a history can have happened.
+"""Checks linearizability by searching for a sequential order of operations that explains a history.
 
-The algorithm is that of Wing and Gong with Lowe's improvements, as in porcupine. Calls and returns stand in a linked
-list. The search takes ("lifts") a call that comes before every return left in the list, if the model accepts it, and
-remembers what was taken and the state after it. At a return whose call could not be taken it goes back. The question is
-NP-complete, so the number of steps is limited; beyond the limit the answer is UNDECIDED, which is no pass. Keep
-histories small: some ten clients on a key, a few hundred operations.
-What must not live here: what operations do (`coord.testing.models`); checks by revision, which need no search: for
-those see `coord.testing.revisions`.
+This is the Wing and Gong algorithm with Lowe's improvements, as in porcupine. Calls and returns form a linked list. The
+search removes ("lifts") a call that precedes every remaining return if the model accepts it, and caches the set of
+lifted calls with the resulting state. It backtracks when it reaches a return whose call could not be lifted.
+
+The problem is NP-complete, so the number of steps is limited. Beyond the limit, the result is UNDECIDED, which counts
+as
+a failure. Keep histories small, at about ten clients per key and a few hundred operations. `coord.testing.revisions`
+has checks that need no search.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ from coord.testing.models import ConfigKeys, Lock, Model
 LINEARIZABLE, VIOLATION, UNDECIDED = "linearizable", "not linearizable", "undecided"
 
 STEPS_MAX = 1_000_000
-#: Limits for making the failing part smaller: searches, and steps in all of them.
+#: The maximum number of searches, and of steps in total, for minimizing a counterexample.
 _SHRINK_SEARCHES, _SHRINK_STEPS = 300, 300_000
 #: Operations of the failing part that are printed.
 _SHOWN = 20
@@ -53,9 +54,9 @@ class Judgement:
     verdict: str = LINEARIZABLE
     #: The keys, or the lock, of the part that failed.
     partition: tuple[str, ...] = ()
-    #: Operations of that part that cannot have happened in any order, as few as could be found in reasonable time.
+    #: A minimized subset of that part's operations that has no valid order.
     window: list[Operation] = field(default_factory=list)
-    #: The operation of the window that returned last: there the search found no operation that could come next.
+    #: The last operation in `window` to return. The search could not get past it.
     stuck: Operation | None = None
     steps: int = 0
     #: How many operations were checked.
@@ -85,17 +86,17 @@ class Judgement:
 
 
 def check_config(operations: Iterable[Operation], *, steps_max: int = STEPS_MAX) -> Judgement:
-    """Check the config map: each key by itself, or with the keys that transactions tie it to. Local reads are ignored.
+    """Check config map operations, one key at a time. Keys that share a transaction are checked together.
 
-    The map must be empty at the beginning, and only clients may delete keys: leave out ephemeral keys and those with a
-    time to live.
+    Local reads are ignored. The map must start empty, and only clients may delete keys, so exclude ephemeral keys and
+    keys with a TTL.
     """
     wanted = [op for op in operations if op.kind in WRITES or op.kind == GET]
     return _check_parts(_components(wanted), lambda keys: ConfigKeys(keys), steps_max)
 
 
 def check_locks(operations: Iterable[Operation], *, steps_max: int = STEPS_MAX) -> Judgement:
-    """Check each lock by itself."""
+    """Check each lock separately."""
     by_lock: dict[tuple[str, ...], list[Operation]] = defaultdict(list)
     for operation in operations:
         if operation.kind in LOCKS:
@@ -120,7 +121,7 @@ def check(
 def _check_parts(
     parts: dict[tuple[str, ...], list[Operation]], model: Callable[[Sequence[str]], Model], steps_max: int
 ) -> Judgement:
-    """The judgement of the first part that is not linearizable; else of the first undecided one; else of all parts."""
+    """Return the result of the first non-linearizable part, or else of the first undecided part, or else the total."""
     whole, undecided = Judgement(), None
     for names, operations in sorted(parts.items()):
         judgement = check(operations, model(names), partition=names, steps_max=steps_max)
@@ -160,13 +161,13 @@ def _components(operations: list[Operation]) -> dict[tuple[str, ...], list[Opera
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What goes into the search.
+# Preparing the operations for the search.
 
 
 @dataclass(slots=True, eq=False)
 class _Item:
-    """An operation, and the times between which it happened. One that did not return may have happened at any time from
-    `invoked` on, or never."""
+    """An operation and the interval in which it took effect. An operation that never returned may have taken effect at
+    any time after `invoked`, or not at all."""
 
     operation: Operation
     invoked: float
@@ -174,7 +175,7 @@ class _Item:
 
 
 def _only_looks(operation: Operation) -> bool:
-    """Whether the operation changes nothing, wherever it comes in the order."""
+    """Return whether the operation leaves the state unchanged at any position in the order."""
     if operation.outcome != OK:
         return operation.outcome == CONFLICT
     if operation.kind == TRY_ACQUIRE:
@@ -187,8 +188,8 @@ def _is_unknown_write(operation: Operation) -> bool:
 
 
 def _items(operations: list[Operation]) -> list[_Item]:
-    """The operations for the search, without those that had no effect and told nothing. An unknown write whose value
-    was found had happened by then; one that made no difference is left out."""
+    """Return the operations to search, omitting those with no effect and no result. A write with an unknown outcome
+    must precede the first read of its value, and is omitted if no operation could have observed it."""
     wanted = [op for op in operations if op.outcome != FAILED and op.kind != LOOK]
     wanted = [op for op in wanted if op.outcome != UNKNOWN or op.kind not in (GET, HOLDER)]
     seen = _Seen(wanted)
@@ -206,13 +207,13 @@ def _items(operations: list[Operation]) -> list[_Item]:
 
 
 class _Seen:
-    """Which values were written by one operation only, and which of them were found."""
+    """Tracks which values have only one writer, and which values were read."""
 
     def __init__(self, operations: list[Operation]) -> None:
         self._writers: dict[Any, int] = defaultdict(int)
         #: When the first read that found a value returned, by key and value.
         self._found: dict[Any, float] = {}
-        #: Keys where an unknown put can be noticed even if its value was not found; then the same for deletes.
+        #: The keys on which an unknown put is observable even if its value was never read, and the same for deletes.
         self._telling: set[str] = set()
         self._puzzling: set[str] = set()
         #: When the last operation returned that found a key absent, or required it to be absent.
@@ -248,20 +249,19 @@ class _Seen:
             if required == 0:
                 absent[key] = max(absent[key], operation.returned)
             elif required not in revisions:
-                # A condition on a revision that no answer contained may mean that of any unknown write.
+                # A condition on a revision that no response contained may refer to any unknown write.
                 self._telling.add(key)
 
     def first_seen(self, operation: Operation) -> float:
-        """When the first read returned that found a value only `operation` wrote; FOREVER: none did."""
+        """Return the earliest return time of a read of a value that only `operation` wrote, or FOREVER."""
         names = [(key, identity(value)) for key, value in operation.puts.items()]
         seen = min((self._found.get(name, FOREVER) for name in names if self._writers[name] == 1), default=FOREVER)
         return seen if seen >= operation.invoked else FOREVER
 
     def can_be_left_out(self, operation: Operation) -> bool:
-        """Whether the unknown write makes no difference: no operation found what it put, or found absent what it
-        deleted, or could notice it in another way.
+        """Return whether a write with an unknown outcome was never observed, and can therefore be omitted.
 
-        No operation looked at its keys between this write and the next one, so without it they may stay as they were.
+        This is the case if no operation read its values, saw its deletes, or could detect it in another way.
         """
         if not self._telling.isdisjoint(operation.puts) or not self._puzzling.isdisjoint(operation.deletes):
             return False
@@ -275,22 +275,22 @@ class _Seen:
 
 
 def _search(items: list[_Item], model: Model, steps_max: int) -> tuple[str, int, float]:
-    """Returns the verdict, the steps, and when the operation returned beyond which no order was found."""
+    """Return the verdict, the number of steps, and the return time of the operation at which the search got stuck."""
     search = _Search(items, model)
     verdict = search.run(steps_max)
     return verdict, search.steps, search.stuck_at
 
 
 class _Search:
-    """The linked list holds the calls and returns of operations that returned. An open operation need not have
-    happened, so the search tries it only where no other can come next: at a return that is in the way."""
+    """One search. The linked list holds the calls and returns of completed operations. An open operation may never have
+    taken effect, so the search tries it only when it is blocked at a return."""
 
     def __init__(self, items: list[_Item], model: Model) -> None:
         self._model = model
         self._prepared = [model.prepare(item.operation) for item in items]
         self._only_looks = [_only_looks(item.operation) for item in items]
         events = [(item.invoked, 0, number) for number, item in enumerate(items)]
-        # Calls first: an operation that ends at the moment at which another begins may have happened after it.
+        # Sort calls first, because operations that end and start at the same instant are concurrent.
         events += [(item.returned, 1, number) for number, item in enumerate(items) if item.returned != FOREVER]
         events.sort()
         size = len(events) + 1
@@ -339,8 +339,8 @@ class _Search:
                     bits = taken | 1 << number
                     if (bits, after) not in seen:
                         seen.add((bits, after))
-                        # What only looks can look now as well as later, so there is no need to come back to it, unless
-                        # it told a revision that was not known.
+                        # A read-only operation gains nothing from being ordered later, so there is no need to
+                        # backtrack to it, unless it revealed a previously unknown revision.
                         stack.append((at, state, taken, -1 if looks[number] and after == state else 0))
                         self._lift(at)
                         state, taken, at = after, bits, following[0]
@@ -369,7 +369,7 @@ class _Search:
     def _try_open(
         self, at: int, state: Any, taken: int, first: int, seen: set[tuple[int, Any]]
     ) -> tuple[int, Any, int] | None:
-        """The first open operation that was called before the return at `at` and changes the state."""
+        """Find the first open operation that was called before the return at `at` and that changes the state."""
         for position in range(first, len(self._open)):
             place, number = self._open[position]
             if place > at:
@@ -402,14 +402,14 @@ class _Search:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Making the failing part small enough to be read.
+# Minimizing a counterexample.
 
 
 def _shrink(items: list[_Item], model: Model, end: float) -> list[_Item]:
-    """Items that fail for the same reason, as few as a bounded number of searches finds.
+    """Return a smaller list of items that fails for the same reason, using a bounded number of searches.
 
-    Drops everything after `end`, and then every operation that the failure does not need. Without a read, or without a
-    write that no other operation noticed, the rest can only be easier to explain.
+    Drops everything after `end`, and then every operation that the failure does not need. Removing a read or an
+    unobserved write cannot introduce a new violation.
     """
     cut = [item for item in items if item.invoked <= end]
     cut = [replace(item, returned=FOREVER) if item.returned > end else item for item in cut]
@@ -439,7 +439,7 @@ class _Budget:
         return self._searches < _SHRINK_SEARCHES and self._steps < _SHRINK_STEPS
 
     def fails(self, items: list[_Item], model: Model) -> bool:
-        # The read that found an unknown write may be gone, so look again when that write was first seen.
+        # The read that observed an unknown write may have been removed, so recompute when that write was first seen.
         seen = _Seen([item.operation for item in items])
         items = [
             replace(item, returned=seen.first_seen(item.operation)) if _is_unknown_write(item.operation) else item
@@ -452,12 +452,12 @@ class _Budget:
 
 
 def _may_go(item: _Item) -> bool:
-    """Whether the rest cannot be harder to explain without this item; for a write, only if `_nobody_misses` it."""
+    """Return whether removing the item cannot introduce a violation. A write must also pass `_nobody_misses`."""
     return _only_looks(item.operation) or item.operation.kind in WRITES
 
 
 def _nobody_misses(gone: set[_Item], rest: list[_Item]) -> bool:
-    """Whether no operation in `rest` can tell that the writes in `gone` happened."""
+    """Return whether no operation in `rest` can observe the writes in `gone`."""
     writes = [item.operation for item in gone if not _only_looks(item.operation)]
     seen = _Seen([item.operation for item in rest]) if writes else None
     return seen is None or all(seen.can_be_left_out(operation) for operation in writes)

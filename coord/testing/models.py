@@ -1,9 +1,8 @@
-"""Models of a config map and of a lock, one operation at a time. The search compares histories with them.
+"""Sequential models of a config map and a lock, against which the linearizability checker tests histories.
 
-A model's `prepare` turns an operation into what `step` needs, once. `step` returns the state after the operation, or
-None if the operation cannot have had its answer in that state. An operation of unknown outcome happened, or never did:
-`step` says what it does if it happens now. States are compared and kept in sets, so they are tuples.
-What must not live here: when operations may have happened (`coord.testing.linearizability`).
+A model's `prepare` converts an operation once into the input for `step`. `step` returns the state after the operation,
+or None if the operation's result is impossible in the given state. For an operation with an unknown outcome, `step`
+assumes that it takes effect at this point. States are tuples, so that they can be compared and stored in sets.
 """
 
 from __future__ import annotations
@@ -33,13 +32,13 @@ State = Any
 
 class Model(Protocol):
     def initial(self) -> State:
-        """The state before the first operation."""
+        """Return the state before the first operation."""
 
     def prepare(self, operation: Operation) -> Any:
-        """What `step` needs to know of the operation."""
+        """Convert the operation into the input for `step`."""
 
     def step(self, state: State, prepared: Any) -> State | None:
-        """The state after the operation; None if it cannot have happened in `state`."""
+        """Return the state after the operation, or None if the operation is impossible in `state`."""
 
 
 class _Absent:
@@ -51,21 +50,21 @@ ABSENT = _Absent()
 
 
 class Register:
-    """One key with its value only: put, get, delete. It ignores revisions."""
+    """Models a single key that supports put, get and delete. Revisions are ignored."""
 
     def initial(self) -> State:
         return (ABSENT,)
 
     def prepare(self, operation: Operation) -> Any:
         if operation.requires or len(operation.keys) != 1:
-            raise ValueError(f"a register has no conditions and no transactions: {operation}")
+            raise ValueError(f"The register model supports no conditions and no transactions: {operation}")
         if operation.kind == GET:
             return False, _value_found(operation), None
         if operation.kind == PUT:
             return True, identity(next(iter(operation.puts.values()))), None
         if operation.kind == DELETE:
             return True, ABSENT, operation.existed if operation.outcome == OK else None
-        raise ValueError(f"no operation of a register: {operation}")
+        raise ValueError(f"Not a register operation: {operation}")
 
     def step(self, state: State, prepared: Any) -> State | None:
         writes, value, existed = prepared
@@ -77,12 +76,12 @@ class Register:
 
 
 class ConfigKeys:
-    """Keys with revisions, written one by one or several at once: put, get, delete, compare-and-set, transaction.
+    """Models keys with revisions that support put, get, delete, compare-and-set and transactions.
 
-    The state is (position, entries): the log index of the last write, or the lowest it can have, and for each key
-    (value, revision). A revision that no answer contained is negative: -7 means revision 7 or later. It becomes known
-    when an answer contains it, or when a condition with it is met. It must also be below the revision of the next write
-    of another key. This model does not check that, but the checks by revision do.
+    The state is (position, entries). `position` is the log index of the last write, or a lower bound for it, and each
+    entry is a key's (value, revision). A revision that no response contained is stored as a negative lower bound, so -7
+    means revision 7 or later. It becomes exact when a response contains it or a condition on it succeeds. It must also
+    be below the revision of the next write to another key, but only `coord.testing.revisions` checks that.
     """
 
     def __init__(self, keys: Sequence[str]) -> None:
@@ -101,7 +100,7 @@ class ConfigKeys:
             revision = found.revision if isinstance(found, Found) else 0
             reads = (slots[operation.key], _value_found(operation), revision)
         elif operation.kind not in WRITES:
-            raise ValueError(f"no operation of a config map: {operation}")
+            raise ValueError(f"Not a config map operation: {operation}")
         conditions = tuple((slots[key], revision) for key, revision in operation.requires.items())
         if operation.outcome == CONFLICT:
             if operation.key:
@@ -150,14 +149,14 @@ class ConfigKeys:
 
 
 def _learn(state: State, slot: int, revision: int) -> State | None:
-    """The state once the entry in `slot` is known to be at `revision` (0: not said); None if it cannot be there."""
+    """Return the state with the entry in `slot` fixed at `revision` (0 if unknown), or None if that is impossible."""
     position, entries = state
     _, known = entries[slot]
     if revision == 0 or known == revision:
         return state
     if known >= 0 or revision < -known:
         return None
-    # Unknown revisions rise in the order of the writes, and those of one write are equal.
+    # Unknown revisions increase in write order, and are equal within one write.
     becomes, least = {known: revision}, revision
     for later in sorted({other for _, other in entries if other < known}, reverse=True):
         least = max(-later, least + 1)
@@ -175,11 +174,11 @@ def _value_found(operation: Operation) -> Hashable:
 
 
 class Lock:
-    """One exclusive lock. Tokens rise strictly. A `try_acquire` that fails found the lock held. Only the holder
-    releases the lock. The hold of a process may expire at any time after `EXPIRE` began.
+    """Models one exclusive lock. Tokens strictly increase, a `try_acquire` fails only if the lock is held, and only the
+    holder can release it. A process's hold may expire at any time after its `EXPIRE` operation starts.
 
-    The state is (lowest token that can come next, token held, process that holds it). The token held is -1 while the
-    lock is free, and 0 if no answer contained it. The order in which waiters get the lock is not checked.
+    The state is (lowest possible next token, current token, holding process). The current token is -1 while the lock is
+    free, and 0 if no response contained it. The order in which waiters get the lock is not checked.
     """
 
     def initial(self) -> State:
@@ -187,7 +186,7 @@ class Lock:
 
     def prepare(self, operation: Operation) -> Any:
         if operation.kind not in LOCKS:
-            raise ValueError(f"no operation of a lock: {operation}")
+            raise ValueError(f"Not a lock operation: {operation}")
         known = operation.outcome == OK
         return operation.kind, operation.token, operation.process, known, operation.existed
 
@@ -206,7 +205,7 @@ class Lock:
         if held == 0 and token and token < least - 1:
             mine = False
         if known and existed is False:
-            # If no answer contained the token held, it may be another one than the one released.
+            # If no response contained the current token, it may differ from the released token.
             return state if not mine or held == 0 else None
         if not mine:
             return None

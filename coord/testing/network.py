@@ -1,8 +1,8 @@
-"""The simulated network: it loses, doubles, damages, reorders and delays frames. Links can be cut, clogged or reset.
+"""A simulated network that drops, duplicates, corrupts, reorders and delays frames. Links can be cut, clogged or reset.
 
-It carries bytes and outlives the processes: a frame on its way to a process that dies arrives at its successor, as with
-sockets that reconnect. `coord.transports.memory`, for members with threads of their own, drops such frames, and so
-would hide mistakes that this network shows. What must not live here: when links are cut.
+The network outlives the processes. A frame in flight to a process that dies is delivered to its successor, as with
+sockets that reconnect. `coord.transports.memory`, which members with real threads use, drops such frames, and would
+therefore hide bugs that this network exposes.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from coord.testing.chance import stream
 from coord.testing.timeline import Timeline
 
-#: At most so many frames wait at a cut link; the oldest are dropped first.
+#: Maximum number of frames queued on a cut link. The oldest are dropped first.
 _HELD_MAX = 40
 
 Link = tuple[str, str]
@@ -23,21 +23,21 @@ Link = tuple[str, str]
 
 @dataclass(slots=True)
 class Conditions:
-    """How every link behaves. Times in seconds; the rest are probabilities for each frame."""
+    """The behavior of every link. Times are in seconds, and the other numbers are per-frame probabilities."""
 
     delay: float = 0.002
     #: A frame takes up to this much longer than `delay`.
     jitter: float = 0.0
-    #: Frames of a link arrive in order, except for late and doubled ones.
+    #: Whether a link delivers frames in order, except for late and duplicated frames.
     in_order: bool = True
     loss: float = 0.0
     duplicate: float = 0.0
-    #: One bit changes on the way.
+    #: The probability that one bit is flipped in transit.
     damage: float = 0.0
-    #: A frame comes up to `late_by` later, even if its target is restarted meanwhile.
+    #: The probability that a frame is delayed by up to `late_by`, even across a restart of its target.
     late: float = 0.0
     late_by: float = 4.0
-    #: Frames sent over a cut link arrive when it is mended, as from a socket's queue, instead of never.
+    #: Whether frames sent over a cut link are queued until the link is restored, as in a socket, instead of dropped.
     hold: bool = False
 
 
@@ -68,7 +68,8 @@ class Network:
         self._resets: Counter[Link] = Counter()
 
     def send(self, source: str, target: str, frame: bytes) -> None:
-        """Send a frame. It always draws the same number of random numbers, so no frame's fate depends on another's."""
+        """Send a frame. Every call draws the same count of random numbers, so frames do not affect each other's
+        faults."""
         link = (source, target)
         conditions, timeline = self.conditions, self._timeline
         rng = self._chances.get(link)
@@ -122,11 +123,12 @@ class Network:
         self._resets.update(links)
 
     def cut(self, links: Iterable[Link]) -> None:
-        """Cut these links, (source, target): nothing sent or on its way there arrives before they are mended."""
+        """Cut these (source, target) links. They deliver nothing, not even frames in flight, until they are
+        restored."""
         self._cut.update(links)
 
     def clog(self, links: Iterable[Link], seconds: float) -> None:
-        """Hold back what is sent over these links for `seconds`; then all of it arrives at once."""
+        """Hold the frames sent over these links for `seconds`, then deliver them in a burst."""
         self.clogs += 1
         self._longest_clog = max(self._longest_clog, seconds)
         for link in links:
@@ -137,7 +139,7 @@ class Network:
         self.mend(sorted(self._cut))
 
     def mend(self, links: Iterable[Link]) -> None:
-        """Let these links work again."""
+        """Restore these links."""
         for link in links:
             self._cut.discard(link)
             for frame in self._held.pop(link, ()):
@@ -145,7 +147,7 @@ class Network:
 
     @property
     def slowest(self) -> float:
-        """No frame is on its way for longer than this."""
+        """The maximum time that a frame can be in flight."""
         conditions = self.conditions
         second = 5 * (conditions.delay + conditions.jitter) if conditions.duplicate else 0.0
         late = conditions.late_by if conditions.late else 0.0
@@ -163,5 +165,5 @@ class Network:
 
 
 def between(some: Sequence[str], others: Sequence[str]) -> list[Link]:
-    """Every link between two sets of members, both ways."""
+    """Return every link between two sets of members, in both directions."""
     return [pair for one in some for other in others if one != other for pair in ((one, other), (other, one))]

@@ -1,6 +1,7 @@
-"""`check_participant`: whether a participant keeps transactions whole, whatever happens before or after each call.
+"""`check_participant`, which tests that a participant keeps transactions atomic under a fault before or after each
+call.
 
-The resource is the real one; the group runs in virtual time.
+The check uses the real resource, and a group that runs in virtual time.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _NAME = "checked"
 _GRACE = 2.0
 #: Virtual seconds within which recovery must finish a transaction.
 _RECOVERY_SECONDS = 4 * _GRACE
-#: Each is shorter than a round of recovery.
+#: The number of steps in a pause. Each step is shorter than a round of recovery.
 _PAUSE_STEPS = 16
 _FAULTS = ("the coordinator dies", "the coordinator is paused", "the connection is lost", "the group is out of reach")
 
@@ -58,12 +59,14 @@ def check_participant(
     read: Callable[[Any, str], object],
     mode: Mode = None,
 ) -> None:
-    """Raise AssertionError, with the step and the fault, unless this participant keeps its guarantee. Takes a few
-    seconds, and as long as the resource waits for its own locks. Give it a resource that nothing else uses.
+    """Check that a participant keeps its guarantee, or raise AssertionError with the step and the fault that broke it.
 
-    connect: returns a new connection that `enlist` takes. Its `close()` must do no more than its process's death would.
+    The check takes a few seconds, plus any time that the resource waits for its own locks. Use a resource that nothing
+    else is using.
+
+    connect: returns a new connection that `enlist` accepts. Its `close()` must have the same effect as a process crash.
     write: `write(connection, key)` stores a new key within the open transaction.
-    read: `read(connection, key)` tells whether the key is there.
+    read: `read(connection, key)` returns whether the key exists.
 
     For the connections that `coord.aio` takes, all three may be coroutine functions. They run on an event loop that
     belongs to this call.
@@ -113,7 +116,7 @@ def _blocking(fn: Callable[..., Any], parameter: str, wait: Await) -> Callable[.
 
 
 class _Outcome(NamedTuple):
-    """A transaction that met a fault."""
+    """The outcome of a transaction into which a fault was injected."""
 
     where: str
     id: str
@@ -170,7 +173,7 @@ class _Kit:
         return first.guarantee
 
     def check_plainly(self, group: Group) -> None:
-        """One connection, which has to be usable again after each end."""
+        """Check that one connection is reusable after each way of ending a transaction."""
         with self.connected() as connection:
             for end in ("rollback", "plain commit", "failed requirement", "commit"):
                 key = secrets.token_hex(8)
@@ -247,8 +250,8 @@ class _Kit:
         return dies or lost
 
     def pause(self, group: Group) -> None:
-        """Let twice the grace pass, or less if recovery is blocked by the paused transaction's row. Each further round
-        would only wait for the resource's lock timeout again, in real time."""
+        """Advance time by twice the grace period, or less if recovery is blocked by the paused transaction's row. Each
+        further round would only wait for the resource's lock timeout again, in real time."""
         self.recovery_steps.clear()
         for _ in range(_PAUSE_STEPS):
             group.run(2 * _GRACE / _PAUSE_STEPS)

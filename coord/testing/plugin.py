@@ -1,8 +1,7 @@
 """The pytest plugin: fixtures that give a test its own group, whose state is shown in the report if the test fails.
 
-pytest finds the plugin where `coord` is installed; in a checkout, start pytest with `-p coord.testing.plugin`.
-What must not live here: anything that tests without these fixtures would pay for. So a fixture imports the group only
-when a test uses it.
+pytest finds the plugin automatically when `coord` is installed. In a checkout, pass `-p coord.testing.plugin`.
+The plugin must not slow down tests that do not use it, so the fixtures import the group lazily.
 """
 
 from __future__ import annotations
@@ -18,8 +17,8 @@ if TYPE_CHECKING:
     from coord.testing.group import Group
 
 _MARKER = (
-    "coord(members=3, names=None, options=None, seed=None, loss=0.0, delay=None): how the coord_group, coord_node and "
-    "coord_virtual_group of a test are made; arguments as for coord.testing.Group"
+    "coord(members=3, names=None, options=None, seed=None, loss=0.0, delay=None): configure the coord_group, "
+    "coord_node and coord_virtual_group fixtures of a test. The arguments are those of coord.testing.Group."
 )
 _GROUPS: pytest.StashKey[list[Group]] = pytest.StashKey()
 
@@ -30,7 +29,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         type=int,
         default=None,
         metavar="N",
-        help="the seed of every coord group, instead of one from each test's name; a marker's own seed goes first",
+        help="seed for every coord group (default: derived from the test's name). A marker's seed takes precedence.",
     )
 
 
@@ -50,20 +49,21 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
 
 @pytest.fixture
 def coord_group(request: pytest.FixtureRequest) -> Iterator[Group]:
-    """A `coord.testing.Group` of three members, in real time. It is started before the test and closed after it."""
+    """Provide a three-member `coord.testing.Group` in real time. It is started before the test and closed after it."""
     yield from _group(request, virtual=False)
 
 
 @pytest.fixture
 def coord_virtual_group(request: pytest.FixtureRequest) -> Iterator[Group]:
-    """A `coord.testing.Group` of three members, in virtual time, with a seed from the test's name. It is started before
+    """Provide a three-member `coord.testing.Group` in virtual time, seeded from the test's name. It is started before
     the test and closed after it."""
     yield from _group(request, virtual=True)
 
 
 @pytest.fixture
 def coord_node(request: pytest.FixtureRequest) -> Iterator[Node]:
-    """A `coord.Node` that is a group by itself, in real time. It is started before the test and ended after it."""
+    """Provide the `coord.Node` of a one-member group in real time. It is started before the test and stopped after
+    it."""
     for group in _group(request, virtual=False, names=None, members=1):
         yield group[group.names[0]]
 
@@ -79,7 +79,7 @@ def _group(request: pytest.FixtureRequest, **arguments: Any) -> Iterator[Group]:
 
 
 def _marked(request: pytest.FixtureRequest) -> dict[str, Any]:
-    """The arguments of the test's `coord` markers; the nearest marker wins."""
+    """Return the merged arguments of the test's `coord` markers. The closest marker takes precedence."""
     settings: dict[str, Any] = {}
     for marker in reversed(list(request.node.iter_markers("coord"))):
         if marker.args:
@@ -89,7 +89,8 @@ def _marked(request: pytest.FixtureRequest) -> dict[str, Any]:
 
 
 def _seed(request: pytest.FixtureRequest) -> int:
-    """The seed of `--coord-seed`, else one from the test's name: the same in every run and from every folder."""
+    """Return `--coord-seed`, or else a seed derived from the test's name that is the same in every run and
+    directory."""
     chosen: int | None = request.config.getoption("--coord-seed")
     if chosen is not None:
         return chosen

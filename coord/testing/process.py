@@ -1,8 +1,6 @@
-"""One process of a simulated member: the real `Replica`, driven turn by turn on a clock of its own.
+"""One process of a simulated member, which runs the real `Replica` one loop iteration at a time on its own clock.
 
-It can crash before any of the core's commands and before any file operation; then nothing after that point happens.
-What must not live here: what other members and the network do (`coord.testing.simulation`), and what is right or wrong
-(a `Watcher` decides).
+The process can crash before any command of the Raft core and before any file operation.
 """
 
 from __future__ import annotations
@@ -31,46 +29,46 @@ from coord.transports.base import Arrival, PeerEvent
 from coord.wire.frame import Identity, fingerprint
 from coord.wire.peer_messages import AnyMessage
 
-#: While the process stops, its next turn comes within this time.
+#: Maximum seconds between loop iterations while the process is stopping.
 _LEAVING_SECONDS = 0.05
 
 
 class Crash(BaseException):
-    """The process ends here, in the middle of whatever it was doing."""
+    """Simulates a crash of the process at this point."""
 
 
 class Watcher:
-    """Is told of everything that members do, at the moment they do it. This base class ignores it."""
+    """Receives a callback for every action of a member, as it happens. This base class ignores them all."""
 
     def started(self, process: Process) -> None:
-        """The process has recovered."""
+        """Called after the process has recovered."""
 
     def before_step(self, process: Process, sender: str, message: AnyMessage) -> None:
-        """The process is about to handle a message."""
+        """Called before the process handles a message."""
 
     def after_step(self, process: Process, sender: str, message: AnyMessage) -> None:
-        """The process has handled the message."""
+        """Called after the process has handled a message."""
 
     def before_command(self, process: Process, command: Command) -> None:
-        """The process is about to perform a command of its core. It has handled everything that came in before."""
+        """Called before the process executes a command of its Raft core, once all earlier input has been handled."""
 
     def sending(self, process: Process, to: str, message: AnyMessage) -> None:
-        """The process sends a message."""
+        """Called when the process sends a message."""
 
     def after_disk(self, process: Process) -> None:
-        """The process has looked at what its disk has done."""
+        """Called after the process has checked the progress of its disk."""
 
     def applied(self, process: Process, batch: Batch) -> None:
-        """The process's state now includes `batch`."""
+        """Called after the process has applied `batch`."""
 
     def installed(self, process: Process, command: InstallSnapshot) -> None:
-        """The process has taken its state from a snapshot."""
+        """Called after the process has installed a snapshot."""
 
     def settling(self, process: Process, sequence: int, reply: Any) -> None:
-        """The process has found the reply to a command of its own session."""
+        """Called when the process has the reply to a command of its own session."""
 
     def after_turn(self, process: Process) -> None:
-        """A turn is over."""
+        """Called at the end of each loop iteration."""
 
 
 class WatchedApplier(Applier):
@@ -109,7 +107,7 @@ class WatchedInbox(Inbox):
 
 
 class WatchedReplica(Replica):
-    """The real replica, which also tells the watcher what it does."""
+    """The real replica, which also reports to the watcher."""
 
     applier_class = WatchedApplier
     inbox_class = WatchedInbox
@@ -135,7 +133,7 @@ class WatchedReplica(Replica):
 
 
 class Surroundings(Protocol):
-    """What a process needs of the simulation that it runs in."""
+    """The interface that a process needs from its simulation."""
 
     seed: int
     group: str
@@ -174,11 +172,11 @@ class Surroundings(Protocol):
 class Process:
     """A process from its start until it crashes or stops itself. `Simulation` starts the next one on the same disk."""
 
-    #: While it is paused: it is not stopped, its host only keeps the interpreter. So libzmq still greets.
+    #: Whether a pause simulates an application that holds the GIL instead of a SIGSTOP. libzmq then still handshakes.
     busy = False
 
     def __init__(self, simulation: Surroundings, name: str, life: int, fuse: int = -1) -> None:
-        """Recover. Raises what a starting node raises (StorageError, IdentityError, ConfigurationError), or Crash."""
+        """Recover from disk. Raises StorageError, IdentityError or ConfigurationError as a real node does, or Crash."""
         self.simulation = simulation
         self.watcher = simulation.watcher
         #: The place where it runs, and which member it is.
@@ -193,19 +191,19 @@ class Process:
         self.life, self.dead = life, False
         #: Until when the process is stopped (SIGSTOP), in the simulation's time.
         self.paused_until = 0.0
-        #: Crash after so many more commands and file operations; below 0: not planned.
+        #: The number of commands and file operations until a crash. Negative if no crash is scheduled.
         self.fuse = fuse
         self.inbox: deque[Arrival] = deque()
         self.events: list[PeerEvent] = []
         self.reads: list[Read] = []
         self.proposals: list[Proposal] = []
         self.calls: deque[Callable[[], None]] = deque()
-        #: Work of other threads that fell due while the process was stopped.
+        #: Background work that became due while the process was paused.
         self.parked: list[Callable[[], Callable[[], None]]] = []
-        #: The deadline by its own clock, while it stops as a user stops it: session closed, leadership handed over.
+        #: During a graceful stop (closing the session and transferring leadership), the deadline on the local clock.
         self.leaving_until: float | None = None
         self._handing_over = False
-        #: When it wants its next turn, by its own clock.
+        #: The time of the next loop iteration, on the local clock.
         self.due_local = 0.0
         self.rng = stream(simulation.seed, "process", name, life)
         self.disk: SimDisk = simulation.disks[name]
@@ -273,22 +271,22 @@ class Process:
         return storage
 
     # -----------------------------------------------------------------------------------------------------------------
-    # Its own clock.
+    # The local clock.
 
     def local(self) -> float:
         return self.simulation.local_time(self.name)
 
     def due(self) -> float:
-        """When the process must have its next turn at the latest, in the simulation's time."""
+        """Return the deadline for the next loop iteration, in simulation time."""
         return self.simulation.time_of(self.name, self.due_local)
 
     # -----------------------------------------------------------------------------------------------------------------
-    # Requests of its callers. The next turn handles them.
+    # Requests from callers, which the next loop iteration handles.
 
     def propose(
         self, maker: Maker, arguments: tuple[Any, ...], done: Callable[[Any], None], expires_at: float = float("inf")
     ) -> Proposal | None:
-        """As `Loop.propose`, without waiting for room; `expires_at` is by this process's clock."""
+        """Simulate `Loop.propose`, without waiting for queue space. `expires_at` is on this process's clock."""
         options = self.replica.options
         proposal = self.replica.numbering.begin(
             maker,
@@ -305,7 +303,7 @@ class Process:
         return proposal
 
     def read(self, read: Read) -> None:
-        """As `Loop.read`."""
+        """Simulate `Loop.read`."""
         self.reads.append(read)
         self.wake()
 
@@ -313,28 +311,28 @@ class Process:
         self.simulation.want_turn(self, self.simulation.timeline.now)
 
     def _disk_progressed(self) -> None:
-        """As `Loop.disk_progressed`."""
+        """Simulate `Loop.disk_progressed`."""
         if self.replica.disk_progressed():
             self.wake()
 
     # -----------------------------------------------------------------------------------------------------------------
-    # What arrives.
+    # Incoming frames and events.
 
     def receive(self, source: str, frame: bytes) -> None:
         self.inbox.append((source.encode(), frame))
 
     def told(self, kind: str, place: str, why: str = "") -> None:
-        """Tell this process what became of the one at `place`."""
+        """Queue a peer event about the process at `place`."""
         place_at = self.simulation.place_at
         self.events += [
             PeerEvent(kind, name, why) for name, address in self.peers.items() if place_at(address) == place
         ]
 
     # -----------------------------------------------------------------------------------------------------------------
-    # One turn.
+    # One loop iteration.
 
     def turn(self) -> None:
-        """As `Loop._turn`. Raises Crash when the fuse has burned down."""
+        """Simulate `Loop._turn`. Raises Crash when `fuse` reaches zero."""
         if self.calls:
             self.replica.enqueue(self.proposals)
             self.proposals = []
@@ -352,12 +350,12 @@ class Process:
             self.storage.close()
 
     def leave(self, seconds: float) -> None:
-        """As `Loop.stop`: wind up within `seconds`, then end."""
+        """Simulate `Loop.stop`, which shuts down gracefully within `seconds`."""
         self.leaving_until = self.local() + seconds
         self.wake()
 
     def _has_left(self, deadline: float) -> bool:
-        """As `Loop._leave`, but one step each turn. False: not yet, and the next turn comes soon."""
+        """Run one step of the simulated `Loop._leave`. If more steps remain, schedule the next one and return False."""
         replica = self.replica
         waits = replica.may_decide() and self.local() < deadline
         if not self._handing_over:
@@ -374,7 +372,7 @@ class Process:
 
     @property
     def failure(self) -> CoordError | None:
-        """Why it has stopped itself."""
+        """The error with which the replica stopped itself, if any."""
         return self.replica.failure
 
     def burn(self) -> None:
@@ -384,7 +382,7 @@ class Process:
         self.fuse -= self.fuse > 0
 
     def check_alive(self) -> None:
-        """A watcher may have ended the process in the middle of its turn."""
+        """Raise Crash if a watcher has killed the process during this loop iteration."""
         if self.dead:
             raise Crash
 

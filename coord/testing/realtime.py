@@ -1,7 +1,4 @@
-"""The world of a group in real time: nodes with threads of their own, over a network and on disks in memory.
-
-What must not live here: what users see of it (`coord.testing.group`).
-"""
+"""Runs a test group in real time, with a thread per node and an in-memory network and disks."""
 
 from __future__ import annotations
 
@@ -23,33 +20,32 @@ from coord.system.clock import clock
 from coord.transports.base import Arrival, PeerEvent
 from coord.transports.memory import LinkFaults, MemoryNetwork, MemoryTransport
 
-#: Options with quick elections: after a leader falls silent, the group has another in about half a second. On a busy
-#: machine there are more elections, but never wrong answers. This disk is never slow, so the member's own thread syncs.
+#: Options for fast elections. The group replaces an unresponsive leader in about half a second. A busy machine causes
+#: more elections, but never incorrect results. The in-memory disk is never slow, so the member syncs on its own thread.
 QUICK = Options(heartbeat=0.05, election_timeout=(0.3, 0.6), session_ttl=2.0, fsync="inline", wal_segment_bytes=1 << 20)
 
 GROUP = "testing"
 _DIRECTORY = "/data"
-#: How long a member's thread may take to do what it is told; a thread that hangs longer is left behind.
+#: Seconds to wait for a member's thread to respond. A thread that hangs for longer is abandoned.
 _PATIENCE = 5.0
 #: A condition may become true although no member does anything, so it is checked at least this often.
 _LOOK_AGAIN_SECONDS = 0.1
 
 
 def addresses(names: Sequence[str]) -> dict[str, str]:
-    """Addresses, which nodes require; nothing ever listens there."""
+    """Return placeholder addresses, which nodes require. Nothing listens on them."""
     return {name: f"ipc://{name}" for name in names}
 
 
 class Disk:
-    """`coord.storage.files.Files` in memory, for several threads: the member's, and those that sync and take snapshots.
-    It outlives the member."""
+    """A thread-safe, in-memory implementation of `coord.storage.files.Files` that outlives the member."""
 
     def __init__(self, disk: MemoryDisk | None = None) -> None:
         self._disk = disk if disk is not None else MemoryDisk()
         self._lock = threading.Lock()
 
     def image(self) -> Disk:
-        """A copy for the next process. What the present process still writes does not reach it."""
+        """Return a copy for the next process. Later writes by the current process do not affect it."""
         with self._lock:
             disk = copy.deepcopy(self._disk)
         disk.restart()
@@ -113,7 +109,7 @@ class Disk:
 
 
 class GroupTransport(MemoryTransport):
-    """The member's thread calls this transport in every turn, so it can be paused here."""
+    """A transport that can pause the member's thread, which calls it in every loop iteration."""
 
     def __init__(self, network: MemoryNetwork, name: str, turned: Callable[[], None]) -> None:
         super().__init__(network, name, clock)
@@ -143,7 +139,8 @@ class GroupTransport(MemoryTransport):
         self._turned()
 
     def pause(self) -> bool:
-        """Pause the member's thread. False: it did not call this transport, so it hangs elsewhere or has ended."""
+        """Pause the member's thread. Return False if it never calls this transport, because it is hung or has
+        exited."""
         with self._gate:
             self._paused = True
         self.wake()
@@ -156,13 +153,13 @@ class GroupTransport(MemoryTransport):
             self._gate.notify_all()
 
     def die(self) -> None:
-        """Hide from the thread whatever has arrived or will arrive; the thread goes on until it ends."""
+        """Stop delivering frames and events. The thread continues to run until it exits."""
         self._dead = True
         self.resume()
 
 
 class RealBackend(MemberBackend):
-    """A member in memory: no socket, no file."""
+    """An in-memory member that uses no sockets or files."""
 
     def __init__(self, node: Node, world: RealWorld) -> None:
         peers = addresses(world.names)
@@ -201,7 +198,7 @@ class RealWorld:
         self._members: dict[str, RealBackend] = {}
         self._began = clock()
         self._changed = threading.Condition()
-        #: Turns that members have taken while a caller was in `wait`.
+        #: The number of loop iterations that members have run while a caller was in `wait`.
         self._turns = 0
         self._waiting = 0
 
@@ -218,7 +215,7 @@ class RealWorld:
         self._end(name, ClosedError(f"member {name!r} was killed by the test"))
 
     def _end(self, name: str, error: ClosedError) -> None:
-        """End the member now. Other members and the next process on its disk see nothing that its thread still does."""
+        """Kill the member. Any later activity of its thread is invisible to other members and to its next process."""
         member = self._members[name]
         loop, transport = caller_of(member.coordinator).running_loop(), member.network
         assert transport is not None
@@ -264,14 +261,14 @@ class RealWorld:
         self.network.set_faults(LinkFaults(delay=delay, loss=loss))
 
     def turned(self) -> None:
-        """A member has had a turn. Called on its thread."""
+        """Wake the callers of `wait`. A member's thread calls this after each loop iteration."""
         if self._waiting:
             with self._changed:
                 self._turns += 1
                 self._changed.notify_all()
 
     def wait(self, condition: Callable[[], object], seconds: float) -> bool:
-        """Calls `condition` without holding any lock, because it may ask a member's thread."""
+        """Wait for `condition`. It is called without holding any lock, because it may block on a member's thread."""
         deadline = clock() + seconds
         with self._changed:
             self._waiting += 1
@@ -291,7 +288,7 @@ class RealWorld:
                 self._waiting -= 1
 
     def close(self) -> None:
-        """End all members at the same time, without handing anything over: no member is left to take it."""
+        """Kill all members concurrently. Leadership is not transferred, because no member remains to take it."""
         threads = []
         for name, node in self._members.items():
             if node.network is not None:

@@ -1,13 +1,11 @@
-"""Checks whether a history agrees with the revisions in its answers. It sorts, and needs no search.
+"""Checks a history against the revisions in its responses, by sorting instead of searching.
 
-The revision of a write is its place in the one log that all members share, so the order of all writes is known. It
-remains to check that they can have happened in this order at those times, and that each answer fits the state at its
-place. One pass in order of time keeps the place that an operation must see at least if it begins now.
+A write's revision is its position in the replicated log, so the order of all writes is known. The checks verify that
+this order is consistent with real time, and that each response matches the state at its position. A single pass in time
+order tracks the minimum position that a newly started operation must observe.
 
-An operation that returned without a revision (a delete, through the public API) has no known place, so the checks only
-allow for it; give `changes`, or let the search judge it. What must not live here: that search
-(`coord.testing.linearizability`), what is known of the log (`coord.testing.known_log`), watches
-(`coord.testing.watches`).
+An operation that returned no revision (a delete through the public API) has an unknown position, so these checks
+tolerate its effects without verifying them. To verify it, pass `changes` or use `coord.testing.linearizability`.
 """
 
 from __future__ import annotations
@@ -51,10 +49,10 @@ def check_revisions(
     *,
     may_vanish: Callable[[str], bool] = nobody_else,
 ) -> Report:
-    """Make all checks of this module. The config map must be empty at the beginning.
+    """Run all checks of this module. The config map must start empty.
 
-    `changes`: the whole log, if it is known, of the keys in these operations; every write to them must then be
-    recorded. `may_vanish`: tells which keys the group itself may delete (ephemeral, or with a time to live).
+    changes: the complete log of the keys in these operations, if known. Every write to them must then be recorded.
+    may_vanish: returns whether the group itself may delete a key, because it is ephemeral or has a TTL.
     """
     wanted = [op for op in operations if op.kind in WRITES or op.kind in (GET, LOOK)]
     report = Report(checked=len(wanted))
@@ -69,12 +67,11 @@ def check_revisions(
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Where an operation stands in the log.
+# The position of an operation in the log.
 
 
 def _place_found(log: KnownLog, operation: Operation, found: Found, floor: int) -> tuple[int, int]:
-    """Returns the first place at which `found` was there, and the first later change that the operation should have
-    seen (0: none)."""
+    """Return the position at which `found` was written, and the first later change that the operation missed, or 0."""
     revision = found.revision or log.revision_of(operation.key, identity(found.value))
     if not revision:
         return 0, 0
@@ -83,7 +80,8 @@ def _place_found(log: KnownLog, operation: Operation, found: Found, floor: int) 
 
 
 def _place_absent(log: KnownLog, operation: Operation, floor: int) -> tuple[int, int]:
-    """As `_place_found`, for a key that was absent: the first place from `floor` on at which it was."""
+    """Return the same as `_place_found` for an absent key, using the first position from `floor` at which it was
+    absent."""
     key = operation.key
     least = max(floor, operation.at)
     last = log.last_change(key, least)
@@ -107,8 +105,8 @@ def _place(log: KnownLog, operation: Operation, floor: int) -> tuple[int, int]:
 
 
 class _Floor:
-    """The highest place of all operations that returned before a given time, and the operation at it (`witness`). Ask
-    in order of time."""
+    """Tracks the highest position of all operations that returned before a given time, and the operation at that
+    position (`witness`). Query it in time order."""
 
     __slots__ = ("_places", "_position", "_returned", "place", "witness")
 
@@ -132,19 +130,19 @@ class _Floor:
         return self.place
 
     def stands(self, operation: Operation, place: int) -> None:
-        """Every operation that begins after `operation` has returned must see at least `place`."""
+        """Record that every operation that starts after `operation` returns must observe at least position `place`."""
         self._places[operation] = place
 
 
 def _check_order(operations: list[Operation], log: KnownLog, report: Report) -> None:
-    """Check that each operation comes after all that had returned when it began: writes by their revision, reads by
-    what they saw."""
+    """Check that each operation is ordered after all operations that returned before it started. Writes are ordered by
+    their revision, and reads by the state that they observed."""
     ordered = sorted(operations, key=lambda op: op.invoked)
     floor = _Floor(ordered)
     for operation in ordered:
         place = floor.advance(operation.invoked)
         if operation.kind == LOOK:
-            # A local read may be behind, but what it saw had happened.
+            # A local read may be stale, but the state that it observed was committed.
             if isinstance(operation.found, Found):
                 floor.stands(operation, operation.found.revision)
         elif operation.outcome == CONFLICT or operation.kind == GET:
@@ -191,7 +189,7 @@ def _report_disorder(operation: Operation, revision: int, floor: _Floor, report:
 
 
 def _check_sessions(operations: list[Operation], log: KnownLog, report: Report) -> None:
-    """Check that a process's own copy never goes back, and shows what the process was told before."""
+    """Check that each process's local reads are monotonic, and reflect its earlier reads and writes."""
     by_process: dict[str, list[Operation]] = defaultdict(list)
     for operation in operations:
         by_process[operation.process].append(operation)
@@ -203,7 +201,7 @@ def _check_sessions(operations: list[Operation], log: KnownLog, report: Report) 
         for operation in own:
             place = floor.advance(operation.invoked)
             if operation.kind not in (LOOK, GET):
-                # The leader reports conflicts, so they say nothing about this copy.
+                # Conflicts come from the leader, so they imply nothing about the local copy.
                 floor.stands(operation, log.place_of(operation))
             elif operation.outcome == OK:
                 stands, missed = _place(log, operation, place)
@@ -224,11 +222,11 @@ def _check_look(operation: Operation, stands: int, missed: int, floor: _Floor, l
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What operations were told, and what they required.
+# Responses and conditions.
 
 
 def _check_conditions(log: KnownLog, report: Report) -> None:
-    """Check that each write with a condition happened where the condition was met."""
+    """Check that the condition of each conditional write was true at the write's position."""
     for place, operation in log.placed():
         for key, required in operation.requires.items():
             last = log.last_change(key, place - 1)
@@ -252,7 +250,7 @@ def _check_conditions(log: KnownLog, report: Report) -> None:
 
 
 def _check_conflicts(operations: list[Operation], report: Report) -> None:
-    """Check that each conflict found something else than the operation required."""
+    """Check that each conflict returned a state that differs from the required one."""
     for operation in operations:
         if operation.outcome != CONFLICT or not operation.key:
             continue
@@ -263,7 +261,7 @@ def _check_conflicts(operations: list[Operation], report: Report) -> None:
 
 
 def _check_deletes(operations: list[Operation], log: KnownLog, report: Report) -> None:
-    """Check what deletes said about whether there was something to delete."""
+    """Check that each delete correctly reported whether its key existed."""
     for operation in operations:
         if operation.kind != DELETE or operation.existed is None or not operation.revision:
             continue
@@ -278,7 +276,8 @@ def _check_deletes(operations: list[Operation], log: KnownLog, report: Report) -
 
 
 def _check_versions(operations: list[Operation], log: KnownLog, report: Report) -> None:
-    """Check `created`, and `version`: how often the key was put since then. Some puts may not be known."""
+    """Check each key's `created` revision and its `version`, the number of puts since then. Some puts may be
+    unknown."""
     told: dict[str, dict[int, tuple[Found, Operation]]] = defaultdict(dict)
     for operation in operations:
         found = operation.found

@@ -1,10 +1,10 @@
-"""A whole group in one thread and in virtual time: the members' processes, disks and clocks, and the network.
+"""Simulates a whole group in one thread and in virtual time, including its processes, disks, clocks and network.
 
-A process runs at a *place*: a machine with one disk, one clock and one address. Each member that the group is founded
-with has a place of the same name. Others may be added, also a second one for the same member.
+A process runs at a *place*, which is a machine with one disk, one clock and one address. Each initial member has a
+place
+of the same name. More places can be added, including a second place for the same member.
 
-Everything depends on the seed alone. What must not live here: what goes wrong and when, what must hold, and what users
-ask of the group. The code that runs the simulation decides that.
+A run is fully determined by its seed. The caller supplies the faults, the workload and the checks.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ from coord.transports.inquiry import UNANSWERED
 from coord.wire.frame import HEADER_BYTES, BadFrame, Identity
 from coord.wire.peer_codec import decode
 
-#: How long the storage waits for more before it writes down that the last records are on disk.
+#: Idle time after which the storage records that its last writes are durable.
 _IDLE_SECONDS = 0.5
 #: How long the storage waits on a full disk before it tries again.
 _RETRY_SECONDS = 0.2
-#: How long the other members' transports take to have proof that a process is gone: from, to.
+#: The minimum and maximum time until other members' transports detect that a process has died.
 _NOTICE_SECONDS = (0.005, 0.05)
 
 
 class Simulation:
-    """A group of `names`. Nothing runs before `start`; time passes only in `run_until` and in `timeline`."""
+    """A simulated group of the members `names`. Time advances only through `run_until` and `timeline`."""
 
     def __init__(
         self,
@@ -51,7 +51,8 @@ class Simulation:
         watcher: Watcher | None = None,
         trace: Callable[[str], None] | None = None,
     ) -> None:
-        """`notice`: how likely a member notices at once that a process it is connected to has died."""
+        """Create the simulation. `notice` is the probability that a member immediately detects a connected peer's
+        death."""
         self.seed = seed
         #: The names of all places.
         self.names = tuple(names)
@@ -60,9 +61,9 @@ class Simulation:
         self.watcher = watcher if watcher is not None else Watcher()
         self.trace = trace
         self.group = "simulation"
-        #: The group's epoch, once it is founded.
+        #: The group's epoch after bootstrap.
         self.epoch = 1_000_000
-        #: The addresses of the members that the group is founded with.
+        #: The addresses of the initial members.
         self.addresses = {name: address_of(name) for name in self.names}
         #: Which member's processes run at each place, and what they are started with.
         self.members = {name: name for name in self.names}
@@ -78,7 +79,7 @@ class Simulation:
         self.crashes = 0
         self._notice = notice
         self._stalled_until: dict[str, float] = {}
-        #: When the next turn at each place is planned.
+        #: The time of the next scheduled loop iteration at each place.
         self._turns: dict[str, float] = {}
         self._disk_chances: dict[str, random.Random] = {}
         self._turn_chances: dict[str, random.Random] = {}
@@ -87,7 +88,7 @@ class Simulation:
             self._furnish(name, (rates or {}).get(name, 1.0))
 
     def add_place(self, place: str, member: str, options: Options, start: Start, rate: float = 1.0) -> None:
-        """One more place, with an empty disk, for a process of `member`. Nothing runs there yet."""
+        """Add a place with an empty disk for a process of `member`, without starting the process."""
         assert place not in self.members, place
         self.names = (*self.names, place)
         self.members[place], self.starts[place] = member, start
@@ -102,7 +103,7 @@ class Simulation:
         self._disk_chances[place], self._turn_chances[place] = stream(seed, "sync", place), stream(seed, "turn", place)
 
     def place_at(self, address: str) -> str | None:
-        """The place with that address; None: there is none."""
+        """Return the place with that address, or None."""
         place = address.removeprefix("ipc://")
         return place if place in self.members else None
 
@@ -117,13 +118,13 @@ class Simulation:
         return 1_800_000_000 + self.timeline.now
 
     def time_of(self, name: str, local: float) -> float:
-        """When `name`'s clock shows `local`, in the simulation's time. A little late, because rounding must not make it
-        a little early: the process would then wake again and again before its time."""
+        """Convert the time `local` on the clock of `name` to simulation time. The result is slightly late, because a
+        time that was rounded down would wake the process repeatedly before its deadline."""
         clock = self.clocks[name]
         return (local - clock.offset) / clock.rate + 1e-6
 
     def run_until(self, condition: Callable[[], object], deadline: float) -> bool:
-        """Let events happen, one after the other, until `condition()` is true; False if it is not by `deadline`."""
+        """Run events in order until `condition()` is true. Return False if it is still false at `deadline`."""
         while not condition():
             if not self.timeline.step(deadline):
                 return bool(condition())
@@ -170,8 +171,8 @@ class Simulation:
         return None
 
     def kill(self, name: str, *, power: bool | None = None) -> None:
-        """Kill the process; with `power` its machine loses power, so what was not synced may be lost. None: chance
-        decides."""
+        """Kill the process. If `power` is true, its machine loses power and unsynced data may be lost. If `power` is
+        None, the choice is random."""
         process = self.living(name)
         if process is None:
             return
@@ -182,7 +183,7 @@ class Simulation:
         self.buried(process, power=power)
 
     def buried(self, process: Process, *, power: bool) -> None:
-        """A process has ended: keep its disk for the next one, and let connected members notice."""
+        """Handle the end of a process. Keep its disk for the next process, and notify the connected members."""
         name = process.name
         process.dead = True
         self._turns.pop(name, None)
@@ -198,7 +199,7 @@ class Simulation:
             self.tell_gone(name, peer)
 
     def tell_gone(self, name: str, peer: str) -> None:
-        """Tell `name` that the process of `peer` is gone, whether or not that is true."""
+        """Notify `name` that the process of `peer` has died, whether or not that is true."""
         process = self.living(name)
         if process is not None:
             self.say(name, f"is told that the process of {peer} is gone")
@@ -206,7 +207,7 @@ class Simulation:
             self.want_turn(process, self.timeline.now)
 
     def pause(self, name: str, seconds: float, *, busy: bool = False) -> None:
-        """Stop the process, as by SIGSTOP. `busy`: its host only keeps the interpreter so long."""
+        """Pause the process, as SIGSTOP does. With `busy`, simulate an application that holds the GIL instead."""
         process = self.living(name)
         if process is not None:
             self.say(name, f"{'is kept busy' if busy else 'stands still'} for {seconds:.2f} seconds")
@@ -220,7 +221,7 @@ class Simulation:
             self.want_turn(process, self.timeline.now)
 
     def doubt(self, process: Process, place: str, patience: float) -> None:
-        """As `Transport.doubt`: `process` asks about the one at `place`."""
+        """Simulate `Transport.doubt`, with which `process` probes the process at `place`."""
         why = self._fate(process, place)
         self.say(process.name, f"asks whether the process of {place} stands still")
         if why:
@@ -228,14 +229,15 @@ class Simulation:
             self.timeline.after(wait / self.clocks[process.name].rate, self._tell_still, process, place, why)
 
     def _tell_still(self, process: Process, place: str, why: str) -> None:
-        # One that was late itself takes no silence for an answer.
+        # A process that was paused itself cannot conclude anything from a missing response.
         if not process.dead and process.paused_until <= self.timeline.now and self._fate(process, place) == why:
             self.say(process.name, f"is told that the process of {place} {why}")
             process.told(STILL, place, why)
             self.want_turn(process, self.timeline.now)
 
     def _fate(self, process: Process, place: str) -> str:
-        """What `process` would find out about the one at `place` now; "" if that one greets, or its system refuses."""
+        """Return the result of a probe from `process` to `place`, or "" if the peer accepts or refuses the
+        connection."""
         if not self.network.both_ways(process.name, place):
             return UNREACHABLE
         other = self.living(place)
@@ -243,7 +245,7 @@ class Simulation:
         return STANDS_STILL if stopped else ""
 
     # -----------------------------------------------------------------------------------------------------------------
-    # Turns.
+    # Loop iterations.
 
     def _arrived(self, target: str, source: str, frame: bytes) -> None:
         process = self.living(target)
@@ -255,7 +257,7 @@ class Simulation:
             self.want_turn(process, self.timeline.now + (delay * self._turn_chances[target].random() if delay else 0))
 
     def want_turn(self, process: Process, at: float) -> None:
-        """Give `process` a turn at that time, or as soon as it is no longer paused."""
+        """Schedule a loop iteration of `process` at the time `at`, or as soon as it is no longer paused."""
         at = max(at, process.paused_until, self.timeline.now)
         planned = self._turns.get(process.name)
         if not process.dead and (planned is None or at < planned):
@@ -284,12 +286,12 @@ class Simulation:
         self.want_turn(process, process.due() + (late * self._turn_chances[process.name].random() if late else 0))
 
     def stopped(self, process: Process) -> None:
-        """The process has stopped itself; its machine still runs."""
+        """Handle a process that has stopped itself while its machine keeps running."""
         self.say(process.name, f"has stopped itself: {process.failure}")
         self.buried(process, power=False)
 
     def background(self, process: Process, task: Callable[[], Callable[[], None]]) -> None:
-        """Do `task` later, as another thread of the process would, if the process lives that long."""
+        """Run `task` later, as a background thread of the process would, unless the process dies first."""
         delay = self.hardware.snapshot_time * self._disk_chances[process.name].random()
         self.timeline.after(delay, self._background, process, task)
 
@@ -317,7 +319,7 @@ class Simulation:
         self._stalled_until[name] = self.timeline.now
 
     def plan_sync(self, process: Process) -> None:
-        """Plan when the disk has done the next sync, which may cover several writes."""
+        """Schedule the completion of the next sync, which may cover several writes."""
         time = self.hardware.sync_time * (1 + self._disk_chances[process.name].random())
         self.timeline.at(max(self.timeline.now + time, self._stalled_until[process.name]), self._sync, process)
 
@@ -367,7 +369,7 @@ class Simulation:
         self.say(process.name, f"   {describe_command(command)}")
 
     def _say_frame(self, target: str, source: str, frame: bytes, *, nobody: bool) -> None:
-        """Trace a frame, decoded as its recipient would decode it; if it does not decode, its size and why."""
+        """Trace a frame as its recipient would decode it. If decoding fails, trace its size and the error."""
         reader = Identity(self.members[target], _header_number(frame, -16), _header_number(frame, -40))
         try:
             told = describe_message(decode(frame, reader).message)
@@ -377,6 +379,7 @@ class Simulation:
 
 
 def _header_number(frame: bytes, place: int) -> int:
-    """The recipient's incarnation or the group's fingerprint, as the frame has it. So a trace can also show frames that
-    the real recipient refuses."""
+    """Read the recipient's incarnation or the group's fingerprint from the frame's header. This lets a trace show
+    frames
+    that the real recipient would reject."""
     return int.from_bytes(frame[HEADER_BYTES + place : HEADER_BYTES + place + 8], "little")

@@ -1,7 +1,4 @@
-"""Virtual time: events happen one after the other, and time jumps from each to the next.
-
-What must not live here: what the events do.
-"""
+"""Virtual time, in which events run one after another and the clock jumps from each event to the next."""
 
 from __future__ import annotations
 
@@ -11,17 +8,17 @@ from typing import Any
 
 
 class Timeline:
-    """A heap of events. Two at the same time happen in the order in which they were planned."""
+    """A heap of events. Events with the same time run in the order in which they were scheduled."""
 
     def __init__(self) -> None:
         self.now = 0.0
-        #: Events that have happened.
+        #: The number of events that have run.
         self.count = 0
         self._planned = 0
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
 
     def at(self, time: float, action: Callable[..., None], *arguments: Any) -> None:
-        """Plan `action(*arguments)`; never in the past."""
+        """Schedule `action(*arguments)` at `time`, or now if that time has passed."""
         self._planned += 1
         heapq.heappush(self._heap, (max(time, self.now), self._planned, action, arguments))
 
@@ -29,7 +26,7 @@ class Timeline:
         self.at(self.now + delay, action, *arguments)
 
     def step(self, until: float) -> bool:
-        """Let the next event happen, if it is due by `until`; False when there is none."""
+        """Run the next event if it is due by `until`. Return False if there is no such event."""
         if not self._heap or self._heap[0][0] > until:
             self.now = max(self.now, until)
             return False
@@ -39,7 +36,7 @@ class Timeline:
         return True
 
     def run(self, until: float, most: int) -> bool:
-        """Let everything happen that is due by `until`; False if `most` events since time 0 are not enough for it."""
+        """Run all events that are due by `until`. Return False if the total number of events exceeds `most`."""
         while self.step(until):
             if self.count > most:
                 return False

@@ -1,9 +1,7 @@
-"""The world of a group in virtual time: a simulation, which runs while a caller waits.
+"""Runs a test group in virtual time, as a simulation that advances while a caller waits.
 
-There is one thread. A call that waits lets the simulated members act, one event after the other, until it has its
-answer or until its deadline has passed in virtual time; so no real time is spent on waiting, and the same seed gives
-the same run.
-What must not live here: the simulation itself (`coord.testing.simulation`), what users see (`coord.testing.group`).
+There is only one thread. A blocking call runs simulation events until it gets its result or its deadline passes in
+virtual time. Waiting therefore takes no real time, and the same seed reproduces the same run.
 """
 
 from __future__ import annotations
@@ -30,18 +28,18 @@ from coord.testing.network import Conditions, between
 from coord.testing.process import Process, Watcher
 from coord.testing.simulation import Simulation
 
-#: A caller that waits for longer than this without a deadline has made a mistake, and gets an error.
+#: A wait without a timeout raises an error after this many virtual seconds, because it is probably a bug in the test.
 _FOREVER_SECONDS = 600.0
-#: How soon a member has the turn that a caller asks for.
+#: The delay before a member runs a loop iteration that a caller requested.
 _TURN_SECONDS = 0.001
-#: A pause lasts this long and is renewed until `resume`, so what is planned for its end comes soon after `resume`.
+#: A pause is extended in steps of this length until `resume`, so that deferred events run soon after `resume`.
 _PAUSE_SECONDS = 0.1
 #: 2026-01-01 00:00 UTC. Wall clocks start at a fixed date, so that schedules run at the same times in every test run.
 _WALL_CLOCK_START = 1_767_225_600.0
 
 
 class VirtualWaiter(Waiter):
-    """Lets the simulation run until it has its answer."""
+    """A waiter that runs the simulation until its response arrives."""
 
     __slots__ = ("_answered", "_loop")
 
@@ -56,12 +54,12 @@ class VirtualWaiter(Waiter):
 
     def wait(self, seconds: float) -> bool:
         limit = None if seconds == float("inf") else seconds
-        return self._loop.world.wait(lambda: self._answered, limit, "this answer")
+        return self._loop.world.wait(lambda: self._answered, limit, "a response")
 
 
 class VirtualFuture(LoopFuture):
-    """`result` and `exception` let virtual time pass. Functions that wait for several futures are refused, because they
-    would block the only thread."""
+    """A future whose `result` and `exception` advance virtual time. Functions that wait for several futures raise an
+    error, because they would block the only thread."""
 
     def __init__(self, dispatcher: Dispatcher, world: VirtualWorld) -> None:
         super().__init__(dispatcher)
@@ -81,7 +79,7 @@ class VirtualFuture(LoopFuture):
 
 
 class VirtualEvent(threading.Event):
-    """Lets the simulation run until it is set."""
+    """An event whose `wait` runs the simulation until the event is set."""
 
     def __init__(self, world: VirtualWorld) -> None:
         super().__init__()
@@ -96,8 +94,8 @@ class _Refusing(list[Any]):
 
     def append(self, waiter: Any) -> NoReturn:
         raise RuntimeError(
-            "this group's time is virtual, and passes only in calls to it; wait() and as_completed() would sleep for "
-            "ever: ask each future for its result(), or add a callback"
+            "wait() and as_completed() would block forever, because virtual time advances only during calls to the "
+            "group. Call result() on each future, or add a callback."
         )
 
 
@@ -122,7 +120,7 @@ class VirtualDispatcher(Dispatcher):
         self._run_all()
 
     def join(self, timeout: float) -> None:
-        """There is nothing to wait for: `close` has run every callback."""
+        """Return immediately, because `close` has already run every callback."""
 
     def _run_all(self) -> None:
         # A callback that waits lets time pass. Those queued behind it run after it.
@@ -140,11 +138,11 @@ class _NoTransport:
     """Takes the place of the transport in a loop without sockets."""
 
     def abandon(self) -> None:
-        """There is nothing to let go of: a forked child has a copy of everything, and disturbs no other process."""
+        """Do nothing. A forked child has its own copy of the simulation, and cannot affect other processes."""
 
 
 class VirtualLoop(Loop):
-    """The loop that a node's calls go through. Instead of a thread it has one process of the simulation."""
+    """A node's loop that is backed by a simulated process instead of a thread."""
 
     def __init__(self, world: VirtualWorld, name: str) -> None:
         super().__init__(name, _NoTransport(), _not_built_here)  # type: ignore[arg-type]
@@ -152,7 +150,7 @@ class VirtualLoop(Loop):
         self.dispatcher = VirtualDispatcher(world)
         self._back_off = stream(world.simulation.seed, "back off", name)
 
-    # How callers tell the time and wait.
+    # Clocks and waiting.
 
     def clock(self) -> float:
         return self.world.simulation.local_time(self.name)
@@ -175,7 +173,7 @@ class VirtualLoop(Loop):
     def back_off(self, longest: float) -> None:
         self.world.wait(lambda: False, self._back_off.uniform(0, max(0.0, longest)))
 
-    # What callers ask for.
+    # Requests from callers.
 
     def start(self, timeout: float) -> None:
         self.world.check_thread()
@@ -218,18 +216,18 @@ class VirtualLoop(Loop):
         self.process.read(read)
 
     def call(self, function: Callable[[], Any], timeout: float) -> Any:
-        """Call `function` between two turns, as on a real loop's thread."""
+        """Call `function` between two loop iterations, as a real loop's thread would."""
         self.check()
         simulation, process = self.world.simulation, self.process
         if not self.world.wait(lambda: process.dead or process.paused_until <= simulation.timeline.now, timeout):
-            raise Unavailable(f"member {self.name!r} did not answer within {timeout:g} s: it is paused")
+            raise Unavailable(f"Member {self.name!r} did not respond within {timeout:g} s because it is paused.")
         self.check()
         result = function()
         self._want_turn()
         return result
 
     def post(self, function: Callable[[], None]) -> None:
-        """Call `function` in the next turn; at once if there will be none."""
+        """Call `function` in the next loop iteration, or immediately if the loop has stopped."""
         if self._closed or self.process.dead:
             function()
             return
@@ -266,10 +264,10 @@ class VirtualLoop(Loop):
         return found[0] if found else None
 
     def must_not_wait(self) -> bool:
-        return False  # there is one thread, and to wait is to let time pass
+        return False  # there is only one thread, and waiting just advances virtual time
 
     def outlast(self, timeout: float | None = None) -> bool:
-        return self.world.wait(lambda: self._closed, timeout, "the end of this member")
+        return self.world.wait(lambda: self._closed, timeout, "this member to stop")
 
     def stop(self, timeout: float, *, end_session: bool = True) -> None:
         if self._closed:
@@ -280,11 +278,11 @@ class VirtualLoop(Loop):
         self._stop_deadline = self.clock() + timeout
         if self.engine.failure is None:
             for _ in self._leave():
-                pass  # its turns let time pass
+                pass  # each loop iteration advances virtual time
         self.end(ClosedError(f"member {self.name!r} has been stopped"))
 
     def end(self, error: CoordError) -> None:
-        """End the process, and give `error` to all callers that wait for it."""
+        """Kill the process, and fail all of its pending calls with `error`."""
         self._closed = True
         process = self.process
         if not process.dead:
@@ -303,13 +301,13 @@ class VirtualLoop(Loop):
             executor.close()
 
     def _turn(self) -> None:
-        """Let the process have its next turn."""
+        """Run the next loop iteration of the process."""
         process, turns = self.process, self.engine.counters.turns
         self._want_turn()
         self.world.wait(lambda: process.dead or self.engine.counters.turns != turns, 2 * _TURN_SECONDS)
 
     def _want_turn(self) -> None:
-        """Ask for a turn a little later, so that time passes even if a caller asks again and again."""
+        """Schedule a loop iteration after a short delay, so that time advances even if a caller polls in a loop."""
         simulation = self.world.simulation
         simulation.want_turn(self.process, simulation.timeline.now + _TURN_SECONDS)
 
@@ -325,7 +323,7 @@ class _DiskWatcher(Watcher):
         recovered = process.storage.recovered
         assert recovered is not None
         wrong = process.disk.compare(recovered)
-        assert not wrong, f"the disk of member {process.name!r} holds something else than was written: {wrong}"
+        assert not wrong, f"The disk of member {process.name!r} does not match what was written: {wrong}"
 
 
 class VirtualBackend(MemberBackend):
@@ -370,8 +368,8 @@ class VirtualWorld:
     def check_thread(self) -> None:
         if threading.get_ident() != self._thread:
             raise RuntimeError(
-                "this group's time is virtual, and passes only in calls of the thread that made it; this is another "
-                "thread: test code that has threads of its own with a group in real time"
+                "A group in virtual time can only be used from the thread that created it, and this is another "
+                "thread. To test multithreaded code, use a group in real time."
             )
 
     def now(self) -> float:
@@ -420,15 +418,15 @@ class VirtualWorld:
         conditions.loss, conditions.delay = loss, delay
 
     def wait(self, condition: Callable[[], object], seconds: float | None, what: str = "this") -> bool:
-        """Let events happen until `condition()` is true; False if it is not within `seconds` of virtual time."""
+        """Run events until `condition()` is true. Return False if it is still false after `seconds` of virtual time."""
         self.check_thread()
         limit = _FOREVER_SECONDS if seconds is None else max(0.0, seconds)
         if self.simulation.run_until(condition, self.now() + limit):
             return True
         if seconds is None:
             raise RuntimeError(
-                f"{what} was waited for without a timeout, and {_FOREVER_SECONDS:g} s of virtual time have passed: in "
-                "one thread, nobody else is going to do it; plan it with after(), or give a timeout"
+                f"Waited for {what} without a timeout for {_FOREVER_SECONDS:g} s of virtual time. No other thread can "
+                "end this wait. Schedule the action with after(), or pass a timeout."
             )
         return False
 

@@ -1,7 +1,6 @@
-"""Checks that a watch reported every change it was asked for: once, in order, and without a gap.
+"""Checks that a watch reported every change in its range exactly once, in order, and without gaps.
 
-It compares the watch with the log, which must be complete as far as the watch has reported. What must not live here:
-checks of operations (`coord.testing.revisions`).
+The check compares the watch with the log, which must be complete up to the watch's last event.
 """
 
 from __future__ import annotations
@@ -24,9 +23,12 @@ _NO_END = float("inf")
 def check_watch(
     changes: Iterable[Change], watched: Watched, *, began_at: int | None = None, until: int | None = None
 ) -> Report:
-    """`changes`: the log. `began_at`: the revision the copy had reached when the watch began, if that is known.
-    `until`: the watch was idle after this revision, so it must have reported everything up to it. Without it, the watch
-    must have reported everything before the revision of its last event, and perhaps only a part of that one."""
+    """Check one watch against the log `changes`.
+
+    began_at: the revision of the local copy when the watch started, if known.
+    until: a revision after which the watch was idle, so that it must have reported every change up to that revision.
+        By default, it must have reported every change before the revision of its last event.
+    """
     report = Report(checked=len(watched.events))
     log = _Log(changes, watched.prefix)
     if _check_events(watched, log, report):
@@ -37,7 +39,7 @@ def check_watch(
 def check_resumed(
     changes: Iterable[Change], watches: Sequence[Watched], *, began_at: int | None = None, until: int | None = None
 ) -> Report:
-    """Check watches that each went on where the one before ended: each by itself, and for gaps between them."""
+    """Check a series of watches that each resume the previous one, both individually and for gaps between them."""
     changes = list(changes)
     report = Report()
     told = 0
@@ -82,7 +84,7 @@ class _Log:
 
 
 def _check_events(watched: Watched, log: _Log, report: Report) -> bool:
-    """Check that each event is a change that was asked for, and that none comes twice or after a later one."""
+    """Check that each event is a real change in the watch's range, and that none is duplicated or out of order."""
     told: set[tuple[int, str]] = set()
     last: Change | None = None
     for event in watched.events:
@@ -106,11 +108,11 @@ def _check_events(watched: Watched, log: _Log, report: Report) -> bool:
 
 
 def _check_gaps(watched: Watched, log: _Log, report: Report, began_at: int | None, until: int | None) -> None:
-    """Check that a change is left out only if it was replaced before the watch began or, if the watch conflates, before
-    it was reported.
+    """Check that a change is omitted only if it was overwritten before the watch started or, for a conflating watch,
+    before it was reported.
 
-    Every change, reported or left out, limits where the watch can have begun: at or above `least`, below `most`. If it
-    cannot have begun anywhere, a change that was left out is a gap.
+    Every change, reported or omitted, narrows the range in which the watch can have started to [`least`, `most`). If
+    that range is empty, an omitted change is a gap.
     """
     told = {(event.revision, event.key) for event in watched.events}
     last = max((event.revision for event in watched.events), default=0)
@@ -140,13 +142,13 @@ def _check_gaps(watched: Watched, log: _Log, report: Report, began_at: int | Non
 
 
 def _begins_below(step: _Step, initial: bool) -> float:
-    """A watch that reported this change began below the result."""
-    # A watch first reports what exists when it begins, as puts; so it may have begun after this change.
+    """Return an exclusive upper bound for the start revision of a watch that reported this change."""
+    # A watch first reports the existing keys as puts, so it may have started after this change.
     return step.replaced_at if initial and not step.change.deleted else step.change.revision
 
 
 def _begins_from(step: _Step, watched: Watched, initial: bool, until: int | None) -> float:
-    """A watch that did not report this change began at the result or above."""
+    """Return a lower bound for the start revision of a watch that did not report this change."""
     change, replaced_at = step.change, step.replaced_at
     in_time = until is None or change.revision > until or replaced_at <= until
     if watched.conflate and replaced_at != _NO_END and in_time:
@@ -158,7 +160,7 @@ def _begins_from(step: _Step, watched: Watched, initial: bool, until: int | None
 
 
 def last_values(changes: Iterable[Change], prefix: str = "") -> dict[str, Change]:
-    """The last change of each key that exists after `changes`."""
+    """Return the last change of each key that still exists after `changes`."""
     values: dict[str, Change] = {}
     for change in sorted(changes, key=lambda change: change.revision):
         if change.key.startswith(prefix):

@@ -117,7 +117,7 @@ def test_a_worker_logs_in_itself_if_no_thread_can_be_started(harness, monkeypatc
         raise RuntimeError("can't start new thread")
 
     monkeypatch.setattr(threading.Thread, "start", refuse)
-    with pytest.raises(Unavailable, match="no thread"):
+    with pytest.raises(Unavailable, match="Cannot start the thread"):
         harness.log_in_again()  # a user's call must return within its timeout
     with awaited():
         assert harness.log_in_again() == "token-1" and is_awaited()

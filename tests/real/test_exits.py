@@ -106,7 +106,7 @@ def test_a_handler_for_sigterm_takes_the_main_thread(tmp_path: Path) -> None:
     thread.start()
     thread.join()
     assert len(refused) == 2
-    assert "on the main thread only" in refused[0]
+    assert "requires the main thread" in refused[0]
     assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
 
 

@@ -66,7 +66,7 @@ def test_what_is_too_much_is_dropped_and_counted(handler: Slow) -> None:
     handler.gate.set()
     logs.flush(PATIENCE)
     assert len(handler.said) == WAITING_MAX + 2
-    assert "7 messages were dropped: a log handler was too slow" in handler.said
+    assert "7 messages were dropped because a log handler was too slow." in handler.said
 
 
 def test_a_record_tells_where_it_was_said_and_what_was_raised(handler: Slow) -> None:

@@ -119,7 +119,7 @@ def test_a_file_that_is_no_history_is_refused(tmp_path: Path) -> None:
 def test_a_client_has_one_operation_at_a_time() -> None:
     recorder = History()
     first = recorder.begin(0, "a", "put", "k", value=1)
-    with pytest.raises(HistoryError, match="before the end of"):
+    with pytest.raises(HistoryError, match="already has an operation in flight"):
         recorder.begin(1, "a", "get", "k")
     recorder.ok(2, first, revision=3)
     with pytest.raises(HistoryError, match="has ended"):
@@ -167,17 +167,17 @@ def test_answers_that_make_no_sense_are_refused() -> None:
     put = recorder.begin(0, "b", "put", "k", value=1)
     compare = recorder.begin(0, "c", "compare_and_set", "k", value=1, revision=3)
     acquire = recorder.begin(0, "d", "acquire", "l")
-    with pytest.raises(HistoryError, match="found something, or nothing"):
+    with pytest.raises(HistoryError, match="a successful read requires found="):
         recorder.ok(1, get)
-    with pytest.raises(HistoryError, match="required nothing"):
+    with pytest.raises(HistoryError, match="cannot have a conflict"):
         recorder.conflict(1, put)
-    with pytest.raises(HistoryError, match="required nothing"):
+    with pytest.raises(HistoryError, match="no condition on that key"):
         recorder.conflict(1, compare, key="x", found=None)
-    with pytest.raises(HistoryError, match="has a token"):
+    with pytest.raises(HistoryError, match="requires a token"):
         recorder.ok(1, acquire)
-    with pytest.raises(HistoryError, match="not negative"):
+    with pytest.raises(HistoryError, match="must not be negative"):
         recorder.ok(1, put, revision=-1)
-    with pytest.raises(HistoryError, match="taken"):
+    with pytest.raises(HistoryError, match="already in use"):
         recorder.watch(recorder.watch("w").name)
 
 
@@ -275,13 +275,13 @@ def test_nothing_is_nothing_wrong() -> None:
 
 def test_models_refuse_what_they_do_not_know() -> None:
     (put, compare, acquire) = history("a 0-1 put k 1 -> @5\nb 0-1 cas k 2 if 0 -> @5\nc 0-1 acquire k -> #1")
-    with pytest.raises(ValueError, match="no operation of a lock"):
+    with pytest.raises(ValueError, match="Not a lock operation"):
         Lock().prepare(put)
     with pytest.raises(ValueError, match="no conditions"):
         Register().prepare(compare)
-    with pytest.raises(ValueError, match="no operation of a register"):
+    with pytest.raises(ValueError, match="Not a register operation"):
         Register().prepare(acquire)
-    with pytest.raises(ValueError, match="no operation of a config map"):
+    with pytest.raises(ValueError, match="Not a config map operation"):
         ConfigKeys(["k"]).prepare(acquire)
 
 

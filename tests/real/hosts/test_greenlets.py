@@ -44,4 +44,4 @@ for start in (coord.Node(registry=None).start, lambda: coord.connect("tcp://127.
 
 def test_eventlet_is_refused() -> None:
     available("eventlet")
-    assert run("-W", "ignore", "-c", EVENTLET).count("eventlet has replaced the threads of this process") == 2
+    assert run("-W", "ignore", "-c", EVENTLET).count("eventlet has monkey-patched the threads of this process") == 2

@@ -144,7 +144,7 @@ def test_other_methods_do_not_change_what_get_is_answered(alone: coord.Node) -> 
 def test_a_port_that_is_taken_is_named_and_nothing_is_left_running(alone: coord.Node, port: int) -> None:
     before = threading.active_count()
     second = coord.Node("b", metrics=port, registry=None)
-    with pytest.raises(coord.ConfigurationError, match=f"metrics: tcp://127.0.0.1:{port} cannot be listened on"):
+    with pytest.raises(coord.ConfigurationError, match=f"Cannot listen on tcp://127.0.0.1:{port} for metrics"):
         second.start()
     second.stop()
     until(lambda: threading.active_count() <= before, "its threads end")

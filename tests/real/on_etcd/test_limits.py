@@ -171,7 +171,7 @@ def test_other_programs_read_and_write_the_map(etcd):
 def test_a_foreign_key_in_a_lock_closes_that_lock_alone(etcd):
     client = etcd.connect()
     etcd.ask("kv/txn", success=[kv.put(LAYOUT.lock("lock") + b"x", b"{}")])
-    with pytest.raises(coord.IdentityError, match="delete that key"):
+    with pytest.raises(coord.IdentityError, match="Delete that key"):
         take(client)
     take(client, "lock/x")
     assert client._caller.view.lock_names("lock") == ["lock", "lock/x"]
@@ -217,7 +217,7 @@ def test_probes_and_threads(etcd):
     with pytest.raises(coord.Unavailable):
         client.config.get("k", min_revision=1000, timeout=0.1)
     etcd.servers[0].kill()
-    until(lambda: "does not answer" in client.health().ready())
+    until(lambda: "is not responding" in client.health().ready())
     client.stop()
     until(lambda: not [thread for thread in threading.enumerate() if "probed" in thread.name])
 

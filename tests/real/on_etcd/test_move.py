@@ -342,5 +342,5 @@ def test_registers_stay_behind_only_if_that_is_said(old):
 
 def test_wrong_usage(old):
     assert "--to" in complaint(2, "move", *old.at)
-    assert "address of etcd" in complaint(2, "move", "--to", "nothing", *old.at)
+    assert "Invalid etcd address" in complaint(2, "move", "--to", "nothing", *old.at)
     assert old.is_open()

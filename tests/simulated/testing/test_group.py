@@ -262,11 +262,11 @@ def test_waiting_for_what_does_not_come_tells_how_things_stand(group: Group) -> 
     with pytest.raises(TimeoutError) as caught:
         group.leader(timeout=0.2)
     text = str(caught.value)
-    assert "a leader did not come within 0.2 s" in text
+    assert "Timed out after 0.2 s waiting for a leader" in text
     assert "a: it was killed" in text
     assert "b: paused" in text
     assert "cut: c -> b" in text
-    with pytest.raises(TimeoutError, match="an equal state"):
+    with pytest.raises(TimeoutError, match="all running members to converge"):
         group.wait_converged(timeout=0.1)
     with pytest.raises(TimeoutError, match="pigs that fly"):
         group.wait_until(lambda: False, 0.05, "pigs that fly")
@@ -308,11 +308,11 @@ def misuses() -> list[tuple[str, Callable[[Group], Any], type[Exception], str]]:
         ("restart running", lambda group: group.restart("a"), RuntimeError, "'a' runs"),
         ("pause killed", pause_killed, RuntimeError, "'a' cannot be paused"),
         ("pause stopped", pause_stopped, RuntimeError, "'a' cannot be paused, .* stopped"),
-        ("pause twice", paused_twice, RuntimeError, "'a' is paused already"),
+        ("pause twice", paused_twice, RuntimeError, "'a' is already paused"),
         ("resume", lambda group: group.resume("a"), RuntimeError, "'a' is not paused"),
-        ("cut self", lambda group: group.cut("a", "a"), ValueError, "name two members"),
+        ("cut self", lambda group: group.cut("a", "a"), ValueError, "Pass two different members"),
         ("cut unknown", lambda group: group.cut("a", "zz"), KeyError, "no member 'zz'"),
-        ("partition twice", lambda group: group.partition("a", ["a", "b"]), ValueError, "'a' is named twice"),
+        ("partition twice", lambda group: group.partition("a", ["a", "b"]), ValueError, "'a' is listed twice"),
         ("partition none", lambda group: group.partition(), ValueError, "one side"),
         ("partition all", lambda group: group.partition("abc"), KeyError, "no member 'abc'"),
         ("loss", lambda group: setattr(group, "loss", 1.5), ValueError, "loss=1.5"),
@@ -333,10 +333,10 @@ def test_misuse_is_told(group: Group, misuse: Callable[[Group], Any], kind: type
     [
         ({"members": 4}, "members=4: expected an odd number"),
         ({"members": 0}, "members=0"),
-        ({"names": "abc"}, "expected several"),
+        ({"names": "abc"}, "expected a sequence of names"),
         ({"names": ["a", "a", "b"]}, "different names"),
-        ({"names": ["a", "b", "c"], "members": 5}, "give one of the two"),
-        ({"options": {"q": QUICK}}, "'q', which is no member"),
+        ({"names": ["a", "b", "c"], "members": 5}, "Pass either members or names"),
+        ({"options": {"q": QUICK}}, "'q', which is not a member"),
         ({"loss": 2}, "loss=2"),
         ({"delay": float("nan")}, "delay=nan"),
         ({"trace": print, "virtual": False}, "only with virtual=True"),

@@ -138,7 +138,7 @@ def test_a_future_without_an_answer(group: Group) -> None:
 )
 def test_waiting_for_several_futures_as_with_threads_is_refused(group: Group, wait: Callable[[Any], Any]) -> None:
     future = group["a"].config.put_async("k", 1)
-    with pytest.raises(RuntimeError, match="time is virtual"):
+    with pytest.raises(RuntimeError, match="only be used from the thread that created it"):
         wait([future])
     assert future.result() > 0
 
@@ -289,7 +289,7 @@ def test_no_thread_is_started(group: Group) -> None:
 
 def test_what_is_only_for_virtual_time_says_so() -> None:
     with Group(members=1) as group:
-        with pytest.raises(RuntimeError, match=r"run\(\) is for virtual time.*wait_until"):
+        with pytest.raises(RuntimeError, match=r"run\(\) requires virtual time.*wait_until"):
             group.run(1)
-        with pytest.raises(RuntimeError, match=r"after\(\) is for virtual time"):
+        with pytest.raises(RuntimeError, match=r"after\(\) requires virtual time"):
             group.after(1, print)

@@ -48,5 +48,5 @@ def test_a_body_without_a_length_ends_with_the_connection():
 def test_malformed_and_oversized_responses_are_rejected(response, monkeypatch):
     monkeypatch.setattr(stream, "_HEAD_BYTES_MAX", 100)
     monkeypatch.setattr(stream, "_LINE_BYTES_MAX", 100)
-    with pytest.raises(ValueError, match=r"malformed|more than 100 bytes"):
+    with pytest.raises(ValueError, match=r"malformed|larger than 100 bytes"):
         LineDecoder().decode(response)

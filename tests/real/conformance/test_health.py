@@ -36,7 +36,9 @@ def test_the_report_is_json(entry, here):
 
 @pytest.mark.not_on("single")
 def test_leads_names_the_leader(entry, here):
-    until(lambda: here.health().leads() in (["the leader is an etcd server"] if entry.is_etcd else ["a leads", "b leads"]))
+    until(
+        lambda: here.health().leads() in (["the leader is an etcd server"] if entry.is_etcd else ["a leads", "b leads"])
+    )
 
 
 def test_health_before_the_start_and_after_the_stop(entry, create):

@@ -301,13 +301,13 @@ def misuses() -> list[tuple[str, Callable[[Group], Any], type[Exception], str]]:
         group.pause("a")
 
     return [
-        ("index", lambda group: group["zz"], KeyError, "no member 'zz' in this group; its members are a, b, c"),
+        ("index", lambda group: group["zz"], KeyError, "no member 'zz' in this group. Its members are a, b, c"),
         ("kill unknown", lambda group: group.kill("zz"), KeyError, "no member 'zz'"),
         ("kill stranger", lambda group: group.kill(stranger), KeyError, "no member 'zz'"),
-        ("kill twice", killed_twice, RuntimeError, r"'a' cannot be killed, .*it was killed; restart\('a'\) first"),
-        ("restart running", lambda group: group.restart("a"), RuntimeError, "'a' runs"),
+        ("kill twice", killed_twice, RuntimeError, r"'a' cannot be killed .*it was killed.*Call restart\('a'\) first"),
+        ("restart running", lambda group: group.restart("a"), RuntimeError, "'a' while it is running"),
         ("pause killed", pause_killed, RuntimeError, "'a' cannot be paused"),
-        ("pause stopped", pause_stopped, RuntimeError, "'a' cannot be paused, .* stopped"),
+        ("pause stopped", pause_stopped, RuntimeError, "'a' cannot be paused because .* stopped"),
         ("pause twice", paused_twice, RuntimeError, "'a' is already paused"),
         ("resume", lambda group: group.resume("a"), RuntimeError, "'a' is not paused"),
         ("cut self", lambda group: group.cut("a", "a"), ValueError, "Pass two different members"),

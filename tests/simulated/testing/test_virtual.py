@@ -138,7 +138,7 @@ def test_a_future_without_an_answer(group: Group) -> None:
 )
 def test_waiting_for_several_futures_as_with_threads_is_refused(group: Group, wait: Callable[[Any], Any]) -> None:
     future = group["a"].config.put_async("k", 1)
-    with pytest.raises(RuntimeError, match="only be used from the thread that created it"):
+    with pytest.raises(RuntimeError, match="would block forever, because virtual time"):
         wait([future])
     assert future.result() > 0
 

@@ -90,7 +90,7 @@ class Report:
 
     def __str__(self) -> str:
         if not self.anomalies:
-            return f"nothing wrong in {self.checked}"
+            return f"no anomalies in {self.checked} operations or events"
         shown = [str(anomaly) for anomaly in self.anomalies[:_SHOWN]]
         left_out = len(self.anomalies) - len(shown)
         return "\n".join(shown + ([f"and {left_out} more"] if left_out else []))

@@ -192,7 +192,7 @@ class KnownLog:
             name = (operation.key, found.revision)
             known = told.setdefault(name, (value, operation))
             if known[0] != value:
-                text = f"{operation.key} at {found.revision} was told differently"
+                text = f"{operation.key} at {found.revision} was reported with two different values"
                 self._report.add(WRONG_VALUE, text, [op for op in (known[1], operation) if op is not None])
 
     def _attribute(self, key: str, revision: int, value: Hashable, who: Operation | None) -> None:
@@ -217,7 +217,7 @@ class KnownLog:
     def _attribute_delete(self, key: str, revision: int) -> None:
         candidates = self._unplaced_deletes.get(key, [])
         if not candidates and not self._may_vanish(key):
-            self._report.add(NEVER_WRITTEN, f"nobody deleted {key}, and it was deleted at {revision}")
+            self._report.add(NEVER_WRITTEN, f"{key} was deleted at {revision}, but no client deleted it")
         elif len(candidates) == 1 and not self._may_vanish(key):
             self._put_at(candidates[0], key, revision)
 
@@ -228,7 +228,7 @@ class KnownLog:
             self._authors[revision] = operation
         elif self._told.get((key, place)) is None:
             # Another key of this transaction changed at `place`, and `key` did not.
-            self._report.add(SPLIT_TRANSACTION, f"some of it at {place}, {key} at {revision}", [operation])
+            self._report.add(SPLIT_TRANSACTION, f"part was applied at {place}, but {key} at {revision}", [operation])
         else:
             self._report.add(WRITTEN_TWICE, f"{key} at {place} and at {revision}", [operation])
 
@@ -242,16 +242,16 @@ class KnownLog:
         told = [who] if who is not None else []
         failed = [op for op in wrote if op.outcome in (FAILED, CONFLICT)]
         if failed and len(failed) == len(wrote):
-            text = f"{key} was {shown} at {revision}, and who wrote it was told that it had no effect"
+            text = f"{key} was {shown} at {revision}, but the write was reported to have had no effect"
             self._report.add(DIRTY_READ, text, [*failed, *told])
         elif author is not None:
-            text = f"{key} was {shown} at {revision}, where something else was written"
+            text = f"{key} was {shown} at {revision}, but a different value was written at that revision"
             self._report.add(WRONG_VALUE, text, [author, *told])
         elif placed := [op for op in wrote if op.outcome == OK and op.revision]:
-            text = f"{key} was {shown} at {revision}; that was written at {placed[0].revision}"
+            text = f"{key} was {shown} at {revision}, but that value was written at {placed[0].revision}"
             self._report.add(WRITTEN_TWICE, text, [placed[0], *told])
         else:
-            self._report.add(NEVER_WRITTEN, f"nobody wrote {key} = {shown}, found at {revision}", told)
+            self._report.add(NEVER_WRITTEN, f"{key} = {shown} was read at {revision} but never written", told)
 
     def _check_value(self, operation: Operation, value: Hashable) -> None:
         """Check that a value read without a revision comes from a write that was invoked before the read returned."""
@@ -259,7 +259,7 @@ class KnownLog:
         if any(op.invoked <= operation.returned for op in wrote):
             return
         if wrote:
-            self._report.add(FUTURE_READ, "found before anybody asked for it", [operation, *wrote])
+            self._report.add(FUTURE_READ, "the value was read before its write was invoked", [operation, *wrote])
         else:
             self._report_foreign(operation.key, 0, value, operation, None)
 
@@ -286,7 +286,7 @@ class KnownLog:
         for (key, value), revisions in self._ambiguous.items():
             candidates = self._unplaced[key, value]
             if len(revisions) > len(candidates):
-                text = f"{key} = {_show(value)} at {sorted(revisions)}, asked for {len(candidates)} times"
+                text = f"{key} = {_show(value)} at {sorted(revisions)}, but requested only {len(candidates)} times"
                 self._report.add(WRITTEN_TWICE, text, candidates)
 
     def _build_states(self) -> dict[str, dict[int, Hashable]]:

@@ -75,8 +75,8 @@ class Judgement:
             return f"linearizable: {self.checked} operations, {self.steps} steps"
         where = ", ".join(self.partition)
         if self.verdict == UNDECIDED:
-            return f"undecided: {where}: no answer after {self.steps} steps; make the history smaller"
-        lines = [f"not linearizable: {where}; these cannot have happened in any order:"]
+            return f"undecided: {where}: no result after {self.steps} steps. Use a smaller history."
+        lines = [f"not linearizable: {where}; these operations have no valid order:"]
         left_out = len(self.window) - _SHOWN
         if left_out > 0:
             lines.append(f"  ({left_out} earlier ones)")

@@ -162,10 +162,10 @@ class _Kit:
         """Check the identity, and the calls for an unknown transaction. Return the guarantee."""
         with self.connected() as one, self.connected() as other:
             first, second = (Branch(_NAME, self.adapt(connection)) for connection in (one, other))
-            _demand(first.key == second.key, "two connections to one resource differ in their identity")
+            _demand(first.key == second.key, "two connections to one resource have different identities")
             never = first.xid(secrets.token_hex(8))
             if first.guarantee == MARKABLE:
-                _demand(not first.table.decide(never.gtrid), "what nobody has marked counts as committed")
+                _demand(not first.table.decide(never.gtrid), "an unmarked transaction is reported as committed")
                 _demand(never.gtrid not in first.table.marked(), 'a row "abort" is offered for deletion')
             else:
                 first.participant.tpc_commit(never)
@@ -236,7 +236,7 @@ class _Kit:
                 in_map = group["b"].config.get(key, False, linearizable=True)
                 only = "config map" if in_map else "resource"
                 _demand(in_map == bool(self.read(connection, key)), f"{where}: only the {only} has the write")
-                _demand(reported in (None, in_map), f"{where}: the caller was told the wrong outcome")
+                _demand(reported in (None, in_map), f"{where}: the caller got the wrong outcome")
 
     def cause(self, fault: str, group: Group) -> bool:
         """Cause the fault, and return whether the connection ends with it."""

@@ -161,7 +161,7 @@ def _check_order(operations: list[Operation], log: KnownLog, report: Report) -> 
 
 def _check_served(operation: Operation, stands: int, report: Report) -> None:
     if operation.at and stands > operation.at:
-        report.add(FUTURE_READ, f"found what happened at {stands} in a copy of {operation.at}", [operation])
+        report.add(FUTURE_READ, f"read revision {stands} from a replica at index {operation.at}", [operation])
 
 
 def _report_missed(operation: Operation, missed: int, floor: _Floor, log: KnownLog, report: Report) -> None:
@@ -174,7 +174,7 @@ def _report_missed(operation: Operation, missed: int, floor: _Floor, log: KnownL
         if floor.place == missed and witness.key != operation.key:
             name = SPLIT_TRANSACTION
     unique = list(dict.fromkeys(involved))
-    report.add(name, f"{operation.key} had changed at {missed}, and {floor.place} had been seen", unique)
+    report.add(name, f"missed the change to {operation.key} at {missed} after {floor.place} was observed", unique)
 
 
 def _report_disorder(operation: Operation, revision: int, floor: _Floor, report: Report) -> None:
@@ -182,9 +182,9 @@ def _report_disorder(operation: Operation, revision: int, floor: _Floor, report:
     assert witness is not None
     read = witness.outcome == CONFLICT or witness.kind in (GET, LOOK)
     if read and isinstance(witness.found, Found) and floor.place == revision:
-        report.add(FUTURE_READ, f"{revision} was read before it was asked for", [witness, operation])
+        report.add(FUTURE_READ, f"{revision} was read before its write was invoked", [witness, operation])
     else:
-        text = f"{floor.place} had returned before {revision} was asked for"
+        text = f"revision {floor.place} was returned before the write at {revision} was invoked"
         report.add(OUT_OF_ORDER, text, [witness, operation])
 
 
@@ -218,7 +218,7 @@ def _check_look(operation: Operation, stands: int, missed: int, floor: _Floor, l
     involved = [op for op in dict.fromkeys((author, witness, operation)) if op is not None]
     own = author is not None and author.process == operation.process and author.returned < operation.invoked
     name = OWN_WRITE_NOT_SEEN if own else WENT_BACK
-    report.add(name, f"{operation.key} had changed at {missed}, and {floor.place} had been seen", involved)
+    report.add(name, f"missed the change to {operation.key} at {missed} after {floor.place} was observed", involved)
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -239,7 +239,7 @@ def _check_conditions(log: KnownLog, report: Report) -> None:
             if required > last and log.may_be_put(key):
                 continue
             author = log.author(last)
-            text = f"happened at {place} as {key} was at {required}; it was at {there}"
+            text = f"the write at {place} required {key} at {required}, but the key was at {there}"
             involved = [op for op in (author, operation) if op is not None]
             if required > last:
                 report.add(NEVER_WRITTEN, text, involved)
@@ -257,7 +257,7 @@ def _check_conflicts(operations: list[Operation], report: Report) -> None:
         required, found = operation.requires[operation.key], operation.found
         same = required == 0 if found is None else isinstance(found, Found) and found.revision == required != 0
         if same:
-            report.add(FALSE_CONFLICT, f"{operation.key} was where it was required to be", [operation])
+            report.add(FALSE_CONFLICT, f"{operation.key} was at the required revision", [operation])
 
 
 def _check_deletes(operations: list[Operation], log: KnownLog, report: Report) -> None:
@@ -284,7 +284,7 @@ def _check_versions(operations: list[Operation], log: KnownLog, report: Report) 
         if isinstance(found, Found) and found.revision and (found.created or found.version):
             known, first = told[operation.key].setdefault(found.revision, (found, operation))
             if _differ(known.created, found.created) or _differ(known.version, found.version):
-                text = f"{operation.key} at {found.revision} was told differently"
+                text = f"{operation.key} at {found.revision} was reported with inconsistent metadata"
                 report.add(WRONG_VERSION, text, [first, operation])
     for key, by_revision in told.items():
         before: Found | None = None

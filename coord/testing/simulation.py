@@ -152,7 +152,7 @@ class Simulation:
         """Start a process at that place, on its disk; returns the error if it could not start. See `Process.fuse`."""
         assert self.living(name) is None, f"{name} lives"
         self.lives[name] += 1
-        self.say(name, f"starts for the {self.lives[name]}. time")
+        self.say(name, f"starts (process {self.lives[name]})")
         self._turns.pop(name, None)
         try:
             process = Process(self, name, self.lives[name], fuse)
@@ -210,7 +210,7 @@ class Simulation:
         """Pause the process, as SIGSTOP does. With `busy`, simulate an application that holds the GIL instead."""
         process = self.living(name)
         if process is not None:
-            self.say(name, f"{'is kept busy' if busy else 'stands still'} for {seconds:.2f} seconds")
+            self.say(name, f"{'is kept busy' if busy else 'is paused'} for {seconds:.2f} seconds")
             process.busy = busy
             process.paused_until = max(process.paused_until, self.timeline.now + seconds)
 
@@ -223,7 +223,7 @@ class Simulation:
     def doubt(self, process: Process, place: str, patience: float) -> None:
         """Simulate `Transport.doubt`, with which `process` probes the process at `place`."""
         why = self._fate(process, place)
-        self.say(process.name, f"asks whether the process of {place} stands still")
+        self.say(process.name, f"probes the process of {place}")
         if why:
             wait = patience if why == STANDS_STILL else UNANSWERED * patience
             self.timeline.after(wait / self.clocks[process.name].rate, self._tell_still, process, place, why)
@@ -375,7 +375,7 @@ class Simulation:
             told = describe_message(decode(frame, reader).message)
         except BadFrame as error:
             told = f"{len(frame)} bytes ({error})"
-        self.say(target, f"<- {source} {told}{' (nobody there)' if nobody else ''}")
+        self.say(target, f"<- {source} {told}{' (no process)' if nobody else ''}")
 
 
 def _header_number(frame: bytes, place: int) -> int:

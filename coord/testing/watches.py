@@ -49,12 +49,12 @@ def check_resumed(
         report.anomalies += part.anomalies
         report.checked += part.checked
         if position and watched.from_revision is None:
-            report.add(WATCH_GAP, f"{watched} resumes from nowhere, so changes after {told} may be lost")
+            report.add(WATCH_GAP, f"{watched} resumes without a revision, so changes after {told} may be lost")
         elif position and watched.from_revision is not None:
             log = _Log(changes, watched.prefix)
             lost = [change for change in log.changes if told < change.revision < watched.from_revision]
             if lost:
-                report.add(WATCH_GAP, f"{watched} goes on at {watched.from_revision}; nobody told of {lost[0]}")
+                report.add(WATCH_GAP, f"{watched} resumes at {watched.from_revision} and skips {lost[0]}")
         told = max([told, *(event.revision for event in watched.events)])
     return report
 
@@ -91,17 +91,17 @@ def _check_events(watched: Watched, log: _Log, report: Report) -> bool:
         name = (event.revision, event.key)
         step = log.steps.get(name)
         if not event.key.startswith(watched.prefix):
-            report.add(WATCH_FOREIGN, f"{watched} told of {event}")
+            report.add(WATCH_FOREIGN, f"{watched} reported {event}")
         elif step is None:
-            report.add(WATCH_FOREIGN, f"{watched} told of {event}, which never happened")
+            report.add(WATCH_FOREIGN, f"{watched} reported {event}, which never happened")
         elif (event.deleted, identity(event.value)) != (step.change.deleted, identity(step.change.value)):
-            report.add(WATCH_FOREIGN, f"{watched} told of {event}; what happened was {step.change}")
+            report.add(WATCH_FOREIGN, f"{watched} reported {event}, but the actual change was {step.change}")
         elif watched.from_revision is not None and event.revision < watched.from_revision:
-            report.add(WATCH_FOREIGN, f"{watched} told of {event}, and was to begin at {watched.from_revision}")
+            report.add(WATCH_FOREIGN, f"{watched} reported {event}, but was set to start at {watched.from_revision}")
         elif name in told:
-            report.add(WATCH_DUPLICATE, f"{watched} told of {event} twice")
+            report.add(WATCH_DUPLICATE, f"{watched} reported {event} twice")
         elif last is not None and event.revision < last.revision:
-            report.add(WATCH_REORDER, f"{watched} told of {event} after {last}")
+            report.add(WATCH_REORDER, f"{watched} reported {event} after {last}")
         told.add(name)
         last = event
     return report.ok
@@ -134,11 +134,14 @@ def _check_gaps(watched: Watched, log: _Log, report: Report, began_at: int | Non
                 least, left_out = bound, change
     if began_at is not None:
         if began_at >= most:
-            report.add(WATCH_FOREIGN, f"{watched} began at {began_at} and told of {first_told}, which was over")
+            report.add(
+                WATCH_FOREIGN,
+                f"{watched} started at {began_at} and reported {first_told}, which was already in the past",
+            )
         if began_at < least:
-            report.add(WATCH_GAP, f"{watched} began at {began_at} and never told of {left_out}")
+            report.add(WATCH_GAP, f"{watched} started at {began_at} and never reported {left_out}")
     elif least >= most or least == _NO_END:
-        report.add(WATCH_GAP, f"{watched} told of {first_told} and never of {left_out}")
+        report.add(WATCH_GAP, f"{watched} reported {first_told} but not {left_out}")
 
 
 def _begins_below(step: _Step, initial: bool) -> float:

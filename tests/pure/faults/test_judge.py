@@ -119,7 +119,7 @@ def both_lead(recorded: Recorded) -> None:
         (change(0, revision=6), "acknowledged at 6 and happened at 5"),
         (change(0, outcome=REFUSED), "told refused, so without effect"),
         (change(2, puts={"y": "else"}), "which nobody wrote"),
-        (change(1, expected=4), "required x at 4, but the key was at 5"),
+        (change(1, expected=4), "as x was at 4; it was at 5"),
         (change(2, puts={"y": "three", "z": "four"}), "half of"),
         (change(4, value="two"), "written once"),
         (change(5, revision=5, value="one"), "that is where it was"),

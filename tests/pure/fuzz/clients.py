@@ -70,7 +70,7 @@ _COMMANDS: list[list[Any]] = [
 _OF_A_HOLD = (commands.RELEASE, commands.CANCEL, commands.SET_VALUE, commands.DOWNGRADE)
 #: Questions that are answered, with arguments that make sense.
 _QUESTIONS: dict[str, list[Any]] = {
-    **{name: [] for name in ("revision", "status", "members", "history", "report", "confirm")},
+    **{name: [] for name in ("revision", "status", "members", "history", "report", "confirm", "readiness")},
     **{name: ["db/"] for name in ("get", "count", "lock", "leader", "transfer")},
     "range": ["", "", 0, True],
     "locks": ["", ""],

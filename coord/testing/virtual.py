@@ -316,7 +316,7 @@ def _not_built_here(loop: Loop, rng: object) -> NoReturn:
     raise AssertionError("the simulation builds its replicas")
 
 
-class _DiskWatcher(Watcher):
+class DiskWatcher(Watcher):
     """Checks that a restart finds what was written."""
 
     def started(self, process: Process) -> None:
@@ -355,7 +355,7 @@ class VirtualWorld:
     ) -> None:
         hardware = Hardware(sync_time=0.001, snapshot_time=0.005, segment_bytes=1 << 18)
         self.simulation = Simulation(
-            seed, names, options, conditions=Conditions(), hardware=hardware, watcher=_DiskWatcher(), trace=trace
+            seed, names, options, conditions=Conditions(), hardware=hardware, watcher=DiskWatcher(), trace=trace
         )
         #: The newest process of each member.
         self.processes = self.simulation.processes

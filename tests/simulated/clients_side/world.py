@@ -27,8 +27,8 @@ from coord.remote.queries import Query
 from coord.remote.subscriptions import BEGINNING, Mirror
 from coord.testing.hardware import Hardware, address_of
 from coord.testing.network import Conditions, between
-from coord.testing.process import Process, Watcher
 from coord.testing.simulation import Simulation
+from coord.testing.virtual import DiskWatcher
 from coord.transports.base import DOWN, UP, PeerEvent
 from coord.wire.client_messages import OK, Answer
 from coord.wire.frame import Identity
@@ -48,14 +48,6 @@ COUNTER, LOCK = "p/counter", "lock"
 SIDE = "side-"
 
 
-class _Disks(Watcher):
-    """Sees to it that a restart finds what was written."""
-
-    def started(self, process: Process) -> None:
-        recovered = process.storage.recovered
-        assert recovered is not None and not process.disk.compare(recovered), "the disk holds something else"
-
-
 class World(Simulation):
     """Three members, and clients at places of their own."""
 
@@ -71,7 +63,7 @@ class World(Simulation):
             dict.fromkeys(NAMES, OPTIONS),
             conditions=conditions,
             hardware=Hardware(sync_time=0.002, snapshot_time=0.01, segment_bytes=1 << 16),
-            watcher=_Disks(),
+            watcher=DiskWatcher(),
         )
         self.clients = {
             name: SimClient(self, name, rough) for name in (f"client-{number}" for number in range(clients))

@@ -15,12 +15,12 @@ from coord.testing.disk import DATA, SimDisk
 from coord.testing.hardware import Hardware, Start, address_of
 from coord.testing.network import between
 from coord.testing.simulation import Simulation
-from coord.testing.virtual import _DiskWatcher
+from coord.testing.virtual import DiskWatcher
 
 BOTH_LISTS = pytest.mark.parametrize("seeds", [False, True], ids=["peers", "seeds"])
 
 
-class Overlaps(_DiskWatcher):
+class Overlaps(DiskWatcher):
     """Counts the loop iterations after which two groups have a leader with a quorum."""
 
     count = 0

@@ -15,6 +15,7 @@ from coord.testing.chance import stream
 from coord.testing.hardware import Hardware
 from coord.testing.network import Conditions, between
 from coord.testing.simulation import Simulation
+from coord.testing.virtual import DiskWatcher
 from coord.transports.base import UP
 from shards.client import ClientProcess, identify_greenlets_as_threads
 
@@ -113,6 +114,7 @@ class Deployment:
             dict.fromkeys(self.members, OPTIONS),
             conditions=Conditions(delay=0.001),
             hardware=Hardware(sync_time=0.001, snapshot_time=0.005, segment_bytes=1 << 18),
+            watcher=DiskWatcher(),
             trace=trace,
         )
         self.calls, self.violations = [], []

@@ -19,12 +19,12 @@ from coord.testing.disk import DATA, SimDisk
 from coord.testing.hardware import Hardware, Start, address_of
 from coord.testing.network import Conditions, between
 from coord.testing.simulation import Simulation
-from coord.testing.virtual import _DiskWatcher
+from coord.testing.virtual import DiskWatcher
 
 WORLDS = range(int(os.environ.get("COORD_WORLDS", "6")))
 
 
-class Judge(_DiskWatcher):
+class Judge(DiskWatcher):
     def __init__(self):
         self.groups, self.leaders, self.log, self.fewest = set(), {}, {}, 0
 

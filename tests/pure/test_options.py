@@ -102,7 +102,7 @@ def test_a_fraction_is_no_whole_number(name: str) -> None:
 def test_a_number_out_of_range_is_refused_with_one_in_range(name: str) -> None:
     low, high = options._RANGES[name]
     for value, nearest in ((low - 1, low), (high + 1, high)):
-        assert f"{name}={nearest} works" in refused(**{name: value})
+        assert f"Try {name}={nearest}" in refused(**{name: value})
 
 
 @pytest.mark.parametrize("value", [3, (3,), (1, 2, 3), "ab", None, ("1", "2"), (True, 3.0), (1.5, math.nan), (-1, 3)])

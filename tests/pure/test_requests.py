@@ -269,7 +269,7 @@ def test_what_does_not_wait_is_denied_with_the_holder(replica: Replica) -> None:
 @pytest.mark.parametrize(
     ("reply", "kind", "text"),
     [
-        ((replies.PERMITS_DIFFER, 5), coord.ConfigurationError, "permits=1 .* permits=5"),
+        ((replies.PERMITS_DIFFER, 5), coord.ConfigurationError, "permits=1, .* permits=5"),
         ((replies.QUEUE_FULL, 7), coord.QueueFull, "already has 7 waiters"),
         ((replies.QUOTA, "lock_requests", 9), coord.QuotaExceeded, "lock_requests=9"),
         ((replies.BAD_COMMAND, "bad"), coord.CoordError, "bad"),

@@ -25,7 +25,9 @@ each = pytest.mark.parametrize("payload", [RENEW, DELETE, COMPARE], ids=commands
 @each
 def test_not_before_version_2(payload):
     machine = machine_after(PUT, version=1)
-    with pytest.raises(CoordError, match="requires all members to run"):
+    with pytest.raises(
+        CoordError, match="requires all members to run" if payload is not COMPARE else "once all members run"
+    ):
         outcome(apply(machine, payload), machine.store)
 
 

@@ -32,7 +32,8 @@ _HEAD = """# Mistakes put back in
 
 `python tests mutants` writes this file. Each mistake is put into the code, and seed after seed is tried until an oracle
 raises. [How coord is tested](../../../docs/internals/test-suite.md#mutation-testing) names the oracles, and
-[the design](../../../docs/internals/design.md#known-pitfalls) lists the pitfalls. "Found here" was a mistake of coord's own.
+[the design](../../../docs/internals/design.md#known-pitfalls) lists the pitfalls.
+"Found here" was a mistake of coord's own.
 The seconds are
 those of one hunt on one core.
 """

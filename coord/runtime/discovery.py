@@ -94,7 +94,8 @@ def locate(config: MemberConfig, timeout: float) -> tuple[MemberConfig, DnsResol
     resolver = DnsResolver(seeds, family_of(config))
     host = own_address(config) or _discover(resolver, timeout)
     resolver.family = _family(host)
-    bind = config.bind or endpoint_of("::" if ":" in host else "0.0.0.0", seeds.port)
+    # Without keys or `insecure=True`, a member that would listen on all interfaces is rejected.
+    bind = config.bind or endpoint_of("::" if ":" in host else "0.0.0.0", seeds.port)  # nosec B104
     return replace(config, bind=bind, advertise=endpoint_of(host, seeds.port)), resolver
 
 

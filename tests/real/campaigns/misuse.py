@@ -209,7 +209,7 @@ def two_of_a_name(misuse: Misuse) -> None:
     twin = _stranger(lab, name, "twin")
     misuse.case(
         "a second process with a member's name",
-        r"IdentityError: .*stop this one",
+        r"IdentityError: .*stop this process",
         partial(_write, lab, twin),
         serving="abc",
     )

@@ -124,12 +124,12 @@ def test_what_is_wrong_before_a_start_is_found(folder: Path, monkeypatch: pytest
 
 
 def test_for_people_each_finding_says_why_and_what_to_do(folder: Path) -> None:
-    done = run("doctor", *SHORT, "--bind", "tcp://0.0.0.0:0", "-d", str(folder / "data"))
+    done = run("doctor", *SHORT, "--bind", "tcp://0.0.0.0:0", "-d", str(folder / "data"), COLUMNS="120")
     assert done.returncode == 1
     about_keys = done.stdout.partition("✗  keys ")[2]
     why = about_keys.index("\n                Without keys, anyone who can connect can read and write all data.\n")
     assert why < about_keys.index("\n                Fix: Create a key with coord keygen")
-    assert done.stdout.endswith(" 1 wrong\n")
+    assert done.stdout.endswith(", failed: 1\n")
 
 
 PLACE = Place("/", name="a", bind="tcp://10.0.0.1:7400", peers={"a": "tcp://a:7400", "b": "tcp://b:7400"}, voters=3)

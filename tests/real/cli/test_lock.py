@@ -159,8 +159,8 @@ def test_not_in_time(at: tuple[str, str], diary: Diary, hold: LockRun) -> None:
 @pytest.mark.parametrize(
     ("options", "problem"),
     [
-        (("",), "lock name of 0 bytes"),
-        (("x" * 256,), "lock name of 256 bytes"),
+        (("",), "lock name has 0 bytes"),
+        (("x" * 256,), "lock name has 256 bytes"),
         (("election:x",), "is reserved for elections"),
         (("x", "--permits", "0"), "permits=0"),
         (("x", "--permits", "2", "--shared"), "shared"),

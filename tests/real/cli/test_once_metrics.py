@@ -47,7 +47,7 @@ def test_commands_accept_the_metrics_files(folder: Path) -> None:
     with coord.open(data_dir=directory, registry=CollectorRegistry()):
         wait_until(lambda: list(directory.glob("metrics-*")), "the metrics are written")
     at = ("-d", str(directory))
-    assert "is member 'node'" in run("doctor", "--seconds", "0.1", *at).stdout
+    assert "belongs to member 'node'" in run("doctor", "--seconds", "0.1", *at).stdout
     for command in (
         ("wal", "verify", str(directory)),
         ("snapshot", "save", str(folder / "backup"), *at),

@@ -62,9 +62,10 @@ def _operation(name: str, *, needs_member: bool = False, timeout_max: float = TI
 @_operation("status")
 def _status(request: Request) -> dict[str, Any]:
     status = {**asdict(request.node.status()), "control": request.statistics(), "operations": list(OPERATIONS)}
-    engine = request.caller.running_loop().engine
-    if not status["members"] and isinstance(engine, Replica) and engine.elastic is not None:
-        status["waiting"] = request.node.health().ready()
+    if not status["members"]:  # never true of a stopped member's stored state, which has no loop
+        engine = request.caller.running_loop().engine
+        if isinstance(engine, Replica) and engine.elastic is not None:
+            status["waiting"] = request.node.health().ready()
     return status
 
 

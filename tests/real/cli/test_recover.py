@@ -406,7 +406,7 @@ def test_the_copy_is_the_member_as_it_was(folder: Path) -> None:
     assert os.path.isdir(f"{copy}-2"), "a second copy took the place of the first"
     output(*arguments, "--no-backup")
     assert not os.path.exists(f"{copy}-3")
-    assert "holds 'identity'" in complaint(USAGE, *arguments, "--backup", copy)
+    assert "already contains 'identity'" in complaint(USAGE, *arguments, "--backup", copy)
     # Each time it is a new group, above the one before.
     rows = [parsed("recover", "--dry-run", "-d", each)["last_index"] for each in (copy, f"{copy}-2", directory)]
     assert rows == sorted(set(rows))

@@ -65,7 +65,7 @@ def test_what_only_a_member_knows(
 ) -> None:
     at = ("--endpoints", address, "--group", "orders")
     assert "Run this command on a member's machine, with --data-dir" in complaint(2, "session", "ls", *at)
-    assert "not both" in complaint(2, "get", "k", *at, "-d", str(folder))
+    assert "--endpoints cannot be combined with --data-dir" in complaint(2, "get", "k", *at, "-d", str(folder))
     monkeypatch.setattr(remote, "_START_SECONDS", 0.5)
     nobody = next(free_addresses())
     assert nobody in complaint(3, "get", "k", "--endpoints", nobody)

@@ -267,7 +267,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("a snapshot changes what is held", LockTable, "_differences", "yield kind"),
     ("a lost lock is reclaimed", lock_commands, "_acquire", "table.lift_delay("),
     ("a lock is asked for with another number of permits", lock_commands, "_acquire", "return replies.PERMITS_DIFFER"),
-    ("a lock is not to be waited for", lock_commands, "_acquire", "return replies.DENIED"),
+    ("a lock is not to be waited for", lock_commands, "_acquire", 'return replies.DENIED, "" if'),
     ("a request is cancelled before it came", lock_commands, "_cancel", "session.remember("),
     ("an exclusive hold becomes a shared one", lock_commands, "_downgrade", "shared = hold._replace("),
     ("a write is too late: its lock is gone", Machine, "plan", "return replies.HOLD_GONE"),

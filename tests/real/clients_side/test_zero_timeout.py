@@ -94,6 +94,7 @@ def reads(here: coord.Coordinator, sequencer: str) -> Calls:
         },
         "Counter.get": here.counter("counter", 7).get,
         "Party.members": lambda timeout: here.party("party").members(linearizable=True, timeout=timeout) == {},
+        "Shards.owners": lambda timeout: here.shards("shards", count=1).owners(timeout=timeout) == {0: None},
         "Coordinator.check_sequencer": partial(here.check_sequencer, sequencer),
         "Transactions.in_doubt": lambda timeout: here.transactions.in_doubt(timeout=timeout) == [],
         "Transactions.status": partial(here.transactions.status, TRANSACTION),

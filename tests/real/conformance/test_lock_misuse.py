@@ -100,7 +100,7 @@ def test_a_sequencer_that_no_hold_can_have_is_not_valid(here):
 def test_handles_must_agree_on_the_permits(here, name):
     hold = take(here, name, permits=3)
     for lock in (here.lock(name, permits=5), here.lock(name), here.lock(name, shared=True)):
-        with pytest.raises(coord.ConfigurationError, match=rf"permits={lock.permits} .* permits=3"):
+        with pytest.raises(coord.ConfigurationError, match=rf"permits={lock.permits}, .* permits=3"):
             lock.acquire(timeout=PATIENCE)
         assert lock.describe().why == f"it is in use with permits=3, and this handle has permits={lock.permits}"
     assert hold.held()

@@ -15,6 +15,7 @@ from coord.testing import Group
 from coord.wire.timetable import Timetable
 from node.group import PATIENCE, until
 from public_parameters import parameters
+from shard_workers import Worker, short_delays  # noqa: F401
 
 #: The parameters that the tests below cover.
 COVERED = set()
@@ -144,6 +145,19 @@ def test_recipes(here):
         assert barrier.enter(PATIENCE)
         assert any(f"/{name}-double/" in key for key, _ in here.config.items(linearizable=True))
         assert barrier.leave(PATIENCE)
+
+
+@covers(name="Shards Coordinator.shards", prefix="Shards Coordinator.shards")
+def test_shards(here, prefix):
+    for text in (Odd, member):
+        name, under = prefix.replace("/", "-") + text.__name__, f"{prefix}{text.__name__}/"
+        here.config[f"{under}item"] = 1
+        worker = Worker(here.shards(text(name), prefix=text(under)))
+        worker.wait_for(1)
+        assert f"{worker.shards.name}" == name
+        owners = here.shards(name, prefix=under).owners
+        until(lambda owners=owners, under=under: owners() == {f"{under}item": here.name}, "the owners")
+        assert worker.shards.close()
 
 
 @covers(name="Register " + of("Coordinator", "register decide decided forget"), prefix="Coordinator.registers")

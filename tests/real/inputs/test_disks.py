@@ -138,7 +138,7 @@ def test_two_with_one_name(nodes: Nodes) -> None:
         member.config.put("k", 1, timeout=PATIENCE)
     address = next(iter(Nodes(nodes.directory).peers.values()))
     second = nodes.make("c", bind=address, data_dir=nodes.directory / "second").start()
-    with pytest.raises(coord.IdentityError, match=r"refused by its group: . knows 'c' as .* stop this one"):
+    with pytest.raises(coord.IdentityError, match=r"refused by its group: . knows 'c' as .* stop this process"):
         second.config.put("k", "second", timeout=PATIENCE / 4)
     # The one they know is not meant.
     assert members[2]._caller.running_loop().engine.refusals.reason == ""

@@ -13,7 +13,7 @@ from queue import SimpleQueue
 import pytest
 
 import coord
-from conformance.deployment import OPTIONS, loop_of
+from conformance.deployment import OPTIONS, is_newest, loop_of
 from coord.api import local_view
 from coord.engine.watches import BACKLOG
 from node.group import PATIENCE, until
@@ -305,7 +305,8 @@ def test_a_callback_may_block_in_any_call(entry, cfg):
     with cfg.watch("k", callback=callback):
         cfg["k"] = 5
         until(lambda: len(results) == 2, "the callback's end")
-    assert results == [cfg.revision, 5]
+    assert results == [cfg.entry("later").revision, 5]
+    assert is_newest(entry, cfg, results[0])
 
 
 def test_no_busy_watch_starves_another(cfg):

@@ -374,7 +374,8 @@ def test_futures(entry, cfg):
     revisions = [future.result(PATIENCE) for future in puts]
     assert revisions == sorted(set(revisions)), "in the order of the calls"
     assert cfg["k"] == count - 1
-    assert cfg.compare_and_set_async("k", 1, revision=revisions[-1]).result(PATIENCE) == cfg.revision
+    swapped = cfg.compare_and_set_async("k", 1, revision=revisions[-1]).result(PATIENCE)
+    assert swapped == cfg.entry("k").revision and is_newest(entry, cfg, swapped)
     assert isinstance(cfg.compare_and_set_async("k", 1, revision=coord.ABSENT).exception(PATIENCE), coord.Conflict)
     assert cfg.delete_async("k").result(PATIENCE) is True
     assert cfg.delete_async("k").result(PATIENCE) is False
@@ -406,7 +407,7 @@ def test_callbacks_of_futures_run_elsewhere_and_in_order(here, cfg):
 
 
 @pytest.mark.not_on("aio")
-def test_a_callback_may_wait_for_anything(cfg):
+def test_a_callback_may_wait_for_anything(entry, cfg):
     """A call from a callback must not wait for the thread it runs on."""
     results = []
     done = threading.Event()
@@ -419,7 +420,8 @@ def test_a_callback_may_wait_for_anything(cfg):
 
     cfg.put_async("k", 1).add_done_callback(work)
     assert done.wait(PATIENCE)
-    assert results == [cfg.revision, 1]
+    assert results == [cfg.entry("b").revision, 1]
+    assert is_newest(entry, cfg, results[0])
 
 
 def test_many_threads_share_one_map(entry, cfg):
@@ -449,13 +451,14 @@ def test_entries(here, linearizable):
     assert [(one.key, one.value, one.revision) for one in found] == [(k, [k], revisions[k]) for k in ("k", "k2")]
 
 
-def test_delete_prefix(here):
+def test_delete_prefix(entry, here):
     config = here.config
     for key in ("p", "p/", "p/a", "p/b", "p0"):
-        config.put(key, 1, ephemeral=key == "p/b")
+        last_put = config.put(key, 1, ephemeral=key == "p/b")
     watch = config.watch(initial=False, timeout=PATIENCE)
     assert config.delete_prefix("p/") == 3
-    assert {next(watch).revision for _ in range(3)} == {config.revision}
+    (revision,) = {next(watch).revision for _ in range(3)}
+    assert revision > last_put and is_newest(entry, config, revision)
     assert (config.keys(), config.delete_prefix("p/")) == (["p", "p0"], 0)
 
 

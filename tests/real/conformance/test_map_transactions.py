@@ -13,7 +13,7 @@ from node.group import until
 COVERS = (coord.ConfigMap, coord.Transaction)
 
 
-def test_a_transaction_happens_at_one_revision(cfg):
+def test_a_transaction_happens_at_one_revision(entry, cfg):
     first = cfg.put("a", 1)
     cfg["c"] = 3
     with cfg.transaction() as t:
@@ -25,13 +25,13 @@ def test_a_transaction_happens_at_one_revision(cfg):
         t.delete("never there")
         assert t.revision is None
         assert cfg.snapshot() == {"a": 1, "c": 3}
-    assert t.revision == cfg.revision
+    assert is_newest(entry, cfg, t.revision)
     assert cfg.snapshot() == {"a": 2, "b": 2}
     entries = [cfg.entry("a"), cfg.entry("b")]
-    assert [entry and entry.revision for entry in entries] == [t.revision, t.revision]
+    assert [each and each.revision for each in entries] == [t.revision, t.revision]
 
 
-def test_a_transaction_that_conflicts_changes_nothing(cfg):
+def test_a_transaction_that_conflicts_changes_nothing(entry, cfg):
     cfg["a"] = 1
     before = cfg.revision
     t = cfg.transaction()
@@ -41,7 +41,7 @@ def test_a_transaction_that_conflicts_changes_nothing(cfg):
         assert len(cfg) == 1
     assert caught.value.entry == cfg.entry("a")
     assert cfg.snapshot() == {"a": 1}
-    assert cfg.revision == before
+    assert is_newest(entry, cfg, before)
     assert t.revision is None
 
 

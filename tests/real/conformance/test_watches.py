@@ -30,7 +30,7 @@ def open_watches(here):
     return len(loop_of(here).engine.watches)
 
 
-def test_first_what_is_there_then_what_happens(cfg):
+def test_first_what_is_there_then_what_happens(entry, cfg):
     b, a = cfg.put("db/b", 1), cfg.put("db/a", 2)
     cfg["other"] = 0
     with cfg.watch("db/") as watch:
@@ -38,13 +38,16 @@ def test_first_what_is_there_then_what_happens(cfg):
         cfg["other"] = 1
         c = cfg.put("db/c", 3)
         cfg.delete("db/a")
-        assert take(watch, 2) == [coord.Event("put", "db/c", 3, c), coord.Event("delete", "db/a", None, cfg.revision)]
+        put, deleted = take(watch, 2)
+        assert put == coord.Event("put", "db/c", 3, c)
+        assert deleted == coord.Event("delete", "db/a", None, deleted.revision)
+        assert deleted.revision > c and is_newest(entry, cfg, deleted.revision)
 
 
 @pytest.mark.only_on("single", "node")
 def test_the_same_if_there_are_too_many_keys_to_list_at_once(entry, cfg, monkeypatch):
     monkeypatch.setattr(local_view, "_MANY", 0)
-    test_first_what_is_there_then_what_happens(cfg)
+    test_first_what_is_there_then_what_happens(entry, cfg)
     test_there_is_no_gap_between_initial_state_and_updates(entry, cfg)
     told = threading.Event()
     with cfg.watch("db/", callback=lambda event: told.set() if event.key == "db/c" else None):

@@ -22,6 +22,8 @@ import coord.testing
 from commits.databases import Database
 from coord.api.caller import caller_of
 from coord.engine.lease import JEOPARDY
+from coord.machine import commands
+from coord.raft.batch import encode_entry
 from node.group import PATIENCE, QUICK, STEADY, until
 from public_parameters import parameters
 
@@ -64,6 +66,29 @@ def on_stuck(make):
             election = make(group["a"], "e", on_stuck=fn, stop_timeout=1, ttl=1)
             with election.lead(PATIENCE):
                 group.wait_until(called.is_set)
+
+    return case
+
+
+def on_assigned(node, fn, called):
+    node.shards("s", count=1).on_assigned(fn)
+
+
+def expire_session(node):
+    """Expire the session now. `cluster.end_session` would wait for its TTL."""
+    loop = caller_of(node).running_loop()
+    entry = encode_entry(commands.expire_session(node.session.id, loop.engine.core.term))
+    loop.call(lambda: loop.engine.core.propose(loop.clock(), [entry]), PATIENCE)
+
+
+def shard_on_stuck(make):
+    def case(node, fn, called):
+        started = threading.Event()
+        shards = make(node, "s", count=1, on_stuck=fn, stop_timeout=0)
+        shards.on_assigned(lambda shard: (started.set(), called.wait(PATIENCE)))
+        until_called(started)
+        expire_session(node)
+        until_called(called)
 
     return case
 
@@ -137,6 +162,7 @@ CALLBACKS = {
     "ConfigMap.watch(on_end)": lambda node, fn, called: (node.config.watch("k", on_end=fn), node.stop()),
     "Coordinator.election(on_stuck)": on_stuck(coord.Node.election),
     "Coordinator.on_leader(fn)": lambda node, fn, called: node.on_leader(fn),
+    "Coordinator.shards(on_stuck)": shard_on_stuck(coord.Node.shards),
     "Election(on_stuck)": on_stuck(coord.Election),
     "Election.observe(callback)": lambda node, fn, called: node.election("e").observe(fn),
     "Election.on_elected(fn)": on_elected,
@@ -145,6 +171,8 @@ CALLBACKS = {
     "Hold.on_lost(fn)": on_lost,
     "Party.watch(callback)": lambda node, fn, called: node.party("p").watch(fn),
     "Session.on_change(fn)": on_change,
+    "Shards(on_stuck)": shard_on_stuck(coord.Shards),
+    "Shards.on_assigned(fn)": on_assigned,
     "testing.Group(trace)": trace,
     "testing.Group.after(action)": in_group(lambda group, fn: (group.after(0, fn), group.run(1))),
 }
@@ -194,6 +222,16 @@ async def async_on_stuck(node, fn, called):
     done.set()
 
 
+async def async_shard_on_stuck(node, fn, called):
+    started, done = threading.Event(), threading.Event()
+    shards = node.shards("s", count=1, on_stuck=fn, stop_timeout=0)
+    shards.on_assigned(lambda shard: (started.set(), done.wait(PATIENCE)))
+    await asyncio.to_thread(until_called, started)
+    expire_session(node.sync)
+    await called.wait()
+    done.set()
+
+
 async def async_on_change(node, fn, called):
     assert await node.wait_ready(PATIENCE)
     node.session.on_change(fn)
@@ -230,6 +268,7 @@ AWAITED = {
     "aio.Coordinator.once(key)": lambda node, fn, called: node.once("job", key=fn)(partial(asyncio.sleep, 0))(),
     "aio.Coordinator.run_transaction(fn)": lambda node, fn, called: node.run_transaction(fn),
     "aio.Coordinator.schedule()(fn)": lambda node, fn, called: node.schedule("job", "@yearly")(fn)(),
+    "aio.Coordinator.shards(on_stuck)": async_shard_on_stuck,
     "aio.Election.observe(callback)": lambda node, fn, called: node.election("e").observe(fn),
     "aio.Election.on_elected(fn)": partial(async_hook, "on_elected"),
     "aio.Election.on_jeopardy(fn)": async_on_jeopardy,
@@ -240,6 +279,7 @@ AWAITED = {
     "aio.Party.watch(callback)": lambda node, fn, called: node.party("p").watch(fn),
     "aio.Register.update(fn)": lambda node, fn, called: node.register("r").update(fn),
     "aio.Session.on_change(fn)": async_on_change,
+    "aio.Shards.on_assigned(fn)": lambda node, fn, called: node.shards("s", count=1).on_assigned(fn),
     "aio.Transactions.register(connect)": lambda node, fn, called: node.transactions.register("db", connect=fn),
     **{f"testing.check_participant({name})": partial(async_participant, name) for name in ("connect", "read", "write")},
 }

@@ -180,7 +180,7 @@ def test_the_command_joins_is_demoted_and_leaves(hosts):
         ({"expect": 1}, "second group"),
         ({"expect": True}, "expect=True"),
         ({"peers": {"a": "ipc://a"}}, "cannot be combined with peers"),
-        ({"bind": None}, "name and bind"),
+        ({"bind": None}, "requires name= and bind="),
         ({"bind": "tcp://127.0.0.1:0"}, "advertise"),
     ],
 )

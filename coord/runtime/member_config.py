@@ -96,11 +96,11 @@ def check_members(
         parse_peer(address, f"peers[{peer!r}]")
     if own not in peers:
         raise ConfigurationError(
-            f"peers does not name this member, {own!r}. It lists {_list(peers)}. Include all members in peers."
+            f"peers does not name this member, {own!r}. It lists {_list(peers)}. Include all members in peers=."
         )
     if len(set(peers.values())) != len(peers):
         twice = sorted({address for address in peers.values() if list(peers.values()).count(address) > 1})
-        raise ConfigurationError(f"peers gives {twice[0]!r} to more than one member. Each needs its own address.")
+        raise ConfigurationError(f"peers= gives {twice[0]!r} to more than one member. Each needs its own address.")
     if any(map(is_long, peers)) and not fits(membership_of(peers)):
         raise ConfigurationError(
             f"peers: the names and addresses of {len(peers)} members do not fit in a message. Shorten them."

@@ -9,7 +9,7 @@ from typing import Any
 
 from coord.metrics.dashboard import render
 from monitoring.prometheus import Prometheus
-from panels.expected import Series
+from panels.expected import NO_SERIES, Series
 from panels.ledger import ZERO, show
 
 DASHBOARD = json.loads(render())
@@ -25,7 +25,7 @@ class Comparison:
     measured: dict[str, list[float]]
 
     def problems(self) -> list[str]:
-        if not self.expected:
+        if not self.expected and self.expected is not NO_SERIES:
             return [f"{self.title}: no values are expected. Add the panel to panels/expected.py."]
         problems = []
         for legend in sorted(self.expected.keys() | self.measured.keys()):

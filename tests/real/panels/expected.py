@@ -21,6 +21,8 @@ from panels.worker import JOBS
 from panels.workload import WRITES, State
 
 Series = dict[str, Range]
+#: Marks a panel that must be empty. Any other empty expectation is a mistake in the test.
+NO_SERIES: Series = {}
 
 _RUNS = "coord_job_runs_total"
 _WAIT, _HOLD = "coord_named_lock_wait_seconds", "coord_named_lock_hold_seconds"
@@ -48,7 +50,7 @@ class Expected:
 
     def panels(self) -> dict[str, Series]:
         application = self._application() | self._schedules() | self._shards()
-        return application | self._raft() | self._throughput() | self._resources()
+        return application | self._raft() | self._elastic() | self._throughput() | self._resources()
 
     def _application(self) -> dict[str, Series]:
         total, recent = self.ledger.total, self.last_interval.total
@@ -136,6 +138,14 @@ class Expected:
             "Entries behind, by peer": {f"{node} {peer}": ZERO for node in NODES for peer in NODES if peer != node},
             "Round trip time, by peer": {f"{leader} {peer}": Range(_POSITIVE, 3) for peer in followers},
             "Committed entries not yet applied": dict.fromkeys(NODES, ZERO),
+        }
+
+    def _elastic(self) -> dict[str, Series]:
+        """The group has fixed peers, so its members report none of the gauges of elastic groups."""
+        return {
+            "Voters, learners and spares": {"voters": exactly(len(NODES)), "learners": ZERO},
+            "Role changes": {f"to {role}": ZERO for role in ("voter", "learner", "removed")},
+            **dict.fromkeys(("Time until locks are granted", "Started empty", "Automatic recoveries"), NO_SERIES),
         }
 
     def _throughput(self) -> dict[str, Series]:

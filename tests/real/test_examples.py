@@ -72,7 +72,7 @@ SAYS = {
         "never more than 2 at a time: True",
         "none is free: held by 'node', 'node'",
         "again 2 are free: True",
-        "refused: permits=3",
+        "refused: Cannot acquire lock 'licenses' with permits=3",
     ],
     "workers": [
         "four workers: client, client, client, leader",

@@ -273,9 +273,9 @@ def test_what_three_phase_commit_refuses(group):
     tx, _ = three_phase(group)
     for reason, wrong in {
         "three or more": lambda: group["a"].transaction(protocol="3pc", participants=["a", "b"]),
-        "no member": lambda: group["a"].transaction(protocol="3pc", participants=["b", "client"]),
-        "in the log": lambda: tx.put("k", 1),
-        "none of the other": lambda: tx.call("d", "db"),
+        "is not a member": lambda: group["a"].transaction(protocol="3pc", participants=["b", "client"]),
+        "cannot use the config map or locks": lambda: tx.put("k", 1),
+        "not one of the other": lambda: tx.call("d", "db"),
     }.items():
         with pytest.raises(coord.ConfigurationError, match=reason):
             wrong()

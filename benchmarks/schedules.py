@@ -1,6 +1,6 @@
 """`python -m benchmarks.schedules`: punctuality, recovery and idle cost of `schedule`, with real processes.
 
-The workers are those of `tests/real/scheduled`, so this needs the `test` extra and etcd. All options of coord have
+The workers are those of `tests/real/schedules`, so this needs the `test` extra and etcd. All options of coord have
 their defaults. Linux only. The exit code is 1 if a due time ran twice, runs overlapped, or a part failed.
 """
 
@@ -24,8 +24,8 @@ from coord.wire.timetable import Timetable
 
 sys.path += [str(ROOT / "tests"), str(ROOT / "tests" / "real")]
 
-from node.group import until
-from scheduled.fleet import Fleet
+from schedules.fleet import Fleet
+from support.waiting import until
 
 SETUPS = "processes", "uvicorn", "gunicorn", "gunicorn-preload", "etcd"
 PARTS = "steady", "outage", "kill", "idle", "burst"

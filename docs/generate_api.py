@@ -1,7 +1,7 @@
 """Generate the API reference from the signatures and docstrings: `python docs/generate_api.py`.
 
 The text is read from the source files instead of through `inspect.signature`, so the output is the same on every
-Python version. `tests/pure/test_manual.py` fails if a page is out of date.
+Python version. `tests/pure/repository/test_manual.py` fails if a page is out of date.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from __future__ import annotations
 import runpy
 import sys
 
-from checkout import FOLDERS, ROOT
+from support.checkout import FOLDERS, ROOT
 
 COMMANDS = {
     "conformance": "the public API on every entry point, with a matrix of the results",
@@ -25,7 +25,7 @@ COMMANDS = {
     "locks": "eight contend for one lock under real faults",
     "transactions": "the crash matrix of two-phase commit, on PostgreSQL and SQLite",
     "registers": "gaps and rates of registers beside those of the map",
-    "campaigns": "members that come, go and are replaced under load; misuse; crowds of clients",
+    "membership": "members that come, go and are replaced under load; misuse; crowds of clients",
     "opening": "processes that share a member, and the one that runs it killed again and again",
     "deployed": "three hosts with keys, forked workers and cached clients, under partitions, resets, kills and pauses",
     "rollouts": "elastic groups of real processes: roll-outs, scaling, killed voters, stale DNS",
@@ -35,8 +35,15 @@ COMMANDS = {
     "hostile": "a group with keys under ten attacks",
     "scale": "a million keys",
 }
-#: Those that are no package of that name.
-_MODULES = {"mutants": "simulation.mutants", "rollouts": "elastic.rollouts", "kubernetes": "elastic.kubernetes"}
+_CAMPAIGNS = ("faults", "locks", "membership", "deployed", "starved", "hostile", "scale")
+#: Commands whose module has another name.
+_MODULES = {
+    **{name: f"campaigns.{name}" for name in _CAMPAIGNS},
+    "sharded": "campaigns.shards",
+    "mutants": "simulation.mutants",
+    "rollouts": "elastic.rollouts",
+    "kubernetes": "elastic.kubernetes",
+}
 
 
 def main() -> int:

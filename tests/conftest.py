@@ -15,12 +15,12 @@ from typing import Any, NoReturn
 import pytest
 from hypothesis import HealthCheck, settings
 
-from checkout import TESTS
 from coord.system import logs
 from coord.transports.zeromq import ZeroMQTransport
-from how_many import EXAMPLES, USUAL_EXAMPLES, examples
-from second_chance import pytest_configure, pytest_runtest_makereport  # noqa: F401  # hooks
-from side_by_side import pytest_xdist_auto_num_workers, pytest_xdist_make_scheduler  # noqa: F401  # hooks
+from support.checkout import TESTS
+from support.parallelism import pytest_xdist_auto_num_workers, pytest_xdist_make_scheduler  # noqa: F401  # hooks
+from support.retries import pytest_configure, pytest_runtest_makereport  # noqa: F401  # hooks
+from support.sample_sizes import EXAMPLES, USUAL_EXAMPLES, examples
 
 # A busy machine makes any test slow at times, so slowness alone fails none; and a failure must come again on the next
 # run, everywhere. `COORD_EXAMPLES` draws others in each run, and a failure prints what repeats it.

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from patroni.dcs import get_dcs
 
-from ports import free_port
+from support.ports import free_port
 
 
 class Group:

@@ -1,7 +1,7 @@
 """Is a history possible? By trying every order: slow, simple, and owing nothing to the checkers.
 
 Writes get revisions in their order: each the one it was told, else any between its neighbours' that agrees with what
-others were told of it. Tokens of locks likewise. What must not live here: anything for more than some eight operations.
+others were told of it. Tokens of locks likewise.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Histories as a correct group makes them, at random; and ways to spoil them, each of which makes a known anomaly.
-
-What must not live here: what the checkers say of them.
-"""
+"""Histories as a correct group makes them, at random; and ways to spoil them, each of which makes a known anomaly."""
 
 from __future__ import annotations
 

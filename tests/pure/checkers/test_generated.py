@@ -8,7 +8,7 @@ from checkers.generate import SPOILERS, Group, Shape, Spoiler, spoiled
 from coord.testing.linearizability import LINEARIZABLE, VIOLATION, check, check_config
 from coord.testing.models import ConfigKeys
 from coord.testing.revisions import check_revisions
-from how_many import seeds
+from support.sample_sizes import seeds
 
 #: Kinds of groups: calm, crowded, of unknown outcomes, with answers that say little.
 SHAPES = (

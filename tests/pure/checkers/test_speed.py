@@ -9,7 +9,7 @@ from coord.testing.anomalies import STALE_READ
 from coord.testing.history import Found, Operation
 from coord.testing.linearizability import LINEARIZABLE, VIOLATION, check_config
 from coord.testing.revisions import check_revisions
-from work import events
+from support.work import events
 
 KINDS = ("put", "get", "compare_and_set")
 #: Of the search, for each operation.

@@ -8,7 +8,7 @@
     a 10- put k 3 -> unknown                 also `failed`
     a 0-1 acquire l -> #5                    also try (`held`), holder (`nobody`), release l #5 (`yes`, `no`), expire
 
-Changes of the log: `5 k=1, 6 no k`. What must not live here: which histories are good (`checkers.hand_made`).
+Changes of the log: `5 k=1, 6 no k`.
 """
 
 from __future__ import annotations

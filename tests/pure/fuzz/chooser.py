@@ -1,7 +1,4 @@
-"""Choices taken from the fuzzer's bytes, in order: equal bytes make equal choices, a small change another story.
-
-What must not live here: what is chosen among.
-"""
+"""Choices taken from the fuzzer's bytes, in order: equal bytes make equal choices, a small change another story."""
 
 from __future__ import annotations
 

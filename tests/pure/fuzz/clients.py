@@ -46,7 +46,7 @@ from coord.wire.peer_messages import AnyMessage, ChangeRequest, Introduction
 from fuzz.chooser import Chooser
 from golden.client_samples import FROM_CLIENT
 from golden.samples import COMMANDS_IN_ORDER, ONE, SECOND, TRANSACTION
-from test_wire import SAMPLES
+from wire.test_peer_codec import SAMPLES
 
 _STEPS_MAX = 40
 _GROUP = "orders"

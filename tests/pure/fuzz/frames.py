@@ -22,7 +22,7 @@ from coord.wire import frame as frames
 from coord.wire.frame import BadFrame
 from golden.client_samples import CLIENT_IDENTITY, FROM_CLIENT, FROM_HOME, HOME
 from golden.samples import COMMANDS_OF, MEMBERSHIP_SAMPLE
-from test_wire import SAMPLES, B, sent
+from wire.test_peer_codec import SAMPLES, B, sent
 
 MEMBER, CLIENT, HOME_TO_CLIENT, COMMAND, MEMBERS = range(5)
 #: In the first byte: leave it as it is.

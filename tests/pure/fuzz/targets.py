@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from checkout import ROOT
+from support.checkout import ROOT
 
 #: Beginnings of module names, without "coord.".
 TARGETS = {

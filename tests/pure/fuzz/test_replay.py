@@ -9,7 +9,7 @@ import pytest
 
 from fuzz.bounds import bounded
 from fuzz.targets import TARGETS, kept
-from how_many import examples
+from support.sample_sizes import examples
 
 #: Changed inputs of each target, and how many bytes of one are changed at most.
 EXAMPLES = examples(30)

@@ -1,7 +1,4 @@
-"""One of each message between a client and its home, every field different from its default.
-
-What must not live here: judging (`golden.test_golden`).
-"""
+"""One of each message between a client and its home, every field different from its default."""
 
 from __future__ import annotations
 

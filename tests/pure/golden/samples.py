@@ -1,7 +1,7 @@
 """One of everything that is written down: commands, batches, a membership, a data directory, control frames.
 
 Together they are what the golden files hold, and what reading a golden file has to give again. Frames between members
-have their samples in `test_wire`. What must not live here: judging (`golden.test_golden`).
+have their samples in `test_wire`.
 """
 
 from __future__ import annotations

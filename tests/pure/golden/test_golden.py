@@ -30,7 +30,7 @@ from coord.wire.version import NEWEST, OLDEST
 from golden import samples
 from golden.client_samples import CLIENT_IDENTITY, FROM_CLIENT, FROM_HOME, HOME
 from golden.samples import BATCHES, COMMANDS_IN_ORDER, COMMANDS_OF, CONTROL, IDENTITY, PATH, VOTE
-from test_wire import SAMPLES, A, B, sent, since
+from wire.test_peer_codec import SAMPLES, A, B, sent, since
 
 HERE = Path(__file__).parent
 #: Of the protocol.

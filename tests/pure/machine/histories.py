@@ -1,8 +1,4 @@
-"""Random histories of commands, for the tests: what a group of careless and broken members might commit.
-
-What must not live here: what the commands do. A reference that follows is asked for what luck would seldom hit: who
-lives, what is held with which token, when something falls due.
-"""
+"""Random histories of commands, for the tests: what a group of careless and broken members might commit."""
 
 from __future__ import annotations
 

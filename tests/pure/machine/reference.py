@@ -1,8 +1,7 @@
 """A second opinion on the replicated state: the same rules, written a second time, with plain dicts and lists.
 
 Slow and literal on purpose. It takes commands as tuples of (name, field, ...), never bytes, and shares no code with
-what it judges; only the numbers of the replies are the same. What must not live here: who has which lock
-(`machine.reference_locks`).
+what it judges; only the numbers of the replies are the same.
 """
 
 from __future__ import annotations

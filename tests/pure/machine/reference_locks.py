@@ -1,7 +1,6 @@
 """A second opinion on the lock table: the rules of locks, written a second time, with plain dicts and lists.
 
-Slow and literal on purpose. It shares no code with what it judges; only the numbers of the replies are the same. What
-must not live here: sessions, sequences and remembered replies (`machine.reference`).
+Slow and literal on purpose. It shares no code with what it judges; only the numbers of the replies are the same.
 """
 
 from __future__ import annotations

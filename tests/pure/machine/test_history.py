@@ -14,7 +14,7 @@ from coord.machine.history import Difference, History, Present
 from coord.machine.records import CHANGE_OVERHEAD_BYTES, PUT, Change, Write, changes_of, make_row
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import nothing
-from how_many import seeds
+from support.sample_sizes import seeds
 
 
 def put(key: str, revision: int, value: bytes = b"") -> Write:

@@ -17,8 +17,8 @@ from coord.machine import commands, lock_table, replies
 from coord.machine.limits import Limits
 from coord.machine.lock_table import Hold, LockEvent, LockRecord, LockTable, Waiting
 from coord.machine.state_machine import Machine
-from how_many import seeds
 from machine.test_lock_commands import A, B, C, Locks
+from support.sample_sizes import seeds
 
 STEPS = 300
 #: Name of each lock of the random histories, and its permits.

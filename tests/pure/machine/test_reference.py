@@ -9,9 +9,9 @@ from typing import Any
 from coord.machine.limits import Limits
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import read_state
-from how_many import seeds
 from machine.histories import SMALL, WIDE, Historian, limits_as_dict
 from machine.reference import Reference
+from support.sample_sizes import seeds
 
 
 def contents(machine: Machine) -> dict[str, Any]:

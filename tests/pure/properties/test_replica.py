@@ -18,7 +18,7 @@ from coord.wire.frame import BadFrame
 from coord.wire.peer_codec import decode, encode
 from properties.frames import EXTREMES, damaged, noop_batch
 from storage.builders import open_storage
-from test_wire import FOUNDING, MESSAGES, SAMPLES, A, B, sent
+from wire.test_peer_codec import FOUNDING, MESSAGES, SAMPLES, A, B, sent
 
 ADDRESSES = {name: f"tcp://127.0.0.1:{port}" for port, name in enumerate("abc", 1)}
 SESSION = 77

@@ -19,7 +19,7 @@ from coord.wire.peer_codec import Envelope, decode, encode
 from coord.wire.peer_messages import Introduction
 from coord.wire.version import NEWEST
 from properties.frames import EXTREMES, damaged, forged, name, unsigned
-from test_wire import FOUNDING, MESSAGES, SAMPLES, A, B, sent
+from wire.test_peer_codec import FOUNDING, MESSAGES, SAMPLES, A, B, sent
 
 PROPERTIES = settings.get_profile("properties")
 slot = st.sampled_from([0, 1, (1 << 32) - 1])

@@ -2,15 +2,6 @@
 
 from __future__ import annotations
 
-from cluster import (
-    Cluster,
-    Member,
-    batch,
-    incarnation_of,
-    message,
-    messages,
-    started,
-)
 from coord.raft.batch import encode_entry
 from coord.raft.messages import (
     Append,
@@ -25,6 +16,15 @@ from coord.raft.messages import (
     VoteResponse,
 )
 from coord.raft.roles import LEADER
+from support.raft_cluster import (
+    Cluster,
+    Member,
+    batch,
+    incarnation_of,
+    message,
+    messages,
+    started,
+)
 
 
 def test_a_leader_waits_for_its_disk_only_once_its_copy_would_decide() -> None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from cluster import Member, message, messages
 from coord.raft.batch import encode_entry
 from coord.raft.messages import Append, Propose, ReadRequest
 from coord.raft.settings import Settings
+from support.raft_cluster import Member, message, messages
 
 PAUSE = Settings().append_pause
 

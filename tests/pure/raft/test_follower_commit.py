@@ -2,8 +2,8 @@
 
 import pytest
 
-from cluster import Member, batch
 from coord.raft.messages import Append, LeaderPersisted
+from support.raft_cluster import Member, batch
 
 
 @pytest.mark.parametrize(("damage", "commit"), [("", 1), ("entry 3 is corrupt", 0)])

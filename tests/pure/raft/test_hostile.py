@@ -14,7 +14,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cluster import Disk, Member, batch, incarnation_of, roles
 from coord.raft.batch import COMMANDS, MEMBERSHIP, NOOP, Batch, encode_entry, make_batch
 from coord.raft.core import Core
 from coord.raft.membership import MemberRecord, Membership, membership_of
@@ -42,7 +41,8 @@ from coord.raft.messages import (
 )
 from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 from coord.raft.settings import Settings
-from how_many import seeds
+from support.raft_cluster import Disk, Member, batch, incarnation_of, roles
+from support.sample_sizes import seeds
 
 HUGE = (1 << 63) - 1
 

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster import batch
 from coord.raft.batch import Batch
 from coord.raft.log import Log
+from support.raft_cluster import batch
 
 
 def log_of(*sizes_and_terms: tuple[int, int], base: int = 0, base_term: int | None = 0) -> Log:

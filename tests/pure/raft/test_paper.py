@@ -6,7 +6,6 @@ from collections.abc import Callable
 
 import pytest
 
-from cluster import Cluster, Disk, Member, batch, log_of, message, messages, roles
 from coord.raft.batch import Batch
 from coord.raft.messages import (
     Append,
@@ -19,6 +18,7 @@ from coord.raft.messages import (
 )
 from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 from coord.raft.settings import Settings
+from support.raft_cluster import Cluster, Disk, Member, batch, log_of, message, messages, roles
 
 FIVE = "abcde"
 

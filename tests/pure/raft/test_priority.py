@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from cluster import Cluster
 from coord.raft.roles import FOLLOWER, LEADER
+from support.raft_cluster import Cluster
 
 
 def group(*unwilling: str) -> Cluster:

@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from cluster import Member, batch
 from coord.raft import leader
 from coord.raft.messages import Append, Heartbeat, RoleChange, TimeoutNow, VoteResponse
 from coord.raft.roles import ALLOWED, CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
+from support.raft_cluster import Member, batch
 
 ROLES = (FOLLOWER, PRE_CANDIDATE, CANDIDATE, LEADER)
 

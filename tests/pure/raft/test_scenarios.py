@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
-import datadriven
-from cluster import Cluster, Disk, Member, log_of
 from coord.raft.messages import Command, HardState, Heartbeat, HeartbeatResponse, Persist, Send
 from coord.raft.settings import Settings
 from coord.testing.describe import describe_command, describe_core, describe_log, describe_progress, describe_send
+from support import datadriven
+from support.raft_cluster import Cluster, Disk, Member, log_of
 
 SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 

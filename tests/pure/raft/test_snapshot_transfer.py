@@ -7,7 +7,6 @@ from itertools import pairwise
 
 import pytest
 
-from cluster import Cluster, Disk, Member, batch, incarnation_of, message, messages
 from coord.raft.messages import (
     Append,
     AppendResponse,
@@ -25,6 +24,7 @@ from coord.raft.messages import (
 )
 from coord.raft.settings import Settings
 from coord.raft.snapshot_transfer import wanted
+from support.raft_cluster import Cluster, Disk, Member, batch, incarnation_of, message, messages
 
 #: Of a snapshot in these tests, unless it says otherwise: three pieces of 8 bytes, and 4 more.
 META_SIZE = 28

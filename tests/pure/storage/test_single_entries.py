@@ -15,8 +15,8 @@ from coord.storage import recovery
 from coord.storage.memory import MemoryDisk
 from coord.storage.records import CHECKPOINT, MARK, NUMBER_LIMIT, PERSIST, SegmentHeader, encode_record
 from coord.storage.recovery import LogReading, read_log, segment_name
-from how_many import seeds
 from storage.builders import PATH, appended, fresh_storage, put, take_snapshot
+from support.sample_sizes import seeds
 
 SEED, HUGE = 77, NUMBER_LIMIT
 

@@ -24,8 +24,8 @@ from coord.storage.memory import MemoryDisk
 from coord.storage.snapshots import decode_meta, encode_meta
 from coord.storage.volatile import VolatileStorage
 from coord.testing.realtime import Disk
-from how_many import seeds
 from storage.builders import PATH, appended, batch, content_of, fresh_storage, meta_of, open_storage, put, take_snapshot
+from support.sample_sizes import seeds
 
 Either = DiskStorage | VolatileStorage
 

@@ -11,11 +11,12 @@ import coord
 import coord.aio
 from coord.machine import commands
 from coord.raft.batch import encode_entry
-from node.group import PATIENCE, STEADY, until
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT, until
 
 
 def run(main: Coroutine[Any, Any, None]) -> None:
-    asyncio.run(asyncio.wait_for(main, 2 * PATIENCE))
+    asyncio.run(asyncio.wait_for(main, 2 * MAX_WAIT))
 
 
 async def soon(condition: Callable[[], Any]) -> Any:
@@ -36,4 +37,4 @@ def lose_session(node: coord.aio.Coordinator) -> None:
     replica = loop.engine
     session, term = replica.lease.session, replica.core.term
     entry = encode_entry(commands.expire_session(session, term))
-    loop.call(lambda: replica.core.propose(loop.clock(), [entry]), PATIENCE)
+    loop.call(lambda: replica.core.propose(loop.clock(), [entry]), MAX_WAIT)

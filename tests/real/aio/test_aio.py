@@ -15,8 +15,9 @@ import coord.aio
 from aio import support
 from aio.support import run, soon
 from coord.etcd import kv
-from node.group import PATIENCE, STEADY, until
-from on_etcd import servers
+from support import etcd_servers
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT, until
 
 
 @pytest.fixture(scope="module", params=["node", "etcd"])
@@ -25,7 +26,7 @@ def etcd(request):
     if request.param == "node":
         yield None
         return
-    with servers.Etcd(1, "--unsafe-no-fsync") as server:
+    with etcd_servers.Etcd(1, "--unsafe-no-fsync") as server:
         yield server
 
 
@@ -42,7 +43,7 @@ def lose_session(etcd):
     def revoke_lease(node: coord.aio.Coordinator) -> None:
         loop = node.caller.running_loop()
         lease = loop.engine.lease
-        kv.revoke(etcd.gateway, lease.session, servers.soon())
+        kv.revoke(etcd.gateway, lease.session, etcd_servers.soon())
         loop.post(loop.engine.own.renew_now)
         until(lambda: lease.ended, "the end of the session")
 
@@ -230,7 +231,7 @@ def test_a_job_whose_lock_is_lost_is_cancelled(one, lose_session) -> None:
             @node.once("report", key="monday")
             async def report() -> None:
                 lose_session(node)
-                await asyncio.sleep(PATIENCE)
+                await asyncio.sleep(MAX_WAIT)
 
             with pytest.raises(coord.LockLost):
                 await report()
@@ -245,7 +246,7 @@ def test_the_block_of_a_lost_lock_is_cancelled(one, lose_session) -> None:
             async def work() -> None:
                 async with node.lock("x"):
                     lose_session(node)
-                    await asyncio.sleep(PATIENCE)
+                    await asyncio.sleep(MAX_WAIT)
 
             with pytest.raises(coord.LockLost):
                 await work()
@@ -265,7 +266,7 @@ def test_an_error_of_the_block_counts_more_than_the_loss(one, lose_session) -> N
                 async with node.lock("x"):
                     lose_session(node)
                     try:
-                        await asyncio.sleep(PATIENCE)
+                        await asyncio.sleep(MAX_WAIT)
                     except asyncio.CancelledError:
                         raise ZeroDivisionError from None
 
@@ -283,14 +284,14 @@ def test_a_block_that_somebody_else_cancels_is_cancelled(one) -> None:
             async def work() -> None:
                 async with node.lock("x"):
                     entered.set()
-                    await asyncio.sleep(PATIENCE)
+                    await asyncio.sleep(MAX_WAIT)
 
             task = asyncio.create_task(work())
             await entered.wait()
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
-            assert await node.lock("x").acquire(timeout=PATIENCE)
+            assert await node.lock("x").acquire(timeout=MAX_WAIT)
 
     run(main())
 
@@ -325,7 +326,7 @@ def test_who_is_no_leader_any_more_is_cancelled_and_stands_again(one, lose_sessi
                 tokens.append(leadership.token)
                 if len(tokens) == 1:
                     lose_session(node)
-                    await asyncio.sleep(PATIENCE)
+                    await asyncio.sleep(MAX_WAIT)
 
             await node.election("scheduler", lock_delay=0.0).run(work)
             assert len(tokens) == 2 and tokens[0] < tokens[1]
@@ -389,7 +390,7 @@ def test_a_lead_that_is_cancelled_before_its_thread_stands_keeps_no_leadership(
     serve = coord.aio.Lead._serve
 
     def serve_late(*arguments: Any) -> None:
-        cancelled.wait(PATIENCE)
+        cancelled.wait(MAX_WAIT)
         try:
             serve(*arguments)
         finally:

@@ -15,7 +15,8 @@ import pytest
 import coord
 import coord.aio
 from coord.api.job_run import Run
-from node.group import PATIENCE, STEADY, until
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT, until
 
 #: More than the threads of any pool of the coordinator.
 MANY = 70
@@ -33,7 +34,7 @@ def here(node: coord.Node) -> coord.aio.Coordinator:
 
 
 def run(main: Coroutine[Any, Any, Any]) -> Any:
-    return asyncio.run(asyncio.wait_for(main, PATIENCE))
+    return asyncio.run(asyncio.wait_for(main, MAX_WAIT))
 
 
 def record(node: coord.Node) -> dict[str, Any]:
@@ -74,7 +75,7 @@ class Gate:
 
         def gated(*arguments: Any) -> None:
             self.reached.set()
-            assert self.opened.wait(PATIENCE)
+            assert self.opened.wait(MAX_WAIT)
             original(*arguments)
             self.succeeded.set()
 
@@ -175,7 +176,7 @@ def test_cancellation_while_a_record_is_written(
 
     async def main() -> None:
         task = asyncio.ensure_future(report())
-        await asyncio.to_thread(gate.reached.wait, PATIENCE)
+        await asyncio.to_thread(gate.reached.wait, MAX_WAIT)
         while task.cancel():
             await asyncio.sleep(0)
 
@@ -196,7 +197,7 @@ def test_the_task_of_a_closed_event_loop_releases_the_lock_when_collected(
     node: coord.Node, here: coord.aio.Coordinator
 ) -> None:
     loop = asyncio.new_event_loop()
-    loop.run_until_complete(asyncio.wait_for(Hanging(here).start(), PATIENCE))
+    loop.run_until_complete(asyncio.wait_for(Hanging(here).start(), MAX_WAIT))
     loop.close()
     until(lambda: gc.collect() >= 0 and not is_locked(node))
     assert record(node)["state"] == "running"
@@ -206,7 +207,7 @@ def test_stop_waits_for_a_running_job_and_starts_no_other(node: coord.Node, here
     async def main() -> None:
         hanging = Hanging(here)
         task = await hanging.start()
-        stopping = asyncio.ensure_future(here.stop(PATIENCE))
+        stopping = asyncio.ensure_future(here.stop(MAX_WAIT))
         await asyncio.to_thread(until, lambda: here.caller.jobs.over)
         with pytest.raises(coord.ClosedError, match="was not started"):
             await here.once("other", key="monday")(asyncio.sleep)(0)
@@ -228,13 +229,13 @@ def test_stop_after_the_event_loop_waits_for_the_record(
         hanging = Hanging(here)
         await hanging.start()
         hanging.proceed.set()
-        await asyncio.to_thread(gate.reached.wait, PATIENCE)
+        await asyncio.to_thread(gate.reached.wait, MAX_WAIT)
 
     run(main())
     jobs = here.caller.jobs
     opener = threading.Thread(target=lambda: (until(lambda: jobs.over), gate.opened.set()))
     opener.start()
-    node.stop(PATIENCE)
+    node.stop(MAX_WAIT)
     opener.join()
     assert gate.succeeded.is_set()
 
@@ -242,7 +243,7 @@ def test_stop_after_the_event_loop_waits_for_the_record(
 def test_stop_does_not_wait_for_the_job_that_calls_it(here: coord.aio.Coordinator) -> None:
     @here.once("report", key="monday")
     async def report() -> None:
-        await here.stop(2 * PATIENCE)
+        await here.stop(2 * MAX_WAIT)
 
     with pytest.raises(coord.CoordError):
         run(report())

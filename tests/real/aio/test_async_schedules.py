@@ -10,7 +10,8 @@ import pytest
 import coord
 import coord.aio
 from aio.support import lose_session, one, run, soon
-from node.group import STEADY, until
+from support.node_group import STEADY
+from support.waiting import until
 
 
 def errors(here):

@@ -6,8 +6,9 @@ import threading
 import coord
 import coord.aio
 from aio.support import lose_session, one, run, soon
-from node.group import STEADY, until
-from shard_workers import short_delays  # noqa: F401
+from support.node_group import STEADY
+from support.shard_workers import short_delays  # noqa: F401
+from support.waiting import until
 
 
 def test_each_item_is_a_task_that_is_cancelled_once_and_awaited_before_the_release():

@@ -13,7 +13,8 @@ import coord.aio
 from aio.support import lose_session, one, run, soon
 from coord.aio.callbacks import Callbacks, Pump
 from coord.system.logs import Log
-from node.group import PATIENCE, STEADY, until
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT, until
 
 
 async def on_revoked(here, fn):
@@ -170,7 +171,7 @@ def test_release_of_a_leadership_by_its_async_work_does_not_wait_for_that_work(f
 
     async def main():
         async with one() as here:
-            election, ended = here.election("e", stop_timeout=PATIENCE), asyncio.Queue()
+            election, ended = here.election("e", stop_timeout=MAX_WAIT), asyncio.Queue()
             election.on_revoked(lambda leadership, reason: ended.put(reason))
             if form == "lead":
                 assert await election.run(work) is None
@@ -209,7 +210,7 @@ def test_end_of_the_event_loop_ends_the_term_of_an_async_hook(cancels, monkeypat
         @coord.aio.Coordinator(node).on_leader
         async def work(leadership):
             working.set()
-            await asyncio.sleep(10 * PATIENCE)
+            await asyncio.sleep(10 * MAX_WAIT)
 
         await working.wait()
 
@@ -309,7 +310,7 @@ def test_concurrent_update_functions_can_make_calls_in_the_callers_context(monke
 
             async def update(own):
                 number.set(own)
-                return await here.config.update(f"k{own}", compute, timeout=PATIENCE)
+                return await here.config.update(f"k{own}", compute, timeout=MAX_WAIT)
 
             assert await asyncio.gather(*map(update, range(6))) == list(range(6))
 

@@ -17,12 +17,13 @@ from aio.support import one, run, soon
 from coord.contrib import systemd
 from coord.metrics import http
 from coord.runtime.host import Host
-from node.group import PATIENCE, STEADY, until
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT, until
 
 
 async def session(here):
     assert (here.session.state, here.session.remaining(), here.config.age()) == ("SUSPENDED", 0, float("inf"))
-    here.session.beat(PATIENCE)
+    here.session.beat(MAX_WAIT)
     await here.wait_ready()
 
 
@@ -72,7 +73,7 @@ def starts_off_this_thread():
 def in_child(function) -> None:
     child = multiprocessing.get_context("fork").Process(target=function)
     child.start()
-    child.join(3 * PATIENCE)
+    child.join(3 * MAX_WAIT)
     child.kill()
     assert child.exitcode == 0
 
@@ -177,7 +178,7 @@ def test_outermost_block_stops_the_coordinator():
             async with here:
                 pass
             assert not await here.wait(0)
-        assert await here.wait(PATIENCE)
+        assert await here.wait(MAX_WAIT)
 
     run(main())
 
@@ -195,7 +196,7 @@ def test_ephemeral_key_keeps_an_unreferenced_client_running(tmp_path):
         assert loop.keeps is not None
         gc.collect()
         assert loop.running
-        loop.stop(PATIENCE)
+        loop.stop(MAX_WAIT)
 
 
 def test_synchronous_code_accepts_an_async_coordinator(tmp_path, monkeypatch):
@@ -214,7 +215,7 @@ def test_synchronous_code_accepts_an_async_coordinator(tmp_path, monkeypatch):
 
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "n"))
-        manager.settimeout(PATIENCE)
+        manager.settimeout(MAX_WAIT)
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "n"))
         run(main())
 

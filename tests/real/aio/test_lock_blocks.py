@@ -14,7 +14,8 @@ import coord
 import coord.aio
 from aio.support import lose_session, one, run, soon
 from coord.api.lock import ELECTION
-from node.group import PATIENCE, STEADY, until
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT, until
 
 
 async def in_new_task(awaitable):
@@ -173,7 +174,7 @@ def test_synchronous_wait_that_would_block_the_holders_event_loop_is_reported():
     async def main():
         async with one() as here:
             # The ttl ends the wait if it is not reported.
-            async with here.lock("l", shared=True, ttl=PATIENCE, lock_delay=0):
+            async with here.lock("l", shared=True, ttl=MAX_WAIT, lock_delay=0):
                 with pytest.raises(coord.AlreadyHeld, match="event loop holds"), here.sync.lock("l"):
                     pass
                 assert here.sync.lock("l").acquire(blocking=False) is None

@@ -10,13 +10,14 @@ import pytest
 import coord
 import coord.aio
 from aio.support import one, run
-from node.group import PATIENCE, STEADY
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT
 
 
 def test_writes_wait_for_room():
     async def main():
         async with coord.aio.Node(options=replace(STEADY, max_pending=2), registry=None) as here:
-            writes = (here.config.put(f"k{number}", number, timeout=PATIENCE) for number in range(100))
+            writes = (here.config.put(f"k{number}", number, timeout=MAX_WAIT) for number in range(100))
             assert len(set(await asyncio.gather(*writes))) == 100
 
     run(main())

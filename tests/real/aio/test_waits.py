@@ -9,7 +9,7 @@ import pytest
 
 import coord
 from aio.support import one, run, soon
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 
 async def lead(here):
@@ -65,7 +65,7 @@ def test_wait_leaves_the_pool_free_and_its_thread_ends_when_cancelled(name, monk
 
 
 def test_cancelled_participant_gives_up_its_seat_and_can_enter_again(monkeypatch):
-    monkeypatch.setattr("coord.aio.bridge.RESPONSE_SECONDS", PATIENCE)
+    monkeypatch.setattr("coord.aio.bridge.RESPONSE_SECONDS", MAX_WAIT)
 
     async def main():
         async with one() as here:
@@ -115,7 +115,7 @@ def test_call_that_finds_no_free_thread_keeps_its_timeout(monkeypatch):
     async def main():
         async with one() as here:
             release = threading.Event()
-            busy = asyncio.create_task(here.call(release.wait, PATIENCE))
+            busy = asyncio.create_task(here.call(release.wait, MAX_WAIT))
             await asyncio.sleep(0)
             with pytest.raises(coord.Unavailable, match="threads of the coordinator are busy"):
                 await here.counter("c").add(timeout=0.01)
@@ -147,7 +147,7 @@ def test_call_without_a_timeout_waits_for_a_thread_for_the_default_timeout(name,
     async def main():
         async with one() as here:
             release, default = threading.Event(), here.default_timeout
-            busy = asyncio.create_task(here.call(release.wait, PATIENCE))
+            busy = asyncio.create_task(here.call(release.wait, MAX_WAIT))
             await asyncio.sleep(0)
             here.default_timeout = 0.01
             with pytest.raises(coord.Unavailable, match="threads of the coordinator are busy"):

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from cli.lab import Process, StartNode
+from cli.harness import Process, StartNode
 from cli.terminal import StartTerminal, Terminal
 
 

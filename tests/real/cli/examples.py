@@ -1,14 +1,11 @@
-"""The examples of docs/reference/cli.md, and whether what a command prints is what the page says.
-
-What must not live here: how they are run.
-"""
+"""The examples of docs/reference/cli.md, and whether what a command prints is what the page says."""
 
 from __future__ import annotations
 
 import re
 
-from cli.lab import alike
-from pages import blocks, read
+from cli.harness import alike
+from support.pages import blocks, read
 
 PAGE = read("cli")
 

@@ -13,12 +13,12 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from cli.lab import PATIENCE
 from coord.control.client import control_address
 from coord.control.listener import target_of
 from coord.control.protocol import DONE, HELD, ITEM, LEASE, FrameReader, Gone, receive_frame, send_frame
 from coord.system.clock import clock
 from coord.transports.address import Address
+from support.waiting import MAX_WAIT
 
 #: Notes what happens to it, and again and again that it lives. Told to end it exits with a code, or (-1) it does not.
 _COMMAND = """
@@ -78,7 +78,7 @@ class Diary:
 
     def wait_for(self, what: str, count: int = 1) -> Note:
         """The last of so many notes of that kind."""
-        deadline = clock() + PATIENCE
+        deadline = clock() + MAX_WAIT
         pause = threading.Event()
         while True:
             found = [note for note in self.notes() if note.what == what]
@@ -93,7 +93,7 @@ class Diary:
 
 def wait_until_gone(pid: int) -> None:
     """Until there is no such process, or it waits for nothing but to be waited for."""
-    deadline = clock() + PATIENCE
+    deadline = clock() + MAX_WAIT
     pause = threading.Event()
     while not is_gone(pid):
         assert clock() < deadline, f"process {pid} lives on"
@@ -130,7 +130,7 @@ class Asker:
     def __init__(self, address: Address, **more: Any) -> None:
         target = target_of(address)
         self.socket = socket.socket(target.family, socket.SOCK_STREAM)
-        self.socket.settimeout(PATIENCE)
+        self.socket.settimeout(MAX_WAIT)
         self.socket.connect(target.sockaddr)
         self.jeopardy_at = self.ends_at = 0.0
         send_frame(self.socket, [1, "hold", {**HOLD, **more}])
@@ -170,7 +170,7 @@ class ToldNode:
         self._listener = socket.socket(socket.AF_UNIX)
         self._listener.bind(f"{folder}/told.sock")
         self._listener.listen(8)
-        self._listener.settimeout(PATIENCE)
+        self._listener.settimeout(MAX_WAIT)
         self._connection = socket.socket(socket.AF_UNIX)
 
     def accept(self) -> dict[str, Any]:
@@ -178,7 +178,7 @@ class ToldNode:
         while True:
             self.hang_up()
             self._connection, _ = self._listener.accept()
-            self._connection.settimeout(PATIENCE)
+            self._connection.settimeout(MAX_WAIT)
             with suppress(Gone):
                 version, operation, arguments = receive_frame(self._connection)
                 assert (version, operation) == (1, "hold")

@@ -12,7 +12,8 @@ import sys
 import threading
 from collections.abc import Callable, Sequence
 
-from cli.lab import PATIENCE, environment
+from cli.harness import environment
+from support.waiting import MAX_WAIT
 
 COORD = (sys.executable, "-m", "coord.cli")
 CTRL_C = "\x03"
@@ -55,7 +56,7 @@ class Terminal:
     def wait_until(self, holds: Callable[[str], object]) -> None:
         """Until all that was sent to the terminal is as `holds` wants it."""
         with self._news:
-            self._news.wait_for(lambda: self._ended or holds(self.shown), PATIENCE)
+            self._news.wait_for(lambda: self._ended or holds(self.shown), MAX_WAIT)
             assert holds(self.shown), self.shown
 
     def screen(self) -> list[str]:
@@ -84,7 +85,7 @@ class Terminal:
 
     def wait(self) -> int:
         """Its exit code, once it has ended."""
-        code = self.process.wait(PATIENCE)
+        code = self.process.wait(MAX_WAIT)
         self._thread.join()
         os.close(self._master)
         return code

@@ -8,11 +8,12 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.lab import complaint, output, parsed, run, wait_until
+from cli.harness import complaint, output, parsed, run
 from cli.terminal import CTRL_C, StartTerminal
 from coord.cli.output import INTERRUPTED
 from coord.control.errors import FAILED, USAGE
-from ports import free_port
+from support.ports import free_port
+from support.waiting import until
 
 #: So slow may any machine be.
 ANYTHING = ("--min-rate", "0.001", "--max-p99", "1000")
@@ -57,7 +58,7 @@ def test_on_a_terminal_a_bar_fills_and_ctrl_c_leaves_nothing(member: str, termin
 
     endless = terminal("bench", "--seconds", "10000", "-d", member)
     endless.wait_for(lambda lines: " of 10000 s" in lines[0])
-    wait_until(lambda: parsed("ls", "-d", member))
+    until(lambda: parsed("ls", "-d", member))
     endless.press(CTRL_C)
     assert endless.wait() == INTERRUPTED
     assert "Traceback" not in endless.shown

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.lab import output
+from cli.harness import output
 from cli.terminal import StartTerminal
 
 PROMPT = "ready> "

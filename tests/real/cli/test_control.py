@@ -16,7 +16,6 @@ import msgpack
 import pytest
 
 import coord
-from cli.lab import PATIENCE, wait_until
 from coord.control import client as asking
 from coord.control import protocol
 from coord.control.client import ControlClient, control_address
@@ -26,7 +25,8 @@ from coord.control.protocol import receive_frame
 from coord.control.server import CONNECTIONS_MAX, ControlServer
 from coord.errors import ConfigurationError
 from coord.transports.address import Address
-from ports import free_port
+from support.ports import free_port
+from support.waiting import MAX_WAIT, until
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def node() -> Iterator[coord.Node]:
 def server(node: coord.Node, folder: Path) -> Iterator[ControlServer]:
     made = ControlServer(node, Listener(control_address(None, str(folder))))
     yield made
-    made.close(PATIENCE)
+    made.close(MAX_WAIT)
 
 
 def frame(message: object) -> bytes:
@@ -50,7 +50,7 @@ def frame(message: object) -> bytes:
 def connect(address: Address) -> socket.socket:
     target = target_of(address)
     connection = socket.socket(target.family, socket.SOCK_STREAM)
-    connection.settimeout(PATIENCE)
+    connection.settimeout(MAX_WAIT)
     connection.connect(target.sockaddr)
     return connection
 
@@ -102,7 +102,7 @@ def test_what_is_malformed_is_counted_and_does_nothing(server: ControlServer, no
     with connect(server.address) as connection:
         connection.sendall(data)
         assert rest(connection) == b""
-    wait_until(lambda: server.dropped == 1)
+    until(lambda: server.dropped == 1)
     assert server.served == 0
     assert node.status().applied_index == before
     with ControlClient(server.address) as client:
@@ -126,10 +126,10 @@ def test_damaged_requests_are_answered_or_dropped(server: ControlServer) -> None
         with connect(server.address) as connection:
             connection.sendall(bytes(data))
             rest(connection)
-    wait_until(lambda: server.dropped + server.served == 200)
+    until(lambda: server.dropped + server.served == 200)
     assert server.dropped > 50
     with ControlClient(server.address) as client:
-        assert client.call("put", PATIENCE, key="k", value=2, revision=None, ttl=None) > 0
+        assert client.call("put", MAX_WAIT, key="k", value=2, revision=None, ttl=None) > 0
 
 
 @pytest.mark.parametrize(
@@ -148,7 +148,7 @@ def test_values_that_the_map_refuses_are_the_askers_mistake(
     server: ControlServer, operation: str, arguments: dict[str, Any], problem: str
 ) -> None:
     with ControlClient(server.address) as client, pytest.raises(CommandError, match=problem) as caught:
-        list(client._ask(operation, arguments, PATIENCE))
+        list(client._ask(operation, arguments, MAX_WAIT))
     assert caught.value.code == USAGE
     assert server.dropped == 0
 
@@ -156,17 +156,17 @@ def test_values_that_the_map_refuses_are_the_askers_mistake(
 def test_several_requests_on_one_connection(server: ControlServer) -> None:
     with ControlClient(server.address) as client:
         for number in range(3):
-            client.call("put", PATIENCE, key="k", value=number, revision=None, ttl=None)
-        assert client.call("get", PATIENCE, key="k", linearizable=True)["value"] == 2
-    wait_until(lambda: server.served == 4)
+            client.call("put", MAX_WAIT, key="k", value=number, revision=None, ttl=None)
+        assert client.call("get", MAX_WAIT, key="k", linearizable=True)["value"] == 2
+    until(lambda: server.served == 4)
 
 
 def test_every_key_is_listed_however_many(server: ControlServer, node: coord.Node) -> None:
     futures = [node.config.put_async(f"k/{number:04d}", None) for number in range(250)]
     for future in futures:
-        future.result(PATIENCE)
+        future.result(MAX_WAIT)
     with ControlClient(server.address) as client:
-        pages = list(client.stream("ls", patience=PATIENCE, prefix="k/"))
+        pages = list(client.stream("ls", patience=MAX_WAIT, prefix="k/"))
     assert [key for page in pages for key in page] == [f"k/{number:04d}" for number in range(250)]
     assert len(pages) == 3
 
@@ -174,14 +174,14 @@ def test_every_key_is_listed_however_many(server: ControlServer, node: coord.Nod
 def test_no_more_than_so_many_at_a_time(server: ControlServer) -> None:
     idle = [connect(server.address) for _ in range(CONNECTIONS_MAX)]
     try:
-        wait_until(lambda: len(server._connections) == CONNECTIONS_MAX)
+        until(lambda: len(server._connections) == CONNECTIONS_MAX)
         with connect(server.address) as connection:
             assert receive_frame(connection)[:2] == ["error", FAILED]
             assert connection.recv(1) == b""
     finally:
         for connection in idle:
             connection.close()
-    wait_until(lambda: not server._connections)
+    until(lambda: not server._connections)
     with ControlClient(server.address) as client:
         assert client.call("status")["role"] == "leader"
 
@@ -219,7 +219,7 @@ def test_a_watch_ends_when_its_reader_goes(server: ControlServer, node: coord.No
         connection.sendall(frame([1, "watch", {"prefix": "", "from_revision": None, "initial": True}]))
         assert receive_frame(connection)[1]["value"] == 1
         assert len(server._connections) == 1
-    wait_until(lambda: not server._connections)
+    until(lambda: not server._connections)
     assert server.dropped == 0
 
 
@@ -230,8 +230,8 @@ def test_closing_ends_what_is_under_way(node: coord.Node, folder: Path) -> None:
     with watching, waiting:
         watching.sendall(frame([1, "watch", {"prefix": "", "from_revision": None, "initial": True}]))
         assert receive_frame(watching)[1]["value"] == 1
-        wait_until(lambda: len(server._connections) == 2)
-        server.close(PATIENCE)
+        until(lambda: len(server._connections) == 2)
+        server.close(MAX_WAIT)
         assert watching.recv(1) == waiting.recv(1) == b""
     assert not server._connections
     assert os.listdir(folder) == []
@@ -248,7 +248,7 @@ def test_the_socket_is_the_owners_alone_and_one_left_behind_is_replaced(node: co
         ControlServer(node, Listener(address))
     with ControlClient(address) as client:
         assert client.call("status")["name"] == "node"
-    server.close(PATIENCE)
+    server.close(MAX_WAIT)
 
 
 def test_a_file_in_the_way_is_left_alone(node: coord.Node, folder: Path) -> None:
@@ -265,7 +265,7 @@ def test_over_loopback(node: coord.Node) -> None:
         assert client.call("status")["name"] == "node"
     with pytest.raises(ConfigurationError, match="Address already in use"):
         ControlServer(node, Listener(address))
-    server.close(PATIENCE)
+    server.close(MAX_WAIT)
 
 
 @pytest.mark.parametrize(
@@ -314,7 +314,7 @@ class FakeNode:
             receive_frame(connection)
             connection.sendall(self._answer)
             if self._hold:
-                self._release.wait(PATIENCE)
+                self._release.wait(MAX_WAIT)
 
 
 @pytest.mark.parametrize(
@@ -366,4 +366,4 @@ def test_no_quorum_is_told_from_slowness(folder: Path) -> None:
         ):
             client.call("get", 0.2, key="k", linearizable=True)
         assert caught.value.code == NO_QUORUM
-        server.close(PATIENCE)
+        server.close(MAX_WAIT)

@@ -13,11 +13,12 @@ from unittest import mock
 import pytest
 
 from cli.examples import is_as_said
-from cli.lab import Process, wait_until
+from cli.harness import Process
 from cli.terminal import CTRL_C, StartTerminal
 from coord.cli.demo import LIMIT_SECONDS, Demo, missing_writes
 from coord.cli.demo_member import SLOTS, key_of
 from coord.control.errors import CommandError
+from support.waiting import until
 
 #: So short are the pauses in which one can watch; what happens is the same.
 HURRIED = """
@@ -79,7 +80,7 @@ def member_pids(folder: Path) -> list[int]:
 
 
 def wait_until_gone(folder: Path) -> None:
-    wait_until(lambda: not member_pids(folder) and not list(folder.iterdir()), "nothing is left")
+    until(lambda: not member_pids(folder) and not list(folder.iterdir()), "nothing is left")
 
 
 def test_ended_early_it_leaves_nothing(folder: Path) -> None:

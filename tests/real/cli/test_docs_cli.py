@@ -14,12 +14,13 @@ from pathlib import Path
 import pytest
 
 from cli.examples import PAGE, examples, is_as_said
-from cli.lab import PATIENCE, StartNode, at_once, environment, parsed, run, wait_until
+from cli.harness import StartNode, at_once, environment, parsed, run
 from coord.cli.commands import build_parser
 from coord.cli.completion import places
 from coord.node import Node
-from pages import blocks
-from ports import free_port
+from support.pages import blocks
+from support.ports import free_port
+from support.waiting import MAX_WAIT, until
 
 #: Of two members, who is told this leads, since it would rather do so than vote for the other; then no stall of this
 #: machine is so long that another stands.
@@ -54,7 +55,7 @@ def page(folder: Path, start_node: StartNode, monkeypatch: pytest.MonkeyPatch) -
     assert "--name a " in first
     at_once(partial(start, first, LEADS), partial(start, second, FOLLOWS))
     # Two of three elect one without the third, which finds it elected.
-    wait_until(lambda: run("leader", "-d", "b").stdout == "a\n", "a leads")
+    until(lambda: run("leader", "-d", "b").stdout == "a\n", "a leads")
     start(third, FOLLOWS)
 
     def complete() -> bool:
@@ -63,7 +64,7 @@ def page(folder: Path, start_node: StartNode, monkeypatch: pytest.MonkeyPatch) -
             member["alive"] and member["match_index"] for member in parsed("status", "-d", "a")["members"]
         )
 
-    wait_until(complete, "all follow a")
+    until(complete, "all follow a")
     return text
 
 
@@ -80,7 +81,7 @@ def printed(command: str) -> str:
         stderr=subprocess.STDOUT,
         text=True,
         env=environment(),
-        timeout=PATIENCE,
+        timeout=MAX_WAIT,
         check=False,
     ).stdout
 
@@ -91,7 +92,7 @@ def test_every_example_prints_what_the_page_says(page: str) -> None:
             continue
         if "session ls" in command:
             # A client of `doctor` may stop before it hears that its session is open, which then has to expire.
-            wait_until(lambda: len(parsed("session", "ls", "-d", "a")) == 3, "only the members have sessions")
+            until(lambda: len(parsed("session", "ls", "-d", "a")) == 3, "only the members have sessions")
         seen = printed(command)
         assert is_as_said(command, seen, page), f"{command}\n{seen}"
         if command.startswith("coord transfer "):

@@ -13,12 +13,13 @@ from typing import Any
 import pytest
 
 import coord
-from cli.lab import PATIENCE, STEADY, StartNode, at_once, output, run
+from cli.harness import STEADY, StartNode, at_once, output, run
 from coord.cli import checks, doctor, measure
 from coord.cli.checks import DOUBTFUL, FINE, WRONG, Finding, Place
 from coord.cli.measure import Answer
 from coord.security.keys import generate
-from ports import free_port
+from support.ports import free_port
+from support.waiting import MAX_WAIT
 
 SHORT = ("--seconds", "0.2")
 
@@ -60,7 +61,7 @@ def test_a_member_that_stops_during_the_examination(folder: Path, monkeypatch: p
 def test_a_group_that_runs_is_asked_by_its_directory_alone(
     folder: Path, start_node: StartNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(doctor, "_ANSWER_SECONDS", PATIENCE)
+    monkeypatch.setattr(doctor, "_ANSWER_SECONDS", MAX_WAIT)
     ports = {name: free_port() for name in "abc"}
     peers = ",".join(f"{name}=tcp://127.0.0.1:{port}" for name, port in ports.items())
     nodes = {}

@@ -7,11 +7,12 @@ from typing import Any
 
 import pytest
 
-from cli.lab import NAMES, STEADY, StartNode, Trio, complaint, output, parsed, run, wait_until
+from cli.harness import NAMES, STEADY, StartNode, Trio, complaint, output, parsed, run
 from coord.cli import hash as command
 from coord.cli.hash import DIVERGED, NOT_COMPARABLE, not_compared, odd_ones
 from coord.control.errors import FAILED, OK, USAGE
 from coord.node import Node
+from support.waiting import until
 
 ABC = ("a", "b", "c")
 
@@ -97,7 +98,7 @@ def test_three_members(folder: Path, start_node: StartNode) -> None:
     for number in range(120):
         output("put", f"k{number}", "v", *trio.at(leader))
     for name in "bc":
-        wait_until(lambda name=name: run("hash", *trio.at(name)).returncode == OK, f"{name} was told by all")
+        until(lambda name=name: run("hash", *trio.at(name)).returncode == OK, f"{name} was told by all")
     assert output("hash", *trio.at("b")).splitlines()[-1] == "group trio: equal"
     found = parsed("hash", *trio.at("c"))
     assert found["verdict"] == "equal"

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import coord
-from cli.lab import complaint, output, run_process
+from cli.harness import complaint, output, run_process
 
 CONTROL = "\x1b]0;title\x07\x9b2J"
 VALUES: list[Any] = [

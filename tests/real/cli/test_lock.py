@@ -14,8 +14,8 @@ import msgpack
 import pytest
 
 import coord
+from cli.harness import Process, StartNode, at_once, complaint, output, parsed, run, run_process
 from cli.holding import HOLD, Asker, Diary, Ear, is_gone, wait_until_gone
-from cli.lab import PATIENCE, Process, StartNode, at_once, complaint, output, parsed, run, run_process, wait_until
 from coord.control import held_locks
 from coord.control.client import ControlClient, control_address
 from coord.control.errors import FAILED, TIMEOUT, USAGE, CommandError
@@ -24,6 +24,7 @@ from coord.control.protocol import FrameReader, Gone, receive_frame, send_frame
 from coord.control.server import CONNECTIONS_MAX, ControlServer
 from coord.member.promised_leases import promised
 from coord.system.clock import clock
+from support.waiting import MAX_WAIT, until
 
 #: Short leases, and elections that leave room for them; `session_ttl` is long enough for a machine that is busy.
 SHORT = "heartbeat=0.05 election_timeout=[0.3,0.6] session_ttl=3.0"
@@ -34,7 +35,7 @@ def locks(*at: str) -> dict[str, dict[str, Any]]:
 
 
 def wait_for_queue(name: str, length: int, *at: str) -> None:
-    wait_until(lambda: (locks(*at).get(name) or {"waiting": 0})["waiting"] == length, f"{length} wait for {name!r}")
+    until(lambda: (locks(*at).get(name) or {"waiting": 0})["waiting"] == length, f"{length} wait for {name!r}")
 
 
 # Against one node, by the command line.
@@ -322,7 +323,7 @@ def node() -> Iterator[coord.Node]:
 def server(node: coord.Node, folder: Path) -> Iterator[ControlServer]:
     made = ControlServer(node, Listener(control_address(None, str(folder))), str(folder))
     yield made
-    made.close(PATIENCE)
+    made.close(MAX_WAIT)
 
 
 def test_the_words_of_a_hold(server: ControlServer, node: coord.Node) -> None:
@@ -366,7 +367,7 @@ def test_one_that_waits_may_give_up(server: ControlServer, node: coord.Node) -> 
 
 
 def wait_for_waiters(node: coord.Node, count: int) -> None:
-    wait_until(lambda: len(node.lock("x").describe().waiting) == count, f"{count} wait")
+    until(lambda: len(node.lock("x").describe().waiting) == count, f"{count} wait")
 
 
 def test_what_a_vanished_asker_may_still_use_stays_held(server: ControlServer, node: coord.Node) -> None:
@@ -380,12 +381,12 @@ def test_what_a_vanished_asker_may_still_use_stays_held(server: ControlServer, n
         # Side by side: each hears the node out, and half a frame is no mistake once its sender was silent for a while.
         at_once(*(asker.end for asker in askers.values()))
         for name, asker in askers.items():
-            granted = node.lock(name).acquire(timeout=PATIENCE)
+            granted = node.lock(name).acquire(timeout=MAX_WAIT)
             assert clock() >= asker.ends_at
             assert granted is not None
             granted.release()
-    wait_until(lambda: server.dropped == len(last_words) - 1, "all but the silent one are counted")
-    wait_until(lambda: promised(str(Path(server.address.path).parent)) == (0.0, 0.0), "nobody relies on anything")
+    until(lambda: server.dropped == len(last_words) - 1, "all but the silent one are counted")
+    until(lambda: promised(str(Path(server.address.path).parent)) == (0.0, 0.0), "nobody relies on anything")
 
 
 def test_what_was_told_is_remembered_as_long_as_it_is_relied_on(server: ControlServer, node: coord.Node) -> None:
@@ -413,7 +414,7 @@ def test_one_that_waits_in_vain_leaves_its_place(server: ControlServer, node: co
             asker.hear("waiting")
             asker.socket.sendall(b"nonsense")
             wait_for_waiters(node, 0)
-    wait_until(lambda: server.dropped == 1, "the nonsense is counted")
+    until(lambda: server.dropped == 1, "the nonsense is counted")
 
 
 def test_a_hold_that_is_lost_is_told(server: ControlServer, node: coord.Node) -> None:
@@ -430,7 +431,7 @@ def test_others_are_served_while_all_holds_are_taken(server: ControlServer, monk
     with Asker(server.address) as asker:
         asker.hear("held")
         with ControlClient(server.address) as client, pytest.raises(CommandError, match="try again later") as caught:
-            list(client._ask("hold", {**HOLD, "name": "y"}, PATIENCE))
+            list(client._ask("hold", {**HOLD, "name": "y"}, MAX_WAIT))
         assert caught.value.code == FAILED
         with ControlClient(server.address) as client:
             assert client.call("status")["name"] == "node"
@@ -455,7 +456,7 @@ def test_others_are_served_while_all_holds_are_taken(server: ControlServer, monk
 )
 def test_holds_that_are_refused(server: ControlServer, more: dict[str, Any], code: int, problem: str) -> None:
     with ControlClient(server.address) as client, pytest.raises(CommandError, match=problem) as caught:
-        list(client._ask("hold", {**HOLD, **more}, PATIENCE))
+        list(client._ask("hold", {**HOLD, **more}, MAX_WAIT))
     assert caught.value.code == code
     assert server.dropped == 0
 
@@ -483,7 +484,7 @@ def test_holds_that_are_malformed(server: ControlServer, more: dict[str, Any]) -
 
 def test_a_place_that_is_not_granted_at_once(server: ControlServer, node: coord.Node) -> None:
     with node.lock("x"), ControlClient(server.address) as client, pytest.raises(CommandError) as caught:
-        list(client._ask("hold", {**HOLD, "wait": False, "timeout": 30}, PATIENCE))
+        list(client._ask("hold", {**HOLD, "wait": False, "timeout": 30}, MAX_WAIT))
     assert caught.value.code == TIMEOUT
     assert "held by 'node'" in str(caught.value)
 
@@ -492,7 +493,7 @@ def test_many_locks_are_listed_in_pages(server: ControlServer, node: coord.Node)
     held = [node.lock(f"l/{number:03}").acquire() for number in range(45)]
     assert all(held)
     with ControlClient(server.address) as client:
-        pages = list(client.stream("locks", patience=PATIENCE, prefix="l/"))
+        pages = list(client.stream("locks", patience=MAX_WAIT, prefix="l/"))
     assert [lock["name"] for page in pages for lock in page] == [f"l/{number:03}" for number in range(45)]
     assert max(len(page) for page in pages) <= 20
     assert json.dumps(pages)
@@ -511,7 +512,7 @@ def test_a_killed_holder_keeps_the_lock_no_longer_than_its_lease(
     pid = diary.wait_for("start").pid
     holder.end(signal.SIGKILL)
     wait_until_gone(pid)
-    granted = node.lock("x").acquire(timeout=PATIENCE)
+    granted = node.lock("x").acquire(timeout=MAX_WAIT)
     assert granted is not None
     assert clock() >= ear.ends_at
     ear.close()

@@ -13,11 +13,12 @@ from unittest import mock
 import pytest
 
 import coord
-from cli.lab import PATIENCE, Process, complaint, environment, output, run, run_process
+from cli.harness import Process, complaint, environment, output, run, run_process
 from coord.cli.commands import build_parser
 from coord.cli.completion import places
 from coord.control.errors import exit_code
 from coord.errors import ERRORS, CoordError
+from support.waiting import MAX_WAIT
 
 COMMANDS = dict(places(build_parser()))[""].words
 
@@ -80,7 +81,7 @@ def test_nobody_has_to_listen(shell: str, code: int, said: str, tmp_path: Path) 
         text=True,
         env=environment(),
         cwd=tmp_path,
-        timeout=PATIENCE,
+        timeout=MAX_WAIT,
         check=False,
     )
     assert (done.returncode, done.stderr) == (code, said)
@@ -108,7 +109,7 @@ def test_without_a_command_it_shows_its_help(tmp_path: Path) -> None:
             text=True,
             env=environment(),
             cwd=tmp_path,
-            timeout=PATIENCE,
+            timeout=MAX_WAIT,
             check=False,
         )
         assert done.returncode == 2 and "run-if-leader" in done.stderr

@@ -7,7 +7,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from cli.lab import PATIENCE, QUICK, StartNode, complaint, output, parsed
+from cli.harness import QUICK, StartNode, complaint, output, parsed
+from support.waiting import MAX_WAIT
 
 
 class Hosts:
@@ -32,7 +33,7 @@ class Hosts:
         return ["-d", str(self.folder / name)]
 
     def wait_for_voters(self, asked: str, names: str) -> None:
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + MAX_WAIT
         while [m["name"] for m in parsed("members", *self.at(asked)) if m["voter"]] != list(names):
             assert time.monotonic() < deadline, parsed("members", *self.at(asked))
             time.sleep(0.05)

@@ -11,11 +11,12 @@ from unittest import mock
 
 import pytest
 
-from cli import lab
-from cli.lab import PATIENCE, StartNode, complaint, output, run
+from cli import harness
+from cli.harness import StartNode, complaint, output, run
 from coord.control.errors import CommandError
 from coord.node import Node
-from ports import free_port
+from support.ports import free_port
+from support.waiting import MAX_WAIT
 
 THREE = "a=tcp://127.0.0.1:1,b=tcp://127.0.0.1:2,c=tcp://127.0.0.1:3"
 
@@ -37,7 +38,7 @@ def test_settings_that_are_refused(
     folder: Path, arguments: tuple[str, ...], problem: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Before it has taken over its process, so this one will do.
-    monkeypatch.setattr(lab, "NEED_A_PROCESS", ())
+    monkeypatch.setattr(harness, "NEED_A_PROCESS", ())
     monkeypatch.setattr(Node, "start", mock.Mock(side_effect=CommandError("it was started")))
     assert problem in complaint(2, "node", *(argument.replace("{}", str(folder)) for argument in arguments))
     assert not list(folder.iterdir())
@@ -64,10 +65,10 @@ def test_it_serves_its_pages_and_tells_systemd(folder: Path, start_node: StartNo
     port = free_port()
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(str(folder / "notify"))
-        systemd.settimeout(PATIENCE)
+        systemd.settimeout(MAX_WAIT)
         start_node("-d", str(folder / "data"), "--metrics", str(port), NOTIFY_SOCKET=str(folder / "notify"))
         assert systemd.recv(100).startswith(b"READY=1\n")
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/readyz", timeout=PATIENCE) as answer:
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/readyz", timeout=MAX_WAIT) as answer:
         assert answer.read() == b"ok\n"
 
 

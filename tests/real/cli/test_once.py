@@ -12,9 +12,10 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.lab import complaint, output, parsed, run, run_process, wait_until
+from cli.harness import complaint, output, parsed, run, run_process
 from coord.api.config_map import Transaction
 from coord.cli import once as once_commands
+from support.waiting import until
 
 
 @pytest.fixture
@@ -122,7 +123,7 @@ def test_it_ends_when_asked_though_the_end_of_the_run_is_not_noted(
     runs = folder / "runs"
 
     def interrupt() -> None:
-        wait_until(runs.exists, "the command runs")
+        until(runs.exists, "the command runs")
         node.stop()
         os.kill(os.getpid(), signal.SIGTERM)
 

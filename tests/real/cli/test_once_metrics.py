@@ -8,7 +8,8 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
-from cli.lab import run, run_process, wait_until
+from cli.harness import run, run_process
+from support.waiting import until
 
 
 def succeed_and_fail(directory: Path) -> None:
@@ -21,7 +22,7 @@ def check_counts(registry: CollectorRegistry) -> None:
     def value(family: str, **labels: str) -> float | None:
         return registry.get_sample_value(family, {"group": "coord", "node": "a", "name": "report", **labels})
 
-    wait_until(lambda: value("coord_job_duration_seconds_count") == 2, "both runs are counted")
+    until(lambda: value("coord_job_duration_seconds_count") == 2, "both runs are counted")
     assert [value("coord_job_runs_total", result=result) for result in ("succeeded", "failed")] == [1, 1]
     assert value("coord_job_duration_seconds_sum") >= 0.1
 
@@ -45,7 +46,7 @@ def test_runs_count_while_the_application_is_stopped(folder: Path) -> None:
 def test_commands_accept_the_metrics_files(folder: Path) -> None:
     directory = folder / "d"
     with coord.open(data_dir=directory, registry=CollectorRegistry()):
-        wait_until(lambda: list(directory.glob("metrics-*")), "the metrics are written")
+        until(lambda: list(directory.glob("metrics-*")), "the metrics are written")
     at = ("-d", str(directory))
     assert "belongs to member 'node'" in run("doctor", "--seconds", "0.1", *at).stdout
     for command in (

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import coord
-from cli.lab import PATIENCE, parsed, run, wait_until
+from cli.harness import parsed, run
 from coord.api.caller import caller_of
 from coord.api.config_map import Transaction
 from coord.cli import once as once_commands
@@ -19,7 +19,8 @@ from coord.control import operations
 from coord.machine import commands
 from coord.member.replica import member_of
 from coord.raft.batch import encode_entry
-from ports import free_addresses
+from support.ports import free_addresses
+from support.waiting import MAX_WAIT, until
 
 #: `call(name, key, backfill, fails)` calls a job, and returns whether the job ran.
 Call = Callable[[str, str, bool, bool], bool]
@@ -142,8 +143,8 @@ def test_the_end_is_not_recorded_after_the_lock_was_lost(
         loop = caller_of(node).running_loop()
         core = member_of(loop).core
         entry = encode_entry(commands.expire_session(lock.describe().holders[0].session, core.term))
-        loop.call(lambda: core.propose(core.now, [entry]), PATIENCE)
-        wait_until(lambda: not lock.describe().holders)
+        loop.call(lambda: core.propose(core.now, [entry]), MAX_WAIT)
+        until(lambda: not lock.describe().holders)
 
     def expire_and_commit(transaction: Transaction) -> int:
         expire()

@@ -5,11 +5,12 @@ import time
 import pytest
 
 import coord
-from cli.lab import output, parsed, run, wait_until
+from cli.harness import output, parsed, run
 from coord.security.keys import generate
 from coord.wire.job_summary import record_path
 from coord.wire.timetable import Timetable, period_key
-from ports import free_addresses
+from support.ports import free_addresses
+from support.waiting import until
 
 #: Not due during a test.
 RARE, DECADE = "0 2 29 2 *", 3650 * 86_400
@@ -18,7 +19,7 @@ RARE, DECADE = "0 2 29 2 *", 3650 * 86_400
 def declare(node, name, when, tz="UTC"):
     """Return the job once its timetable is stored, and what the command must show for it."""
     job, timetable = node.schedule(name, when, tz=tz)(lambda: None), Timetable(when, tz)
-    wait_until(lambda: timetable.path(name) in node.config, "the timetable is stored")
+    until(lambda: timetable.path(name) in node.config, "the timetable is stored")
     return job, {"when": when, "tz": tz, "next": timetable.after(time.time()), "overdue": 0}
 
 

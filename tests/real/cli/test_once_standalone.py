@@ -14,10 +14,11 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.lab import PATIENCE, Process, complaint, environment, run, run_process, wait_until
+from cli.harness import Process, complaint, environment, run, run_process
 from coord.cli.standby import is_standby
 from coord.cli.stopped import read_directory
-from ports import free_port
+from support.ports import free_port
+from support.waiting import MAX_WAIT, until
 
 
 @pytest.fixture
@@ -135,7 +136,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 
 
 def test_the_call_after_a_kill_waits_until_the_lock_has_expired(directory: Path) -> None:
-    killed = subprocess.run([sys.executable, "-c", KILLED, directory], env=environment(), timeout=PATIENCE)
+    killed = subprocess.run([sys.executable, "-c", KILLED, directory], env=environment(), timeout=MAX_WAIT)
     assert killed.returncode == -signal.SIGKILL
     assert once(directory) == (0, "ran\n")
     assert not is_standby(str(directory))
@@ -158,7 +159,7 @@ def test_root_leaves_all_files_to_the_owner_of_the_directory(directory: Path, st
     for path in (directory, *directory.iterdir()):
         os.chown(path, 12345, 12345)
     job = start_job("report")
-    wait_until(lambda: {path.lstat().st_uid for path in directory.iterdir()} == {12345})
+    until(lambda: {path.lstat().st_uid for path in directory.iterdir()} == {12345})
     job.finish()
     assert {path.lstat().st_uid for path in directory.iterdir()} == {12345}
 

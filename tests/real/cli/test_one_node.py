@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.lab import PATIENCE, Process, complaint, environment, output, parsed, run
+from cli.harness import Process, complaint, environment, output, parsed, run
+from support.waiting import MAX_WAIT
 
 
 @pytest.fixture(scope="module")
@@ -63,7 +64,7 @@ def test_a_value_from_stdin(at: tuple[str, str]) -> None:
         stdout=subprocess.PIPE,
         env=environment(),
         cwd="/",
-        timeout=PATIENCE,
+        timeout=MAX_WAIT,
         check=True,
     )
     assert int(done.stdout)
@@ -73,7 +74,7 @@ def test_a_value_from_stdin(at: tuple[str, str]) -> None:
         stdout=subprocess.PIPE,
         env=environment(),
         cwd="/",
-        timeout=PATIENCE,
+        timeout=MAX_WAIT,
         check=True,
     )
     assert raw.stdout == b"\xff\x00"
@@ -192,7 +193,7 @@ def test_a_reader_that_stops_reading_is_no_error(at: tuple[str, str]) -> None:
     process.stdout.close()
     for number in range(3):
         output("put", "large", f"{number}" * 60_000, *at)
-    assert process.wait(PATIENCE) == 1
+    assert process.wait(MAX_WAIT) == 1
     assert process.stderr is not None
     assert process.stderr.read() == b""
     process.stderr.close()

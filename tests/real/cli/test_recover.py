@@ -16,22 +16,8 @@ from pathlib import Path
 
 import pytest
 
+from cli.harness import NAMES, QUICK, Process, StartNode, Trio, at_once, complaint, environment, output, parsed, run
 from cli.holding import Asker
-from cli.lab import (
-    NAMES,
-    PATIENCE,
-    QUICK,
-    Process,
-    StartNode,
-    Trio,
-    at_once,
-    complaint,
-    environment,
-    output,
-    parsed,
-    run,
-    wait_until,
-)
 from coord.api.fence import FenceGuard
 from coord.backup.new_group import LEAP
 from coord.cli.snapshot import NOTES_SUFFIX
@@ -48,10 +34,11 @@ from coord.storage.directory import IDENTITY, StoredIdentity, open_directory
 from coord.storage.disk import DiskStorage
 from coord.storage.memory import MemoryDisk
 from coord.storage.offline import MARKER, make_directory, open_stopped
-from pages import blocks, read, typed
-from ports import free_port
 from storage.builders import PATH, appended, batch, counter_mint, fresh_storage, put, take_snapshot, voted
 from storage.crash_workload import CHANGING
+from support.pages import blocks, read, typed
+from support.ports import free_port
+from support.waiting import MAX_WAIT, until
 
 # What is on the disk, wherever it is stopped.
 
@@ -231,7 +218,7 @@ def token_of(lock: str, *at: str) -> int:
 
 
 def wait_for_leader(*at: str) -> str:
-    wait_until(lambda: run("leader", *at).returncode == 0, "a leader")
+    until(lambda: run("leader", *at).returncode == 0, "a leader")
     return output("leader", *at).strip()
 
 
@@ -260,11 +247,11 @@ class Load:
     def wait_for(self, more: int) -> None:
         """Until so many more writes were acknowledged."""
         count = len(self.acknowledged) + more
-        wait_until(lambda: len(self.acknowledged) >= count, f"{count} writes acknowledged")
+        until(lambda: len(self.acknowledged) >= count, f"{count} writes acknowledged")
 
     def end(self) -> None:
         self._writer.kill()
-        self._writer.wait(PATIENCE)
+        self._writer.wait(MAX_WAIT)
         self._thread.join()
 
 
@@ -333,7 +320,7 @@ def test_the_drill(folder: Path, start_node: StartNode) -> None:
 
     # What comes back of the old group finds nobody: its name and place are right, its group is not.
     group.start("b", directory=str(folder / "old-b"))
-    wait_until(lambda: "dropped a frame: cluster: " in group.nodes["c"].errors, "news of the old member")
+    until(lambda: "dropped a frame: cluster: " in group.nodes["c"].errors, "news of the old member")
     assert run("leader", "--data-dir", str(folder / "old-b")).returncode == NO_QUORUM
     assert wait_for_leader(*group.at("c")) == "c"
     assert parsed("members", *group.at("c"))[0]["name"] == "c"
@@ -376,7 +363,7 @@ def at_a_terminal(directory: str, typed: str) -> int:
             env=environment(),
         )
         os.write(ours, typed.encode())
-        out, err = process.communicate(timeout=PATIENCE)
+        out, err = process.communicate(timeout=MAX_WAIT)
         assert b"Type the name of the group (g 1) to continue: " in out, (out, err)
         return process.returncode
     finally:
@@ -502,7 +489,7 @@ def test_the_commands_of_the_documentation_run_in_its_order(folder: Path, start_
     nodes = start_all("grown", ("a", "b"), "--join")
     assert do(grow).splitlines() == ["add a: done", "add b: done"]
     at_b = ("--data-dir", str(folder / "grown" / "b"))
-    wait_until(lambda: [m["voter"] for m in parsed("members", *at_b)] == [True, True, True], "three voters")
+    until(lambda: [m["voter"] for m in parsed("members", *at_b)] == [True, True, True], "three voters")
     assert output("get", "k", "--linearizable", *at_b) == "v\n"
     for node in (*nodes, alone):
         node.end()

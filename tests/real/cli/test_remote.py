@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.lab import Process, complaint, output, parsed, run, run_process
+from cli.harness import Process, complaint, output, parsed, run, run_process
 from coord.cli import remote
-from ports import free_addresses
+from support.ports import free_addresses
 
 
 @pytest.fixture

@@ -12,12 +12,13 @@ from pathlib import Path
 
 import pytest
 
+from cli.harness import Process, complaint, environment, run
 from cli.holding import Diary, ToldNode, is_gone, wait_until_gone
-from cli.lab import PATIENCE, Process, complaint, environment, run
 from coord.cli.run import Pauses
 from coord.control.protocol import BadControlFrame, FrameReader
 from coord.member.promised_leases import Promises, promised
 from coord.system.clock import clock
+from support.waiting import MAX_WAIT
 
 #: A lease that does not matter.
 LONG = (500.0, 1000.0)
@@ -320,7 +321,7 @@ def test_a_log_whose_reader_is_gone_ends_nobody(node: ToldNode, diary: Diary) ->
         process.send_signal(signal.SIGTERM)
         assert node.hear() == ["release"]
         node.done()
-        assert process.wait(PATIENCE) == 0
+        assert process.wait(MAX_WAIT) == 0
     finally:
         process.kill()
         process.wait()
@@ -350,7 +351,7 @@ def test_a_log_that_nobody_reads_keeps_nobody_alive(node: ToldNode, diary: Diary
         assert diary.last().at < node.ends_at
         process.send_signal(signal.SIGTERM)
         node.done()
-        assert process.wait(PATIENCE) == 0
+        assert process.wait(MAX_WAIT) == 0
     finally:
         process.kill()
         process.wait()
@@ -374,7 +375,7 @@ def test_nonsense_about_a_hold(node: ToldNode, item: object) -> None:
     with ThreadPoolExecutor(1) as pool:
         answered = pool.submit(answer)
         assert "unknown format" in complaint(1, "lock", "run", "x", *node.at, "--", "true")
-        answered.result(PATIENCE)
+        answered.result(MAX_WAIT)
 
 
 # Small parts.

@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
+from cli.harness import NAMES, Process, StartNode, Trio, complaint, parsed
 from cli.holding import CRASH, Diary, Ear, ears, is_gone, wait_until_gone
-from cli.lab import NAMES, Process, StartNode, Trio, complaint, parsed, wait_until
+from support.waiting import until
 
 #: Short leases, yet with some time from SIGTERM to SIGKILL, and from that to the end, for a busy machine.
 SHORT = "heartbeat=0.05 election_timeout=[0.3,0.6] session_ttl=3.0"
@@ -44,7 +45,7 @@ def seen(election: str, *at: str) -> dict[str, Any]:
 
 
 def wait_for_candidates(election: str, waiting: int, *at: str) -> None:
-    wait_until(lambda: seen(election, *at)["waiting"] == waiting, f"{waiting} candidates wait")
+    until(lambda: seen(election, *at)["waiting"] == waiting, f"{waiting} candidates wait")
 
 
 def check_never_two_at_a_time(diary: Diary) -> None:
@@ -186,7 +187,7 @@ def test_another_host_takes_over_after_the_command_of_the_first_has_ended(
         def owners() -> list[str]:
             return [holder["owner"] for holder in seen(election, *trio.at("c"))["holders"]]
 
-        wait_until(lambda: owners() == ["b"], "c knows who leads")
+        until(lambda: owners() == ["b"], "c knows who leads")
         trio.nodes["a"].process.send_signal(signal.SIGCONT)
         assert second.end() == 0
         assert first.end() == 0

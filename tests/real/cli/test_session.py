@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.lab import PATIENCE, complaint, output, parsed
+from cli.harness import complaint, output, parsed
+from support.waiting import MAX_WAIT
 
 OPTIONS = coord.Options(session_ttl=2.0, heartbeat=0.05, election_timeout=(0.3, 0.6))
 
@@ -31,8 +32,8 @@ def test_a_lock_is_taken_from_a_program_that_hangs(node: coord.Node, folder: Pat
         assert (row["locks"], row["waiting"], row["keys"], row["ttl"]) == (["billing", "mail"], 0, 0, 2.0)
         said = output("lock", "release", "billing", *at)
         assert said == "worker: its session ends within 2 s; it holds billing, mail\n"
-        assert hold.lost.wait(PATIENCE) and other.lost.wait(PATIENCE)
-        assert node.lock("billing").acquire(timeout=PATIENCE)
+        assert hold.lost.wait(MAX_WAIT) and other.lost.wait(MAX_WAIT)
+        assert node.lock("billing").acquire(timeout=MAX_WAIT)
 
 
 def test_whose_session_is_meant(node: coord.Node, folder: Path) -> None:

@@ -3,9 +3,10 @@
 import threading
 
 import coord
-from cli.lab import PATIENCE, complaint, output, parsed, run, wait_until
+from cli.harness import complaint, output, parsed, run
 from coord.security.keys import generate
-from ports import free_addresses
+from support.ports import free_addresses
+from support.waiting import MAX_WAIT, until
 
 
 def test_it_lists_sets_and_items_while_an_item_moves(folder):
@@ -14,7 +15,7 @@ def test_it_lists_sets_and_items_while_an_item_moves(folder):
     def work(shard):
         tokens[shard.item] = shard.token
         shard.stopping.wait()
-        may_return.wait(PATIENCE)
+        may_return.wait(MAX_WAIT)
 
     def open_as(name):
         return coord.open(data_dir=folder / "d", process=name, registry=None, mode="thread")
@@ -25,9 +26,9 @@ def test_it_lists_sets_and_items_while_an_item_moves(folder):
             a.config["tenants/x\x1b"] = a.config["coord/shards/foreign/plan"] = "text"
             a.shards("mail", count=2).on_assigned(work)
             a.shards("mail-2", prefix="tenants/").on_assigned(work)
-            wait_until(lambda: len(tokens) == 3, "a owns all items")
+            until(lambda: len(tokens) == 3, "a owns all items")
             b.shards("mail", count=2).on_assigned(work)
-            wait_until(lambda: parsed("shards", "ls", *at)[0]["moving"], "an item is to move")
+            until(lambda: parsed("shards", "ls", *at)[0]["moving"], "an item is to move")
             assert output("shards", "ls", *at).splitlines() == [
                 "NAME    PREFIX    ITEMS  UNOWNED  MOVING  OWNERS",
                 "mail    -             2        0       1  a (2), b (0)",
@@ -41,7 +42,7 @@ def test_it_lists_sets_and_items_while_an_item_moves(folder):
                 assert "There is no shard set" in complaint(1, "shards", "ls", name, *at)
         finally:
             may_return.set()
-        wait_until(lambda: parsed("shards", "ls", *at)[0]["owners"] == {"a": 1, "b": 1}, "the item has moved")
+        until(lambda: parsed("shards", "ls", *at)[0]["owners"] == {"a": 1, "b": 1}, "the item has moved")
 
     stopped = run("shards", "ls", *at)
     assert "is not reachable" in stopped.stderr
@@ -62,6 +63,6 @@ def test_the_documented_permissions_are_enough(folder):
         node.config["tenants/1"] = True
         shards = node.shards("sync", prefix="tenants/")
         shards.on_assigned(lambda shard: shard.stopping.wait())
-        wait_until(lambda: shards.owners() == {"tenants/1": "a"}, "the item has an owner")
+        until(lambda: shards.owners() == {"tenants/1": "a"}, "the item has an owner")
         expected = {"name": "sync", "prefix": "tenants/", "items": 1, "unowned": 0, "moving": 0, "owners": {"a": 1}}
         assert parsed("shards", "ls", *at) == [expected]

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import coord
-from cli.lab import QUICK, Process, StartNode, Trio, complaint, output, parsed, run, wait_until
+from cli.harness import QUICK, Process, StartNode, Trio, complaint, output, parsed, run
 from cli.test_recover import token_of, wait_for_leader
 from coord.backup.new_group import LEAP, begin_anew, next_epoch
 from coord.backup.restore import found
@@ -30,6 +30,7 @@ from coord.member.epoch import founding_epoch
 from coord.node import Node
 from coord.raft.membership import membership_of
 from coord.storage.offline import open_stopped
+from support.waiting import until
 
 PEERS = {"a": "ipc:///tmp/a", "b": "ipc:///tmp/b", "c": "ipc:///tmp/c"}
 
@@ -343,7 +344,7 @@ def test_a_new_group_of_three(folder: Path, start_node: StartNode) -> None:
         output("put", f"k{number}", f"v{number}", *old.at("a"))
     before = token_of("job", *old.at("b"))
     holder = Process("lock", "run", "kept", *old.at("b"), "--", "sleep", "600")
-    wait_until(lambda: parsed("lock", "ls", "kept", *old.at("b")), "the lock is held")
+    until(lambda: parsed("lock", "ls", "kept", *old.at("b")), "the lock is held")
     saved = str(folder / "saved")
     output("snapshot", "save", saved, *old.at("c"))
     newest = int(output("put", "after", "the file was written", *old.at("a")))
@@ -364,7 +365,7 @@ def test_a_new_group_of_three(folder: Path, start_node: StartNode) -> None:
     # One of the old group still runs, under the name and at the address that the new c will have.
     new.start("a", "b")
     wait_for_leader(*new.at("a"))
-    wait_until(lambda: run("leader", *old.at("c")).returncode == NO_QUORUM, "it notices that it is alone")
+    until(lambda: run("leader", *old.at("c")).returncode == NO_QUORUM, "it notices that it is alone")
     old.nodes["c"].end()
     new.start("c")
     assert output("ls", *new.at("b")).split() == sorted(f"k{number}" for number in range(20))
@@ -447,7 +448,7 @@ def test_a_quorum_is_asked_unless_told_otherwise(folder: Path, start_node: Start
     output("put", "k", "v", *group.at("a"))
     group.nodes["b"].end(9)
     saved = str(folder / "saved")
-    wait_until(lambda: run("leader", *group.at("a")).returncode == NO_QUORUM, "it has noticed")
+    until(lambda: run("leader", *group.at("a")).returncode == NO_QUORUM, "it has noticed")
     code = run("snapshot", "save", saved, "--timeout", "0.2", *group.at("a")).returncode
     assert code == NO_QUORUM
     assert not os.path.exists(saved)
@@ -471,7 +472,7 @@ def test_a_large_state_passes_while_others_write(folder: Path) -> None:
         thread = threading.Thread(target=write)
         thread.start()
         try:
-            wait_until(lambda: "busy" in node.config, "others write")
+            until(lambda: "busy" in node.config, "others write")
             size = parsed("snapshot", "save", saved, "-d", directory)["size"]
         finally:
             over.set()

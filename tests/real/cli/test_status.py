@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.lab import NAMES, QUICK, Process, StartNode, Trio, alike, output, run
+from cli.harness import NAMES, QUICK, Process, StartNode, Trio, alike, output, run
 from cli.terminal import COLOUR, CTRL_C, StartTerminal
-from standstill import stand_still
+from support.pausing import stand_still
 
 
 @pytest.fixture(scope="module")

@@ -13,9 +13,10 @@ from unittest import mock
 import pytest
 
 import coord
-from cli.lab import complaint, run, wait_until
+from cli.harness import complaint, run
 from coord.member.inbox import Inbox
 from coord.storage import offline
+from support.waiting import until
 
 
 def crash_image(directory: Path) -> str:
@@ -89,7 +90,7 @@ def test_a_write_without_a_majority_is_left_out(folder: Path) -> None:
         leader = a if a.cluster.leader() == "a" else b
         with mock.patch.object(Inbox, "receive"):  # both members drop all messages
             leader.config.put_async("k", "uncommitted")
-            wait_until(lambda: any(b"uncommitted" in log.read_bytes() for log in folder.glob(f"{leader.name}/wal-*")))
+            until(lambda: any(b"uncommitted" in log.read_bytes() for log in folder.glob(f"{leader.name}/wal-*")))
             image = crash_image(folder / leader.name)
     done = run("get", "k", "-d", image)
     assert done.stdout == "committed\n" and "not known to be committed are left out" in done.stderr

@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.lab import NAMES, QUICK, Process, StartNode, Trio, complaint, output, parsed, run, wait_until
-from standstill import stand_still
+from cli.harness import NAMES, QUICK, Process, StartNode, Trio, complaint, output, parsed, run
+from support.pausing import stand_still
+from support.waiting import until
 
 
 @pytest.fixture(scope="module")
@@ -44,7 +45,7 @@ def test_one_group_through_all_its_members(trio: Trio) -> None:
         rows.update({row[0]: row for row in (line.split() for line in lines[2:])})
         return len({(row[2], row[6], row[7]) for row in rows.values()}) == 1
 
-    wait_until(settled, "one index and one hash")
+    until(settled, "one index and one hash")
     assert [rows[name][1] for name in NAMES] == ["leader" if name == leader else "follower" for name in NAMES]
     assert {row[3] for row in rows.values()} == {"yes"}
     assert rows["b"][8].endswith("/b.sock")
@@ -114,7 +115,7 @@ def test_without_a_quorum_and_back(folder: Path, start_node: StartNode) -> None:
     output("get", "k", "--linearizable", *trio.at(survivor))
     for name in (leader, other):
         assert trio.nodes[name].end(signal.SIGKILL) == -signal.SIGKILL
-    wait_until(lambda: trio.status(survivor)["leader"] is None, "it knows that there is no leader")
+    until(lambda: trio.status(survivor)["leader"] is None, "it knows that there is no leader")
 
     assert "has no known leader" in complaint(3, "get", "k", "--linearizable", "--timeout", "0.2", *trio.at(survivor))
     assert "the request had no effect" in complaint(3, "put", "k", "lost", "--timeout", "0.2", *trio.at(survivor))

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 
 import coord.aio
-from node.group import PATIENCE
+from support.waiting import MAX_WAIT
 
 #: Methods that return a decorator for coroutine functions.
 _DECORATOR_FACTORIES = {"locked", "once", "schedule", "leader_only"}
@@ -68,10 +68,10 @@ class EventLoop:
     def close(self) -> None:
         for calls, task in self._tasks:
             self._loop.call_soon_threadsafe(calls.queue.put_nowait, None)
-            task.result(PATIENCE)
-        asyncio.run_coroutine_threadsafe(_cancel_other_tasks(), self._loop).result(PATIENCE)
+            task.result(MAX_WAIT)
+        asyncio.run_coroutine_threadsafe(_cancel_other_tasks(), self._loop).result(MAX_WAIT)
         self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join(PATIENCE)
+        self._thread.join(MAX_WAIT)
         self._loop.close()
 
     def call(self, function: Callable[[], object]):
@@ -79,7 +79,7 @@ class EventLoop:
         assert threading.current_thread() is not self._thread, "a blocking call on the event loop"
         done = concurrent.futures.Future()
         self._loop.call_soon_threadsafe(self._calls().queue.put_nowait, (function, done))
-        result, error = done.result(2 * PATIENCE)
+        result, error = done.result(2 * MAX_WAIT)
         if error is not None:
             raise error
         return self.wrap(result)

@@ -28,7 +28,7 @@ from conformance import deployment as deployments
 from conformance.blocking import EventLoop
 from conformance.entry_points import ENTRY_POINTS, UNSUPPORTED
 from conformance.forking import Fork
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 _PASSED = pytest.StashKey[bool]()
 _numbers = itertools.count()
@@ -196,12 +196,12 @@ def lose_session(forker):
         loop = deployments.loop_of(coordinator)
         until(lambda: loop.engine.own.is_open, "a session")
         # On the loop's thread, so that the callbacks that the test has just registered are in place.
-        lease = loop.call(lambda: loop.engine.lease, PATIENCE)
+        lease = loop.call(lambda: loop.engine.lease, MAX_WAIT)
         forker.expire(lease.session)
         loop.post(loop.engine.own.renew_now)
         # A refused renewal ends the lease earlier, but until now a write would still be sent in the old session.
         until(lambda: loop.engine.lease is not lease, "the end of the session")
-        loop.call(lambda: None, PATIENCE)
+        loop.call(lambda: None, MAX_WAIT)
 
     return lose
 
@@ -233,7 +233,7 @@ def create(entry, deployment, adapt, started):
         else:
             if entry.backend == "worker" and not same_group:
                 own = None if registry is None else CollectorRegistry()
-                started.enter_context(coord.open(**member, registry=own, process="first", timeout=PATIENCE))
+                started.enter_context(coord.open(**member, registry=own, process="first", timeout=MAX_WAIT))
             made = deployments.create(entry.backend, member, **settings)
         started.callback(made.stop)
         return adapt(made)

@@ -20,9 +20,10 @@ from coord.etcd import kv
 from coord.machine import commands
 from coord.raft.batch import encode_entry
 from coord.security.keys import generate
-from node.group import PATIENCE, STEADY, stand_now, until
-from on_etcd.servers import Etcd, soon
-from ports import free_port
+from support.etcd_servers import Etcd, soon
+from support.node_group import STEADY, stand_now
+from support.ports import free_port
+from support.waiting import MAX_WAIT, until
 
 OPTIONS = replace(STEADY, heartbeat=0.15)
 #: What the `cache` entry point caches. Tests use keys both inside and outside these prefixes.
@@ -95,10 +96,10 @@ class SingleMember(Deployment):
     def begin_test(self):
         self.address = f"ipc://{self.folder}/c"
         self.node = coord.Node("c", bind=self.address, peers={"c": self.address}, options=OPTIONS, registry=None)
-        return self.node.start(PATIENCE)
+        return self.node.start(MAX_WAIT)
 
     def connect(self, name, options=OPTIONS):
-        return coord.connect(self.address, name=name, options=options, timeout=PATIENCE)
+        return coord.connect(self.address, name=name, options=options, timeout=MAX_WAIT)
 
     def expire(self, session):
         _expire(self.node, session)
@@ -140,7 +141,7 @@ class ThreeMembers(Deployment):
             with config.transaction() as transaction:
                 for key in keys[:128]:
                     transaction.delete(key)
-        assert here.wait_ready(PATIENCE)
+        assert here.wait_ready(MAX_WAIT)
         assert here.config.keys(linearizable=True) == []
         return here
 
@@ -152,9 +153,9 @@ class ThreeMembers(Deployment):
     def connect(self, name, options=OPTIONS):
         if self.entry.backend == "fork":  # it must work in the child too
             return coord.open(
-                **self.arguments("c") | {"options": options}, process=name, on_fork="attach", timeout=PATIENCE
+                **self.arguments("c") | {"options": options}, process=name, on_fork="attach", timeout=MAX_WAIT
             )
-        return self._client(name, self.peers["a"], options=options).start(PATIENCE)
+        return self._client(name, self.peers["a"], options=options).start(MAX_WAIT)
 
     def expire(self, session):
         _expire(until(self._elect, "a leader"), session)
@@ -168,8 +169,8 @@ class ThreeMembers(Deployment):
     def _start_here(self):
         backend = self.entry.backend
         if backend in ("connect", "cache"):
-            return self._client("here", self.peers["c"], CACHED if backend == "cache" else ()).start(PATIENCE)
-        return create(backend, self.arguments("c")).start(PATIENCE)
+            return self._client("here", self.peers["c"], CACHED if backend == "cache" else ()).start(MAX_WAIT)
+        return create(backend, self.arguments("c")).start(MAX_WAIT)
 
     def _start_first_worker(self):
         arguments = {key: value for key, value in self.arguments("c").items() if key not in ("keys", "options")}
@@ -210,7 +211,7 @@ class EtcdServer(Deployment):
         return self.connect("here")
 
     def connect(self, name, options=OPTIONS):
-        return coord.connect(self.etcd.address, group=self.group, name=name, options=options, timeout=PATIENCE)
+        return coord.connect(self.etcd.address, group=self.group, name=name, options=options, timeout=MAX_WAIT)
 
     def expire(self, session):
         kv.revoke(self.etcd.gateway, session, soon())
@@ -225,4 +226,4 @@ def _expire(leader, session):
     loop = loop_of(leader)
     core = loop.engine.core
     entry = encode_entry(commands.expire_session(session, core.term))
-    assert loop.call(lambda: core.propose(loop.clock(), [entry]), PATIENCE), "the leader refused"
+    assert loop.call(lambda: core.propose(loop.clock(), [entry]), MAX_WAIT), "the leader refused"

@@ -14,10 +14,10 @@ from collections.abc import Callable
 import pytest
 
 from conformance.deployment import Deployment
-from node.group import PATIENCE
+from support.waiting import MAX_WAIT
 
-#: A test may wait for several things, each for `PATIENCE`.
-_CHILD_SECONDS = 4 * PATIENCE
+#: A test may wait for several things, each for `MAX_WAIT`.
+_CHILD_SECONDS = 4 * MAX_WAIT
 
 
 class _ChildEnded(BaseException):

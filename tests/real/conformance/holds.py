@@ -7,7 +7,7 @@ from concurrent.futures import Future
 
 from conformance.blocking import Blocking
 from coord.api.caller import caller_of
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 
 def sync(coordinator):
@@ -16,7 +16,7 @@ def sync(coordinator):
 
 
 def take(coordinator, name, **options):
-    hold = coordinator.lock(name, **options).acquire(timeout=PATIENCE)
+    hold = coordinator.lock(name, **options).acquire(timeout=MAX_WAIT)
     assert hold is not None, f"{coordinator.name} was not granted {name!r}"
     return hold
 
@@ -55,12 +55,12 @@ def in_thread(function, /, *arguments, **keywords):
 
 def in_threads(*functions):
     """Call the functions concurrently, and return their results."""
-    return [future.result(PATIENCE) for future in [in_thread(function) for function in functions]]
+    return [future.result(MAX_WAIT) for future in [in_thread(function) for function in functions]]
 
 
 def enqueue(lock):
     """Acquire `lock` on a new thread. Return the future of the hold, once the request is in the queue."""
     waiting = len(lock.describe().waiting)
-    future = in_thread(lock.acquire, timeout=PATIENCE)
+    future = in_thread(lock.acquire, timeout=MAX_WAIT)
     until(lambda: len(lock.describe().waiting) > waiting, "the request to be queued")
     return future

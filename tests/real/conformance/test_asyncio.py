@@ -9,7 +9,7 @@ import pytest
 
 import coord
 import coord.aio
-from node.group import PATIENCE
+from support.waiting import MAX_WAIT
 
 COVERS = (coord.aio.Cluster, coord.aio.ConfigMap, coord.aio.Transactions)
 
@@ -55,4 +55,4 @@ def test_any_coordinator_can_be_wrapped(here):
             with pytest.raises(coord.ClosedError):
                 await anext(watch)
 
-    asyncio.run(asyncio.wait_for(main(), PATIENCE))
+    asyncio.run(asyncio.wait_for(main(), MAX_WAIT))

@@ -13,14 +13,14 @@ from contextlib import closing
 import pytest
 
 import coord
-from cli.lab import run
+from cli.harness import run
 from conformance.holds import catch_up, election_lock, enqueue, in_thread
 from coord.api.job_records import record_path
 from coord.api.once import records
 from coord.machine.sessions import ending_key
 from coord.testing.participants import Watched
 from coord.transactions.participants.adapt import adapt
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 pytestmark = [pytest.mark.only_on("node", "open", "worker", "helper", "connect"), pytest.mark.not_on("aio")]
 
@@ -56,7 +56,7 @@ class Command:
 
         visitor = in_thread(visit)  # the command handles signals, so it needs the main thread
         self(*arguments, program=("sh", "-c", _PROGRAM, self._file))
-        return visitor.result(PATIENCE)
+        return visitor.result(MAX_WAIT)
 
 
 @pytest.fixture
@@ -89,7 +89,7 @@ def test_keys_and_values(here, cli):
 
 
 def test_watches(here, cli):
-    with here.config.watch("db/", conflate=False, timeout=PATIENCE) as watch:
+    with here.config.watch("db/", conflate=False, timeout=MAX_WAIT) as watch:
         first = int(cli("put", "db/k", "text"))
         cli("delete", "db/k")
         catch_up(here).config.put("db/k", 2)
@@ -118,7 +118,7 @@ def test_a_lock_of_the_library(here, cli, name):
         assert (lock["name"], lock["mode"], lock["permits"], lock["waiting"]) == (name, "shared", 1, 1)
         holders = [(one["owner"], int(one["session"], 16), one["token"]) for one in lock["holders"]]
         assert holders == [(here.name, here.session.id, hold.token)]
-    waiter.result(PATIENCE).release()
+    waiter.result(MAX_WAIT).release()
     assert cli.json("lock", "ls", name) == []
 
 
@@ -130,7 +130,7 @@ def test_a_lock_of_the_command(here, cli, name):
         return enqueue(here.lock(name)), holder.token
 
     waiter, token = cli.supervise("lock", "run", name, meanwhile=meanwhile)
-    with waiter.result(PATIENCE) as hold:
+    with waiter.result(MAX_WAIT) as hold:
         assert hold.token > token
 
 
@@ -154,7 +154,7 @@ def test_elections(here, cli, name):
     assert [lock["holders"][0]["owner"] for lock in cli.json("lock", "ls", f"election:{name}")] == [here.name]
     resigned = in_thread(step_down)
     assert not cli.supervise("run-if-leader", "--once", "--election", name, "--value", "host-1", meanwhile=meanwhile)
-    resigned.result(PATIENCE)
+    resigned.result(MAX_WAIT)
     until(lambda: election.is_leader)
     election.close()
 

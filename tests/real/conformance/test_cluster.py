@@ -9,7 +9,7 @@ import pytest
 
 import coord
 from conformance.deployment import OPTIONS
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Cluster,)
 
@@ -82,6 +82,6 @@ def test_the_session_of_another_coordinator_is_ended(here, connect):
     hanging = connect("hanging", replace(OPTIONS, heartbeat=0.02, election_timeout=(0.1, 0.2), session_ttl=0.4))
     hanging.config.put("k", 1, ephemeral=True)
     session = hanging.session.id
-    here.cluster.end_session(session, timeout=PATIENCE)
+    here.cluster.end_session(session, timeout=MAX_WAIT)
     until(lambda: hanging.session.id != session, "the end of the session")
     assert here.config.get("k", linearizable=True) is None

@@ -12,7 +12,7 @@ import pytest
 import coord
 from conformance.holds import election_lock, idle, in_thread, in_threads, sync, take
 from coord.api.once import records
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 
 @pytest.fixture
@@ -55,7 +55,7 @@ def test_on_busy_skips_raises_or_waits(here, other, name):
         waiter = in_thread(here.locked(name)(work))
         until(lambda: here.lock(name).describe().waiting, "the call to wait")
         assert calls == []
-    assert waiter.result(PATIENCE) == "done"
+    assert waiter.result(MAX_WAIT) == "done"
     for on_busy in ("skip", "raise"):
         assert here.locked(name, on_busy=on_busy)(work)() == "done"
     assert len(calls) == 3
@@ -85,7 +85,7 @@ def test_a_locked_function_is_not_reentrant(here, name):
 
 def test_a_locked_function_reports_the_loss_of_its_lock(here, name, lose_session):
     with pytest.raises(coord.LockLost, match="expired"):
-        here.locked(name, lock_delay=0)(lambda hold: lose_session(here) or hold.lost.wait(PATIENCE))()
+        here.locked(name, lock_delay=0)(lambda hold: lose_session(here) or hold.lost.wait(MAX_WAIT))()
 
 
 # -- leader_only and on_leader
@@ -135,7 +135,7 @@ def test_leader_only_and_on_leader_campaign_by_themselves(here, other, fork, nam
 
     assert in_threads(*[job] * 4) == ["done"] * 4, "the first calls wait for the election"
     blocker.close()
-    received = [calls.get(timeout=PATIENCE) for _ in range(2)]
+    received = [calls.get(timeout=MAX_WAIT) for _ in range(2)]
     assert received == [("first", tick()), ("second", tick())]
     assert election_lock(here, "leader").queue == [], "they share one candidate"
     here.stop()
@@ -150,10 +150,10 @@ def test_decorators_continue_after_a_restart_and_holds_do_not(here, name):
     decorators = here.locked(name), here.leader_only(name), here.once(name, key=lambda: f"{here.session.id}")
     functions = [decorate(lambda: "done") for decorate in decorators]
     assert [function() for function in functions] == ["done"] * 3
-    old, hold = terms.get(timeout=PATIENCE), lock.acquire()
+    old, hold = terms.get(timeout=MAX_WAIT), lock.acquire()
     here.stop()
     with here:
-        assert terms.get(timeout=PATIENCE).held()
+        assert terms.get(timeout=MAX_WAIT).held()
         assert [function() for function in functions] == ["done"] * 3
         with lock as again:
             assert (again.held(), hold.held(), old.held()) == (True, False, False)

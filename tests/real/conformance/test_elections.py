@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from conformance.holds import catch_up, election_lock, in_thread
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Election, coord.Leadership, coord.Observation)
 
@@ -43,7 +43,7 @@ def test_lead_enters_when_elected_and_resigns_at_the_end(here, other, fork, name
         assert other.check_sequencer(leadership.sequencer)
         for leader in (election.leader(), other.election(name).leader()):
             assert (leader.name, leader.token, leader.value) == (here.name, leadership.token, {"port": 80})
-            assert 0 <= leader.since < PATIENCE
+            assert 0 <= leader.since < MAX_WAIT
         with pytest.raises(TypeError, match="cannot be shared"):
             leadership.downgrade()
         assert not here.lock(name).locked(), "locks and elections have separate names"
@@ -61,7 +61,7 @@ def test_lead_times_out_and_leaves_the_queue(here, other, name):
             with pytest.raises(coord.LockTimeout, match="not won"), election.lead(timeout=timeout):
                 pytest.fail("two leaders")
         until(lambda: not election_lock(here, name).queue, "the candidate to withdraw")
-    with election.lead(timeout=PATIENCE):
+    with election.lead(timeout=MAX_WAIT):
         assert election.is_leader
     with election.lead(timeout=0):
         assert election.is_leader
@@ -72,9 +72,9 @@ def test_lead_reports_the_loss_unless_its_block_raises(here, name, lose_session)
     with pytest.raises(coord.LeadershipLost, match="expired"), election.lead() as leadership:  # noqa: PT012
         leadership.on_lost(reasons.put)
         lose_session(here)
-        assert leadership.lost.wait(PATIENCE) and leadership.stopping.wait(PATIENCE)
+        assert leadership.lost.wait(MAX_WAIT) and leadership.stopping.wait(MAX_WAIT)
         assert not election.is_leader
-    assert reasons.get(timeout=PATIENCE) == "expired"
+    assert reasons.get(timeout=MAX_WAIT) == "expired"
     with pytest.raises(KeyError), election.lead():  # noqa: PT012
         lose_session(here)
         raise KeyError("from the block")
@@ -109,7 +109,7 @@ def test_run_campaigns_again_after_a_loss(here, name, lose_session):
             leadership.check(min_remaining=1000.0)
         if len(tokens) == 2:
             lose_session(here)
-            assert leadership.stopping.wait(PATIENCE)
+            assert leadership.stopping.wait(MAX_WAIT)
         return len(tokens)
 
     assert here.election(name, lock_delay=0).run(work) == 3
@@ -122,14 +122,14 @@ def test_resigning_ends_run_and_stops_its_function_before_the_release(here, name
 
     def work(leadership):
         started.set()
-        assert leadership.stopping.wait(PATIENCE)
+        assert leadership.stopping.wait(MAX_WAIT)
         held.append(leadership.held())
         return "stopped"
 
     running = in_thread(election.run, work)
-    assert started.wait(PATIENCE)
+    assert started.wait(MAX_WAIT)
     assert getattr(election, method)()
-    assert running.result(PATIENCE) in (("stopped", None) if entry.is_aio else ("stopped",))  # a task is cancelled
+    assert running.result(MAX_WAIT) in (("stopped", None) if entry.is_aio else ("stopped",))  # a task is cancelled
     assert held == [True]
     assert here.election(name).leader() is None
 
@@ -140,7 +140,7 @@ def test_close_ends_a_run_that_waits(here, other, name):
         running = in_thread(election.run, lambda leadership: "elected")
         until(lambda: election_lock(here, name).queue, "the candidate to be queued")
         assert election.close()
-        assert running.result(PATIENCE) is None
+        assert running.result(MAX_WAIT) is None
 
 
 # -- volunteer, resign and close
@@ -246,7 +246,7 @@ def test_a_leadership_ends_with_its_ttl(here, name):
     with pytest.raises(coord.LeadershipLost, match="ttl"), here.election(name, ttl=1000).lead() as leadership:  # noqa: PT012
         with suppress(coord.LeadershipLost):  # the response may take longer than this ttl
             leadership.renew(0.1)
-        assert leadership.lost.wait(PATIENCE)
+        assert leadership.lost.wait(MAX_WAIT)
 
 
 # -- observing
@@ -275,7 +275,7 @@ def test_close_ends_a_waiting_iteration(here, name):
     reader = in_thread(list, observation)
     observation.close()
     observation.close()
-    assert reader.result(PATIENCE) == []
+    assert reader.result(MAX_WAIT) == []
 
 
 def test_an_observation_calls_back_even_after_the_callback_has_raised(here, other, fork, name):
@@ -286,14 +286,14 @@ def test_an_observation_calls_back_even_after_the_callback_has_raised(here, othe
         raise SystemExit
 
     observation = here.election(name).observe(report)
-    assert seen.get(timeout=PATIENCE) is None
+    assert seen.get(timeout=MAX_WAIT) is None
     with pytest.raises(TypeError, match="has a callback"):
         next(observation)
     fork()
     with catch_up(other).election(name).lead():
         assert catch_up(here).election(name).leader().name == other.name
-        assert seen.get(timeout=PATIENCE) == other.name
-    assert seen.get(timeout=PATIENCE) is None
+        assert seen.get(timeout=MAX_WAIT) == other.name
+    assert seen.get(timeout=MAX_WAIT) is None
     observation.close()
 
 
@@ -329,7 +329,7 @@ def test_a_forked_child_does_not_inherit_the_leadership(here, fork, name):
     election, leaderships = here.election(name), SimpleQueue()
     election.on_elected(leaderships.put)
     election.volunteer()
-    inherited = leaderships.get(timeout=PATIENCE)
+    inherited = leaderships.get(timeout=MAX_WAIT)
     sequencer = inherited.sequencer
     fork()
     assert not election.is_leader and not inherited.held()

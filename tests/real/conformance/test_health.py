@@ -8,7 +8,7 @@ import pytest
 
 import coord
 from coord.health import Health
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 COVERS = (Health,)
 
@@ -16,7 +16,7 @@ COVERS = (Health,)
 def test_a_running_coordinator_is_alive_and_ready(here, fork):
     health = here.health()
     fork()
-    assert here.wait_ready(PATIENCE) and here.wait_ready(0)
+    assert here.wait_ready(MAX_WAIT) and here.wait_ready(0)
     until(lambda: health.ready() == "", "readiness")
     assert health.alive() == ""
 

@@ -16,7 +16,8 @@ from coord.api.caller import caller_of
 from coord.api.hold import request_of
 from coord.engine.lease import JEOPARDY
 from coord.system import logs
-from node.group import PATIENCE, await_renewal, until
+from support.node_group import await_renewal
+from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Election, coord.Leadership)
 
@@ -62,11 +63,11 @@ class Stubborn:
         @election.on_elected
         def work(leadership):
             started.put(leadership)
-            assert self.may_end.wait(PATIENCE)
+            assert self.may_end.wait(MAX_WAIT)
             self.ended.set()
 
         election.volunteer()
-        self.leadership = started.get(timeout=PATIENCE)
+        self.leadership = started.get(timeout=MAX_WAIT)
 
 
 def test_hooks_are_called_in_order_once_for_each_term(here, fork, name):
@@ -84,7 +85,7 @@ def test_hooks_are_called_in_order_once_for_each_term(here, fork, name):
     fork()
     for end, reason in ((election.resign, "resigned"), (election.close, "closed")):
         election.volunteer()
-        assert [calls.get(timeout=PATIENCE) for _ in range(2)] == [("first", True), ("second", True)]
+        assert [calls.get(timeout=MAX_WAIT) for _ in range(2)] == [("first", True), ("second", True)]
         assert end()
         assert calls.get_nowait() == (reason, True), "the lock is released after the hooks"
     assert calls.empty() and election.failures == 0
@@ -118,7 +119,7 @@ def test_a_hook_that_raises_ends_the_term(here, other, name, error):
     election.on_elected(lambda leadership: skipped.append(leadership))
     election.volunteer()
     assert terms.reasons(1) == ["failed"]
-    with other.election(name).lead(timeout=PATIENCE):
+    with other.election(name).lead(timeout=MAX_WAIT):
         assert (election.is_leader, election.failures, skipped) == (False, 1, [])
     assert election.close()
 
@@ -130,7 +131,7 @@ def test_jeopardy_is_reported_while_another_hook_works(here, name):
     # Report the state directly: it takes most of `session_ttl` to come about. tests/simulated covers when it does.
     loop = caller_of(sync(here)).running_loop()
     loop.post(lambda: [watcher(loop.engine.lease, JEOPARDY) for watcher in list(loop.engine.own.watchers)])
-    assert warned.get(timeout=PATIENCE) is work.leadership
+    assert warned.get(timeout=MAX_WAIT) is work.leadership
     work.may_end.set()
     assert election.close()
 
@@ -157,7 +158,7 @@ def test_resign_keeps_the_lock_until_the_work_has_stopped(here, other, name):
 
 @pytest.mark.parametrize(("method", "reason"), [("resign", "resigned"), ("close", "closed")])
 def test_a_hook_may_resign_and_does_not_wait_for_itself(here, other, name, method, reason):
-    election, results = here.election(name, stop_timeout=10 * PATIENCE), []
+    election, results = here.election(name, stop_timeout=10 * MAX_WAIT), []
     terms = Terms(election)
 
     @election.on_elected
@@ -170,7 +171,7 @@ def test_a_hook_may_resign_and_does_not_wait_for_itself(here, other, name, metho
     election.volunteer()
     assert terms.reasons(1) == [reason]
     assert results == [False]
-    with other.election(name).lead(timeout=PATIENCE):
+    with other.election(name).lead(timeout=MAX_WAIT):
         assert not election.is_leader
 
 
@@ -179,14 +180,14 @@ def test_work_that_outlives_its_leadership_is_reported(here, other, name, lose_s
     election = here.election(name, stop_timeout=0.02, on_stuck=stuck.put, lock_delay=0)
     terms, work = Terms(election), Stubborn(election)
     lose_session(here)
-    assert stuck.get(timeout=PATIENCE) is work.leadership
+    assert stuck.get(timeout=MAX_WAIT) is work.leadership
     assert work.leadership.lost.is_set()
-    logs.flush(PATIENCE)
+    logs.flush(MAX_WAIT)
     errors = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
     (report,) = [error for error in errors if name in error]
     if not entry.is_aio:  # where this test's hook runs outside the task that awaits it
-        assert "assert self.may_end.wait(PATIENCE)" in report, "the report shows where the work is"
-    with other.election(name).lead(timeout=PATIENCE):
+        assert "assert self.may_end.wait(MAX_WAIT)" in report, "the report shows where the work is"
+    with other.election(name).lead(timeout=MAX_WAIT):
         assert not election.is_leader
         assert election_lock(here, name).queue == [], "it does not campaign while the old work runs"
         work.may_end.set()
@@ -202,7 +203,7 @@ def test_work_that_outlives_its_coordinator_is_reported(here, name, expire):
     terms, work = Terms(election), Stubborn(election)
     session = here.session.id
     caller_of(sync(here)).running_loop().stop(0.0, end_session=False)
-    assert stuck.get(timeout=PATIENCE) is work.leadership
+    assert stuck.get(timeout=MAX_WAIT) is work.leadership
     work.may_end.set()
     assert terms.reasons(1) == ["stopped"]
     expire(session)
@@ -215,17 +216,17 @@ def test_stop_ends_the_work_before_the_successor_begins(here, other, name):
     @election.on_elected
     def work(leadership):
         events.put("began")
-        assert leadership.stopping.wait(PATIENCE)
+        assert leadership.stopping.wait(MAX_WAIT)
         events.put("stopped" if leadership.held() else "too late")
 
     election.on_revoked(lambda leadership, reason: events.put(reason))
     successor.on_elected(lambda leadership: events.put("successor"))
     election.volunteer()
-    assert events.get(timeout=PATIENCE) == "began"
+    assert events.get(timeout=MAX_WAIT) == "began"
     successor.volunteer()
-    here.stop(PATIENCE)
+    here.stop(MAX_WAIT)
     assert not election.is_leader
-    assert [events.get(timeout=PATIENCE) for _ in range(3)] == ["stopped", "closed", "successor"]
+    assert [events.get(timeout=MAX_WAIT) for _ in range(3)] == ["stopped", "closed", "successor"]
 
 
 @pytest.mark.not_on("single")
@@ -242,7 +243,7 @@ def test_stop_keeps_the_lock_if_the_work_continues(here, connect, name, expire):
     expire(session)
     until(lambda: successor.is_leader, "the successor")
     work.may_end.set()
-    assert work.ended.wait(PATIENCE)
+    assert work.ended.wait(MAX_WAIT)
 
 
 def test_a_hook_may_stop_its_coordinator(here, name, expire):
@@ -252,11 +253,11 @@ def test_a_hook_may_stop_its_coordinator(here, name, expire):
     @election.on_elected
     def stop(leadership):
         with suppress(asyncio.CancelledError):
-            here.stop(10 * PATIENCE)
+            here.stop(10 * MAX_WAIT)
         stopped.set()
 
     election.volunteer()
-    assert stopped.wait(PATIENCE), "it waits for itself"
+    assert stopped.wait(MAX_WAIT), "it waits for itself"
     assert terms.reasons(1) == ["closed"]
     expire(session)
 

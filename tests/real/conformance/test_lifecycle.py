@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from conformance.deployment import OPTIONS
-from node.group import PATIENCE
+from support.waiting import MAX_WAIT
 
 COVERS = (coord.Node, coord.Client)
 
@@ -73,7 +73,7 @@ def test_the_default_timeout_may_be_set(here, cfg):
     here.default_timeout = 0
     with pytest.raises(coord.Unavailable):
         cfg.put("k", 1)
-    assert cfg.get("k", linearizable=True, timeout=PATIENCE) is None
+    assert cfg.get("k", linearizable=True, timeout=MAX_WAIT) is None
     here.default_timeout = OPTIONS.default_timeout
 
 
@@ -129,11 +129,11 @@ def test_stop_ends_the_session_every_wait_and_every_later_call(entry, here, othe
         waiting = pool.submit(here.wait)
         blocked = [
             pool.submit(here.lock(prefix + "taken").acquire),
-            pool.submit(here.config.get, "k", min_revision=10**9, timeout=10 * PATIENCE),
+            pool.submit(here.config.get, "k", min_revision=10**9, timeout=10 * MAX_WAIT),
         ]
         here.stop(float("inf"))
-        assert waiting.result(PATIENCE) is True
-        assert [type(call.exception(PATIENCE)) for call in blocked] == [coord.ClosedError] * 2
+        assert waiting.result(MAX_WAIT) is True
+        assert [type(call.exception(MAX_WAIT)) for call in blocked] == [coord.ClosedError] * 2
     here.stop()
     assert (here.wait(), hold.held()) == (True, False)
     if entry.name != "single":  # whose group is gone
@@ -166,7 +166,7 @@ def test_a_callback_may_stop_its_coordinator(here, other):
 
     here.config.watch("k", callback=stop)
     other.config["k"] = 1
-    assert stopped.wait(PATIENCE) and here.wait(PATIENCE)
+    assert stopped.wait(MAX_WAIT) and here.wait(MAX_WAIT)
 
 
 def test_the_timeout_of_stop_is_checked_first(here):

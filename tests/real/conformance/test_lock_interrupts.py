@@ -12,7 +12,7 @@ import pytest
 from conformance.holds import idle, take
 from coord.api import hold as hold_module
 from coord.api import lock as lock_module
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 # These tests are slow, and all clients run the same lines. Tasks are cancelled instead: see tests/real/aio.
 pytestmark = [pytest.mark.only_on("single", "process", "connect", "etcd"), pytest.mark.not_on("aio")]
@@ -58,7 +58,7 @@ def interrupted(action):
 
 def test_an_interrupted_acquire(here, prefix):
     lock = here.lock(prefix)
-    for line in interrupted(lambda: lock.acquire(timeout=PATIENCE)):
+    for line in interrupted(lambda: lock.acquire(timeout=MAX_WAIT)):
         until(lambda: idle(here, prefix), f"nothing left, after line {line}")
     lock.release()
 
@@ -85,7 +85,7 @@ def test_an_interrupted_block(here, prefix):
 
 def test_an_interrupted_release(here, prefix):
     lock, has_begun = here.lock(prefix), False
-    holds = [lock.acquire(timeout=PATIENCE)]
+    holds = [lock.acquire(timeout=MAX_WAIT)]
     for line in interrupted(lambda: holds[-1].release()):
         if holds[-1].held():
             assert not has_begun, f"it is held after line {line}, although an earlier line released it"
@@ -93,4 +93,4 @@ def test_an_interrupted_release(here, prefix):
         else:
             has_begun = True
         until(lambda: idle(here, prefix), f"the lock to be free, after line {line}")
-        holds.append(lock.acquire(timeout=PATIENCE))
+        holds.append(lock.acquire(timeout=MAX_WAIT))

@@ -9,7 +9,7 @@ import pytest
 
 import coord
 from conformance.holds import enqueue, in_threads, take
-from node.group import PATIENCE
+from support.waiting import MAX_WAIT
 
 BAD_OPTIONS = [
     ({"permits": 0}, "permits=0: .* 1 to 1000"),
@@ -101,7 +101,7 @@ def test_handles_must_agree_on_the_permits(here, name):
     hold = take(here, name, permits=3)
     for lock in (here.lock(name, permits=5), here.lock(name), here.lock(name, shared=True)):
         with pytest.raises(coord.ConfigurationError, match=rf"permits={lock.permits}, .* permits=3"):
-            lock.acquire(timeout=PATIENCE)
+            lock.acquire(timeout=MAX_WAIT)
         assert lock.describe().why == f"it is in use with permits=3, and this handle has permits={lock.permits}"
     assert hold.held()
     hold.release()
@@ -114,7 +114,7 @@ def test_handles_must_agree_on_the_permits(here, name):
 def test_a_handle_holds_once(here, name):
     lock = here.lock(name)
     hold = lock.acquire()
-    for call in (lock.acquire, lock.__enter__, partial(lock.acquire, False), partial(lock.acquire, timeout=PATIENCE)):
+    for call in (lock.acquire, lock.__enter__, partial(lock.acquire, False), partial(lock.acquire, timeout=MAX_WAIT)):
         with pytest.raises(coord.AlreadyHeld, match="already holds the lock"):
             call()
     assert hold.held()
@@ -125,16 +125,16 @@ def test_two_threads_cannot_acquire_through_one_handle(here, name):
     blocker, lock = take(here, name), here.lock(name)
     waiter = enqueue(lock)
     with pytest.raises(coord.AlreadyHeld, match="being acquired by another thread"):
-        lock.acquire(timeout=PATIENCE)
+        lock.acquire(timeout=MAX_WAIT)
     with pytest.raises(coord.NotHeld, match="does not hold"):
         lock.release()
     blocker.release()
-    assert waiter.result(PATIENCE).held()
+    assert waiter.result(MAX_WAIT).held()
     lock.release()
 
 
 def test_the_block_of_a_handle_is_not_reentrant(here, name):
-    for lock in (here.lock(name), here.lock(name, timeout=PATIENCE)):
+    for lock in (here.lock(name), here.lock(name, timeout=MAX_WAIT)):
         with lock as hold:
             with pytest.raises(coord.AlreadyHeld, match="not re-entrant"), lock:
                 pytest.fail("entered twice")
@@ -189,7 +189,7 @@ def test_a_released_hold_cannot_be_used(here, name):
 
 
 def test_one_of_two_concurrent_releases_succeeds(here, name, entry):
-    start = threading.Barrier(2, timeout=PATIENCE)
+    start = threading.Barrier(2, timeout=MAX_WAIT)
 
     def release(hold):
         start.wait()

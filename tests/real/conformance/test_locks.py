@@ -14,7 +14,7 @@ import coord
 import coord.aio
 from conformance.holds import catch_up, enqueue, idle, in_thread, in_threads, take
 from coord.api import blocks
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Lock, coord.Hold)
 
@@ -108,7 +108,7 @@ def test_two_coordinators_exclude_each_other(here, other, name):
     assert other.lock(name).acquire(blocking=False) is None
     waiter, token = enqueue(other.lock(name)), hold.token
     hold.release()
-    with waiter.result(PATIENCE) as theirs:
+    with waiter.result(MAX_WAIT) as theirs:
         assert theirs.token > token
         assert here.lock(name).acquire(blocking=False) is None
         assert catch_up(here).lock(name).describe().why == f"held by {other.name!r}"
@@ -127,14 +127,14 @@ def test_names_may_be_any_text_and_are_distinct(here):
 
 
 def test_any_thread_may_release(here, name):
-    in_thread(take(here, name).release).result(PATIENCE)
+    in_thread(take(here, name).release).result(MAX_WAIT)
     assert idle(here, name)
 
 
 def test_a_block_may_end_on_another_thread(here, name):
     lock = here.lock(name)
     hold = lock.__enter__()
-    in_thread(lock.__exit__, None, None, None).result(PATIENCE)
+    in_thread(lock.__exit__, None, None, None).result(MAX_WAIT)
     assert not hold.held()
     with lock as again:
         assert again.held()
@@ -177,7 +177,7 @@ def test_threads_take_turns_in_the_block_of_one_handle(here, name):
         until(lambda: len(lock.describe().waiting) == 3, "all threads to wait")
         assert not tokens
     for worker in workers:
-        worker.result(PATIENCE)
+        worker.result(MAX_WAIT)
     assert len(tokens) == len(set(tokens)) == 9
     assert not lock.locked()
 
@@ -188,24 +188,24 @@ def test_release_inside_a_block_releases_the_hold_of_that_block(here, name):
     def hold_too():
         with lock as second:
             entered.set()
-            assert leave.wait(PATIENCE)
+            assert leave.wait(MAX_WAIT)
             return second.held()
 
     with lock as first:
         thread = in_thread(hold_too)
-        assert entered.wait(PATIENCE)
+        assert entered.wait(MAX_WAIT)
         lock.release()
         assert not first.held()
         assert len(lock.describe().holders) == 1
     leave.set()
-    assert thread.result(PATIENCE)
+    assert thread.result(MAX_WAIT)
     assert not lock.describe().holders
 
 
 def test_another_thread_may_wait_while_this_one_is_inside(here, name):
     with here.lock(name):
         waiter = enqueue(here.lock(name))
-    waiter.result(PATIENCE).release()
+    waiter.result(MAX_WAIT).release()
 
 
 # -- the queue
@@ -219,7 +219,7 @@ def test_waiters_are_served_by_priority_and_then_in_order(here, name):
     while waiters:
         assert not any(waiter.done() for waiter in waiters)
         hold.release()
-        hold = waiters.pop(0).result(PATIENCE)
+        hold = waiters.pop(0).result(MAX_WAIT)
     hold.release()
 
 
@@ -233,10 +233,10 @@ def test_describe_reports_holders_and_waiters(here, name):
     assert (holder.shared, holder.slot, holder.token) == (False, 0, hold.token)
     (waiting,) = info.waiting
     assert (waiting.owner, waiting.session, waiting.shared, waiting.priority) == (here.name, here.session.id, False, -3)
-    assert 0 <= holder.age < PATIENCE and 0 <= waiting.age < PATIENCE
+    assert 0 <= holder.age < MAX_WAIT and 0 <= waiting.age < MAX_WAIT
     assert (info.permits, info.delay, info.why, info.transactions) == (1, 0.0, f"held by {here.name!r}", ())
     hold.release()
-    waiter.result(PATIENCE).release()
+    waiter.result(MAX_WAIT).release()
 
 
 # -- shared holds and permits
@@ -253,7 +253,7 @@ def test_shared_holders_share_a_token_and_do_not_starve_a_writer(here, name):
     first.release()
     assert not writer.done()
     second.release()
-    with writer.result(PATIENCE) as hold:
+    with writer.result(MAX_WAIT) as hold:
         assert hold.token > token
         assert late.locked()
 
@@ -262,7 +262,7 @@ def test_a_downgrade_admits_readers_without_a_gap(here, name):
     hold = take(here, name)
     waiter, before = enqueue(here.lock(name, shared=True)), hold.token
     assert hold.downgrade() == hold.token > before
-    reader = waiter.result(PATIENCE)
+    reader = waiter.result(MAX_WAIT)
     assert (hold.held(), hold.shared, hold.token) == (True, True, reader.token)
     reader.release()
     hold.release()
@@ -338,7 +338,7 @@ def test_a_hold_ends_with_its_ttl_and_the_session_stays(here, name):
         hold.renew(0.1)
     with take(here, name, ttl=1000) as successor:
         assert successor.token > token
-    assert (hold.held(), reasons.get(timeout=PATIENCE), unrelated.held()) == (False, "ttl", True)
+    assert (hold.held(), reasons.get(timeout=MAX_WAIT), unrelated.held()) == (False, "ttl", True)
     with pytest.raises(coord.LockLost, match="ttl"):
         hold.renew()
     unrelated.release()
@@ -357,7 +357,7 @@ def test_a_task_is_cancelled_when_its_ttl_runs_out(here, name):
         (coord.LeadershipLost, lambda awaited: awaited.election(name, ttl=1000).lead()),
     ):
         with pytest.raises(error, match="ttl"):
-            asyncio.run(asyncio.wait_for(work(make_block), PATIENCE))
+            asyncio.run(asyncio.wait_for(work(make_block), MAX_WAIT))
 
 
 def test_renew_gives_a_ttl_to_a_hold_without_one(here, name):
@@ -389,10 +389,10 @@ def test_a_hold_is_lost_with_its_session(here, name, lose_session):
     hold.on_lost(lambda reason: 1 / 0)
     assert hold.on_lost(reasons.put) == reasons.put
     lose_session(here)
-    assert hold.lost.wait(PATIENCE)
-    assert (hold.held(), hold.remaining(), reasons.get(timeout=PATIENCE)) == (False, 0.0, "expired")
+    assert hold.lost.wait(MAX_WAIT)
+    assert (hold.held(), hold.remaining(), reasons.get(timeout=MAX_WAIT)) == (False, 0.0, "expired")
     hold.on_lost(reasons.put)
-    assert reasons.get(timeout=PATIENCE) == "expired", "a late callback is called too"
+    assert reasons.get(timeout=MAX_WAIT) == "expired", "a late callback is called too"
     for use in (hold.check, lambda: hold.token, lambda: hold.sequencer, lambda: hold.renew(30)):
         with pytest.raises(coord.LockLost, match="expired"):
             use()
@@ -409,7 +409,7 @@ def test_a_block_reports_the_loss_unless_it_raises(here, name, lose_session):
     lock = here.lock(name, lock_delay=0)
     with pytest.raises(coord.LockLost, match="expired"), lock as hold:  # noqa: PT012
         lose_session(here)
-        assert hold.lost.wait(PATIENCE)
+        assert hold.lost.wait(MAX_WAIT)
     with pytest.raises(KeyError), lock:  # noqa: PT012
         lose_session(here)
         raise KeyError("from the block")
@@ -432,7 +432,7 @@ def test_a_waiter_survives_the_loss_of_its_session(here, other, name, lose_sessi
     with other.lock(name):
         waiter = enqueue(here.lock(name))
         lose_session(here)
-    with waiter.result(PATIENCE) as hold:
+    with waiter.result(MAX_WAIT) as hold:
         assert other.check_sequencer(hold.sequencer)
 
 
@@ -443,8 +443,8 @@ def test_stop_ends_holds_and_waits(here, name):
     waiter = enqueue(here.lock(name))
     with pytest.raises(coord.LockLost, match="its member was stopped"), here.lock(f"{name}-2"):
         here.stop()
-    assert isinstance(waiter.exception(PATIENCE), coord.ClosedError)
-    assert (hold.held(), hold.lost.is_set(), reasons.get(timeout=PATIENCE)) == (False, True, "closed")
+    assert isinstance(waiter.exception(MAX_WAIT), coord.ClosedError)
+    assert (hold.held(), hold.lost.is_set(), reasons.get(timeout=MAX_WAIT)) == (False, True, "closed")
     calls = [lock.acquire, lock.locked, lock.describe, lock.__enter__, here.locked(name)(lambda: None)]
     for call in (*calls, lambda: here.check_sequencer(sequencer)):
         with pytest.raises(coord.ClosedError):

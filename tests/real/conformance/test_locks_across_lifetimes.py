@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import coord
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 
 class Module:
@@ -20,7 +20,7 @@ class Module:
     def use(self):
         with self.lock as hold:
             assert hold.held()
-        with self.election.lead(PATIENCE) as leadership:
+        with self.election.lead(MAX_WAIT) as leadership:
             assert leadership.held()
         assert self.locked(7)
         until(lambda: self.leader_only("eu"), "to lead")

@@ -14,7 +14,7 @@ import coord
 from conformance.deployment import OPTIONS, is_newest, loop_of
 from coord.api.caller import caller_of
 from coord.machine.commands import WINDOW
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.ConfigMap,)
 
@@ -182,7 +182,7 @@ def test_a_conflict_carries_the_entry_however_much_conflicts(cfg):
     revision = cfg.put("k", value)
     futures = [cfg.compare_and_set_async("k", 1, revision=coord.ABSENT) for _ in range(60)]
     for future in futures:
-        conflict = future.exception(PATIENCE)
+        conflict = future.exception(MAX_WAIT)
         assert isinstance(conflict, coord.Conflict)
         assert conflict.entry.value == value
         assert conflict.entry.revision == revision
@@ -261,9 +261,9 @@ def test_a_snapshot_never_changes(cfg):
 
 def test_an_entry_tells_how_long_it_lives(cfg):
     cfg["stays"] = 1
-    cfg.put("passes", 1, ttl=2 * PATIENCE)
+    cfg.put("passes", 1, ttl=2 * MAX_WAIT)
     until(lambda: cfg.entry("passes").expires, "the group's time is known")
-    assert PATIENCE < cfg.entry("passes", linearizable=True).expires < 3 * PATIENCE
+    assert MAX_WAIT < cfg.entry("passes", linearizable=True).expires < 3 * MAX_WAIT
     assert cfg.entry("stays").expires is None
 
 
@@ -320,7 +320,7 @@ def test_quotas(entry, create):
         with pytest.raises(coord.QuotaExceeded, match="keys=3"):
             cfg["c"] = 3
         if not entry.is_aio:
-            assert isinstance(cfg.put_async("c", 3).exception(PATIENCE), coord.QuotaExceeded)
+            assert isinstance(cfg.put_async("c", 3).exception(MAX_WAIT), coord.QuotaExceeded)
         del cfg["a"]
         cfg["c"] = 3
         assert cfg.keys() == ["b", "c", "exact"]
@@ -363,7 +363,7 @@ def test_min_revision(entry, cfg):
 
 def test_the_age_of_plain_reads_is_bounded(cfg):
     cfg["k"] = 1
-    assert cfg.get("k", max_age=PATIENCE) == 1
+    assert cfg.get("k", max_age=MAX_WAIT) == 1
     until(lambda: 0.0 <= cfg.age() < 20.0, "a confirmed copy")
 
 
@@ -371,14 +371,14 @@ def test_the_age_of_plain_reads_is_bounded(cfg):
 def test_futures(entry, cfg):
     count = entry.size(3 * WINDOW)
     puts = [cfg.put_async("k", number) for number in range(count)]
-    revisions = [future.result(PATIENCE) for future in puts]
+    revisions = [future.result(MAX_WAIT) for future in puts]
     assert revisions == sorted(set(revisions)), "in the order of the calls"
     assert cfg["k"] == count - 1
-    swapped = cfg.compare_and_set_async("k", 1, revision=revisions[-1]).result(PATIENCE)
+    swapped = cfg.compare_and_set_async("k", 1, revision=revisions[-1]).result(MAX_WAIT)
     assert swapped == cfg.entry("k").revision and is_newest(entry, cfg, swapped)
-    assert isinstance(cfg.compare_and_set_async("k", 1, revision=coord.ABSENT).exception(PATIENCE), coord.Conflict)
-    assert cfg.delete_async("k").result(PATIENCE) is True
-    assert cfg.delete_async("k").result(PATIENCE) is False
+    assert isinstance(cfg.compare_and_set_async("k", 1, revision=coord.ABSENT).exception(MAX_WAIT), coord.Conflict)
+    assert cfg.delete_async("k").result(MAX_WAIT) is True
+    assert cfg.delete_async("k").result(MAX_WAIT) is False
     assert not cfg.put_async("k", 1).cancel(), "on its way is on its way"
 
 
@@ -397,11 +397,11 @@ def test_callbacks_of_futures_run_elsewhere_and_in_order(here, cfg):
 
     # Held up behind the first, so that none is done before its callback is added.
     gate = threading.Event()
-    cfg.put_async("k", 0).add_done_callback(lambda _: gate.wait(PATIENCE))
+    cfg.put_async("k", 0).add_done_callback(lambda _: gate.wait(MAX_WAIT))
     for number in range(100):
         cfg.put_async("k", number).add_done_callback(lambda _, number=number: note(number))
     gate.set()
-    assert done.wait(PATIENCE)
+    assert done.wait(MAX_WAIT)
     assert order == list(range(100))
     assert threads == {f"coord-callbacks-{here.name}"}
 
@@ -414,12 +414,12 @@ def test_a_callback_may_wait_for_anything(entry, cfg):
 
     def work(_):
         cfg["a"] = 1
-        results.append(cfg.put_async("b", 2).result(PATIENCE))
+        results.append(cfg.put_async("b", 2).result(MAX_WAIT))
         results.append(cfg.get("a", linearizable=True))
         done.set()
 
     cfg.put_async("k", 1).add_done_callback(work)
-    assert done.wait(PATIENCE)
+    assert done.wait(MAX_WAIT)
     assert results == [cfg.entry("b").revision, 1]
     assert is_newest(entry, cfg, results[0])
 
@@ -455,7 +455,7 @@ def test_delete_prefix(entry, here):
     config = here.config
     for key in ("p", "p/", "p/a", "p/b", "p0"):
         last_put = config.put(key, 1, ephemeral=key == "p/b")
-    watch = config.watch(initial=False, timeout=PATIENCE)
+    watch = config.watch(initial=False, timeout=MAX_WAIT)
     assert config.delete_prefix("p/") == 3
     (revision,) = {next(watch).revision for _ in range(3)}
     assert revision > last_put and is_newest(entry, config, revision)
@@ -490,7 +490,7 @@ def test_renew_changes_the_end_alone(here):
     with pytest.raises(coord.Conflict, match="absent"):
         config.renew("k", 1)
     revision = config.put("k", 1, ttl=1000)
-    before, watch = config.entry("k"), config.watch("k", initial=False, conflate=False, timeout=PATIENCE)
+    before, watch = config.entry("k"), config.watch("k", initial=False, conflate=False, timeout=MAX_WAIT)
     for wrong in (revision + 1, coord.ABSENT):
         with pytest.raises(coord.Conflict):
             config.renew("k", 0.001, revision=wrong)
@@ -604,7 +604,7 @@ def test_a_key_of_a_str_subclass_is_its_plain_value(cfg):
     class Setting(str, enum.Enum):
         POOL = "k/pool"
 
-    with cfg.watch(Setting.POOL, timeout=PATIENCE) as watch:
+    with cfg.watch(Setting.POOL, timeout=MAX_WAIT) as watch:
         cfg[Setting.POOL] = 1
         assert type(next(watch).key) is str
     assert cfg["k/pool"] == cfg[Setting.POOL] == cfg.get(Setting.POOL, linearizable=True) == 1

@@ -8,7 +8,7 @@ import pytest
 
 import coord
 from conformance.deployment import is_newest
-from node.group import until
+from support.waiting import until
 
 COVERS = (coord.ConfigMap, coord.Transaction)
 

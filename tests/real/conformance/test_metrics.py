@@ -15,7 +15,7 @@ from conformance.holds import enqueue, in_thread, sync, take
 from conformance.memory_database import Connection, Store
 from coord.api.once import records
 from monitoring.exposition import WRITES, Page, await_values
-from node.group import PATIENCE
+from support.waiting import MAX_WAIT
 
 ODD_NAME = 'say "hi"\n\\n {a="b"}, ü 漢\\'
 
@@ -99,14 +99,14 @@ def test_locks(create, metrics, fork):
     def spans_the_ttl(seconds):
         return 0.1 < seconds < 2 * (time.monotonic() - began)  # a sum may cover two requests
 
-    assert take(here, "expiring", ttl=0.2).lost.wait(PATIENCE)
+    assert take(here, "expiring", ttl=0.2).lost.wait(MAX_WAIT)
     metrics.expect(
         lock_series(ODD_NAME, oldest_hold_seconds=spans_the_ttl)
         | lock_series("expiring", holders=0, wait_seconds_count=1, hold_seconds_count=1, losses_total=1)
         | {"coord_lock_wait_seconds_count": 2, "coord_lock_hold_seconds_count": 1}
     )
     first.release()
-    waiter.result(PATIENCE).release()
+    waiter.result(MAX_WAIT).release()
     page = metrics.expect(
         lock_series(ODD_NAME, holders=0, waiters=0, wait_seconds_count=2, hold_seconds_count=2, oldest_hold_seconds=0)
         | lock_series(ODD_NAME, wait_seconds_sum=spans_the_ttl, hold_seconds_sum=spans_the_ttl)
@@ -141,13 +141,13 @@ def test_jobs(entry, is_client, create, metrics, fork):
     metrics.expect(job_series(0, 2, running=0, consecutive_failures=2) | {LAST_SUCCESS: 0})
 
     started, may_end = threading.Event(), threading.Event()
-    run = in_thread(job, lambda: started.set() or may_end.wait(PATIENCE))
-    assert started.wait(PATIENCE)
+    run = in_thread(job, lambda: started.set() or may_end.wait(MAX_WAIT))
+    assert started.wait(MAX_WAIT)
     running = time.monotonic()
     metrics.expect(job_series(0, 2, running=1, consecutive_failures=2))
     ending = time.monotonic()
     may_end.set()
-    assert run.result(PATIENCE)
+    assert run.result(MAX_WAIT)
     assert job.run(pytest.fail).outcome == "done"
     (record,) = records(sync(here).config)
     page = metrics.expect(
@@ -180,12 +180,12 @@ def test_elections_and_hook_errors(is_client, create, metrics, fork):
     here = create(registry=metrics.registry).start()
     election, revoked = here.election(ODD_NAME), threading.Event()
     fork()
-    with election.lead(timeout=PATIENCE):
+    with election.lead(timeout=MAX_WAIT):
         pass
     election.on_revoked(lambda leadership, reason: revoked.set() or 1 / 0)
     election.volunteer()
     expect(leads=1, changes=2, hook_errors=0)
-    assert election.close() and revoked.wait(PATIENCE)
+    assert election.close() and revoked.wait(MAX_WAIT)
     assert expect(leads=0, changes=2, hook_errors=1).by_name("coord_named_lock_holders") == {}
 
 
@@ -195,7 +195,7 @@ def test_names_are_grouped_by_patterns_and_capped(create, metrics, fork):
     for name in ("customer/1", "customer/2"):
         take(here, name).release()
         here.once(name, key="monday")(lambda: None)()
-        with here.election(name).lead(timeout=PATIENCE):
+        with here.election(name).lead(timeout=MAX_WAIT):
             pass
     for number in range(52):
         take(here, f"lock-{number}").release()

@@ -13,7 +13,7 @@ import coord
 from conformance.holds import catch_up, idle, in_thread, in_threads, sync
 from coord.api.job_records import record_path
 from coord.api.once import records
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 
 @pytest.fixture
@@ -65,8 +65,8 @@ def test_each_period_has_one_run_and_an_old_one_can_be_backfilled(here, name):
 
 def test_a_running_job_is_skipped_or_waited_for(here, other, name):
     started, may_end = threading.Event(), threading.Event()
-    running = in_thread(other.once(name, key="monday")(lambda: started.set() or may_end.wait(PATIENCE)))
-    assert started.wait(PATIENCE)
+    running = in_thread(other.once(name, key="monday")(lambda: started.set() or may_end.wait(MAX_WAIT)))
+    assert started.wait(MAX_WAIT)
 
     def run(**options):
         return here.once(name, key="monday", **options)(lambda: pytest.fail("it ran twice")).run().outcome
@@ -75,7 +75,7 @@ def test_a_running_job_is_skipped_or_waited_for(here, other, name):
     until(lambda: here.lock(f"once:{name}").describe().waiting, "the call to wait")
     assert (run(), run(on_busy="wait", timeout=0.01)) == ("busy", "busy")
     may_end.set()
-    assert (running.result(PATIENCE), waiter.result(PATIENCE)) == (True, "done")
+    assert (running.result(MAX_WAIT), waiter.result(MAX_WAIT)) == (True, "done")
 
 
 def test_a_job_that_calls_itself_does_not_deadlock(here, name):
@@ -90,7 +90,7 @@ def test_a_job_that_calls_itself_does_not_deadlock(here, name):
     def run_twice():
         return job(), here.once(name, key="sunday", on_busy="wait")(lambda: "afterwards")()
 
-    assert in_thread(run_twice).result(PATIENCE) == ("busy", "afterwards")
+    assert in_thread(run_twice).result(MAX_WAIT) == ("busy", "afterwards")
 
 
 def test_a_failed_job_is_not_retried_during_its_retry_delay(here, other, name):
@@ -146,13 +146,13 @@ def test_stop_from_a_job_keeps_its_lock_and_lets_no_job_begin(here, connect, nam
     @here.once(name, key="monday")
     def report():
         with suppress(asyncio.CancelledError):  # a task is cancelled when its lock is lost
-            here.stop(10 * PATIENCE)
+            here.stop(10 * MAX_WAIT)
         holders.extend(catch_up(connect("other")).lock(f"once:{name}").describe().holders)
         stopped.set()
 
     with pytest.raises(coord.CoordError):
         report()
-    assert stopped.wait(PATIENCE)
+    assert stopped.wait(MAX_WAIT)
     assert [holder.session for holder in holders] == [session]
     with pytest.raises(coord.ClosedError):
         report()

@@ -8,7 +8,7 @@ import pytest
 
 import coord
 from conformance.holds import catch_up, in_thread, in_threads, sync
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Party, coord.Barrier, coord.DoubleBarrier, coord.Counter)
 
@@ -150,7 +150,7 @@ def test_a_barrier_holds_its_waiters_until_it_is_removed(here, other, fork):
     assert not barrier.wait(timeout=0.05)
     assert not any(waiter.done() for waiter in waiters)
     assert barrier.remove()
-    assert [waiter.result(PATIENCE) for waiter in waiters] == [True] * 6
+    assert [waiter.result(MAX_WAIT) for waiter in waiters] == [True] * 6
     assert here.config.keys("coord/") == []
 
 
@@ -165,7 +165,7 @@ def test_a_waiter_passes_a_barrier_that_is_created_again_immediately(here, other
         return watch(config, *arguments, **options)
 
     monkeypatch.setattr(coord.ConfigMap, "watch", reopen_before_the_watch)
-    assert here.barrier("go").wait(timeout=PATIENCE)
+    assert here.barrier("go").wait(timeout=MAX_WAIT)
     assert not here.barrier("go").wait(timeout=0.01)
 
 
@@ -198,7 +198,7 @@ def test_a_double_barrier_times_out_and_rejects_misuse(here, other, lose_session
     until(lambda: here.config.keys("coord/"), "the other participant")
     with pytest.raises(coord.ConfigurationError, match="count=2"):
         here.double_barrier("round", 3).enter()
-    assert mine.enter() and entering.result(PATIENCE)
+    assert mine.enter() and entering.result(MAX_WAIT)
     with pytest.raises(coord.AlreadyHeld):
         mine.enter()
     lose_session(other)
@@ -230,7 +230,7 @@ def test_concurrent_additions_are_all_counted(here, other, entry):
 
     def work(coordinator):
         counter = coordinator.counter("n")
-        return [counter.add(1, timeout=PATIENCE) for _ in range(each)]
+        return [counter.add(1, timeout=MAX_WAIT) for _ in range(each)]
 
     results = in_threads(*[partial(work, coordinator) for coordinator in (here, other) * 3])
     assert sorted(total for totals in results for total in totals) == list(range(1, 6 * each + 1))

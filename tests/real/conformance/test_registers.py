@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import coord
-from node.group import until
+from support.waiting import until
 
 COVERS = (coord.Register,)
 pytestmark = pytest.mark.needs("registers")

@@ -12,8 +12,8 @@ import coord
 from conformance.holds import catch_up, sync
 from coord.api.once import records
 from coord.wire.timetable import Timetable, period_key
-from node.group import PATIENCE, until
-from scheduled.outage import LONG_PERIOD, key_after_outage
+from schedules.outage import LONG_PERIOD, key_after_outage
+from support.waiting import MAX_WAIT, until
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ def test_the_timer_runs_the_job_at_its_due_time(here, fork, name):
         runs.put((due, time.time(), hold.name))
 
     fork(in_parent=here.stop)
-    due, started, lock = runs.get(timeout=PATIENCE)
+    due, started, lock = runs.get(timeout=MAX_WAIT)
     assert declared < due.timestamp() <= started
     assert (due.microsecond, due.utcoffset(), lock) == (0, timedelta(hours=5.5), f"once:{name}")
     path = Timetable(1, "Asia/Kolkata").path(name)

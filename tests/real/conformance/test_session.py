@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from conformance.deployment import OPTIONS
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Session,)
 
@@ -19,7 +19,7 @@ SHORT = replace(OPTIONS, heartbeat=0.02, election_timeout=(0.1, 0.2), session_tt
 
 
 def await_state(states, wanted):
-    until(lambda: states.get(timeout=PATIENCE) == wanted, wanted)
+    until(lambda: states.get(timeout=MAX_WAIT) == wanted, wanted)
 
 
 def test_a_session_is_valid_and_its_own(here, other):
@@ -95,7 +95,7 @@ def test_a_health_check_that_fails_raises_or_hangs_costs_the_session(entry, crea
 
     def hanging():
         hangs.set()
-        return over.wait(PATIENCE)
+        return over.wait(MAX_WAIT)
 
     checks = [lambda: True]
     with create(SHORT, healthcheck=lambda: checks[-1]()) as here:
@@ -105,5 +105,5 @@ def test_a_health_check_that_fails_raises_or_hangs_costs_the_session(entry, crea
             session = until(lambda: here.session.state == "VALID" and here.session.id, "a valid session")
             checks.append(check)
             until(lambda session=session: here.session.id != session, "the end of the session")
-        assert hangs.wait(PATIENCE)
+        assert hangs.wait(MAX_WAIT)
         over.set()

@@ -9,9 +9,9 @@ import pytest
 
 import coord
 from conformance.holds import in_thread
-from node.group import PATIENCE, until
-from safety import never
-from shard_workers import Worker, short_delays  # noqa: F401
+from support.safety import never
+from support.shard_workers import Worker, short_delays  # noqa: F401
+from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Shards, coord.Shard)
 
@@ -64,10 +64,10 @@ def test_a_shard_is_a_leadership_that_guards_transactions(here, cfg, name):
 
 def test_a_slow_function_keeps_its_own_item_and_no_other(here, other, name):
     may_return = threading.Event()
-    first = Worker(here.shards(name, count=2), on_stop=lambda shard: shard.item or may_return.wait(PATIENCE))
+    first = Worker(here.shards(name, count=2), on_stop=lambda shard: shard.item or may_return.wait(MAX_WAIT))
     slow = first.wait_for(2)[0]
     closed = in_thread(first.shards.close)
-    assert slow.stopping.wait(PATIENCE)
+    assert slow.stopping.wait(MAX_WAIT)
     second = Worker(other.shards(name, count=2))
     try:
         until(lambda: 1 in second.running and other.lock(f"shard:{name}/0").describe().waiting, "the handover")
@@ -75,7 +75,7 @@ def test_a_slow_function_keeps_its_own_item_and_no_other(here, other, name):
         assert slow.held() and not closed.done()
     finally:
         may_return.set()
-    closed.result(PATIENCE)
+    closed.result(MAX_WAIT)
     second.wait_for(2)
     assert second.shards.close()
 
@@ -87,7 +87,7 @@ def test_items_follow_the_keys_of_a_prefix(here, cfg, name):
     cfg["tenants/b/\N{SNOWMAN}"] = 1
     assert sorted(worker.wait_for(2)) == ["tenants/a", "tenants/b/\N{SNOWMAN}"]
     del cfg["tenants/a"]
-    assert a.stopping.wait(PATIENCE)
+    assert a.stopping.wait(MAX_WAIT)
     until(lambda: worker.shards.owners() == {"tenants/b/\N{SNOWMAN}": here.name}, "the owners")
     assert worker.shards.close()
 
@@ -101,7 +101,7 @@ def test_a_function_that_raises_or_returns_is_called_again_as_the_same_owner(her
         if len(tokens) == 1:
             raise ValueError("a broken mailbox")
         if len(tokens) > 2:
-            shard.stopping.wait(PATIENCE)
+            shard.stopping.wait(MAX_WAIT)
 
     until(lambda: len(tokens) == 3, "three calls")
     assert len(set(tokens)) == 1 and "a broken mailbox" in caplog.text
@@ -112,7 +112,7 @@ def test_a_worker_that_loses_its_session_stops_and_owns_the_items_again(here, lo
     worker = Worker(here.shards(name, count=2, lock_delay=0))
     before, tokens = worker.wait_for(2), worker.tokens.copy()
     lose_session(here)
-    assert all(shard.lost.wait(PATIENCE) and shard.stopping.wait(PATIENCE) for shard in before.values())
+    assert all(shard.lost.wait(MAX_WAIT) and shard.stopping.wait(MAX_WAIT) for shard in before.values())
     until(lambda: all(worker.tokens[item] > old for item, old in tokens.items()), "new tokens")
     assert worker.shards.close()
 
@@ -127,7 +127,7 @@ def test_a_function_can_close_its_own_handle(here, name):
         finally:  # in coord.aio, closing cancels the function
             results.put(shard.stopping.is_set())
 
-    assert results.get(timeout=PATIENCE)
+    assert results.get(timeout=MAX_WAIT)
     until(lambda: shards.owners() == {0: None}, "the release")
     assert shards.close()
 
@@ -146,7 +146,7 @@ def test_stop_hands_the_items_over_without_a_lock_delay(here, other, name):
     held = []
     first = Worker(here.shards(name, count=2, lock_delay=60), on_stop=lambda shard: held.append(shard.held()))
     first.wait_for(2)
-    here.stop(PATIENCE)
+    here.stop(MAX_WAIT)
     assert held == [True, True]
     until(lambda: not any(other.lock(f"shard:{name}/{item}").describe().holders for item in (0, 1)), "the release")
     assert not any(other.lock(f"shard:{name}/{item}").describe().delay for item in (0, 1))
@@ -171,12 +171,12 @@ def test_a_forked_child_takes_over_the_items_of_its_parent(here, fork, started, 
 def test_a_function_can_be_registered_before_the_start(create, entry):
     here = create()
     worker = Worker(here.shards("mail", count=2))
-    here.start(PATIENCE)
+    here.start(MAX_WAIT)
     tokens = {item: shard.token for item, shard in worker.wait_for(2).items()}
-    here.stop(PATIENCE)
+    here.stop(MAX_WAIT)
     assert worker.running == {}
     if entry.is_open:
-        here.start(PATIENCE)
+        here.start(MAX_WAIT)
         assert all(shard.token > tokens[item] for item, shard in worker.wait_for(2).items())
 
 

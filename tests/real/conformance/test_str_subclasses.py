@@ -13,9 +13,9 @@ from commits.databases import Database
 from coord.security.permissions import TRANSACTIONS
 from coord.testing import Group
 from coord.wire.timetable import Timetable
-from node.group import PATIENCE, until
-from public_parameters import parameters
-from shard_workers import Worker, short_delays  # noqa: F401
+from support.public_parameters import parameters
+from support.shard_workers import Worker, short_delays  # noqa: F401
+from support.waiting import MAX_WAIT, until
 
 #: The parameters that the tests below cover.
 COVERED = set()
@@ -61,10 +61,10 @@ def test_keys_and_prefixes(cfg):
     for text in (Odd, member):
         key, under = text("a/k"), text("a/")
         watch = cfg.watch(under, initial=False)
-        cfg.compare_and_set(key, 1, revision=cfg.put(key, 0, ttl=PATIENCE), ttl=PATIENCE)
+        cfg.compare_and_set(key, 1, revision=cfg.put(key, 0, ttl=MAX_WAIT), ttl=MAX_WAIT)
         assert next(iter(watch)).key == "a/k"
         watch.close()
-        cfg.renew(key, PATIENCE)
+        cfg.renew(key, MAX_WAIT)
         assert cfg.get(key) == cfg[key] == cfg.entry(key, linearizable=True).value == cfg.setdefault(key, 9) == 1
         assert key in cfg
         assert (cfg.keys(under), cfg.values(under), cfg.items(under)) == (["a/k"], [1], [("a/k", 1)])
@@ -87,9 +87,9 @@ def test_keys_and_prefixes(cfg):
 @covers(key=of("ConfigMap", "put_async compare_and_set_async delete_async"))
 @pytest.mark.not_on("aio")
 def test_keys_of_writes_that_do_not_wait(cfg):
-    cfg.compare_and_set_async(Odd("k"), 2, revision=cfg.put_async(Odd("k"), 1).result(PATIENCE)).result(PATIENCE)
+    cfg.compare_and_set_async(Odd("k"), 2, revision=cfg.put_async(Odd("k"), 1).result(MAX_WAIT)).result(MAX_WAIT)
     assert cfg.items() == [("k", 2)]
-    assert cfg.delete_async(Odd("k")).result(PATIENCE)
+    assert cfg.delete_async(Odd("k")).result(MAX_WAIT)
 
 
 @covers(
@@ -106,7 +106,7 @@ def test_locks_elections_and_jobs(here, other, prefix):
         for given in (text(name), lambda text=text: text(name)):
             assert here.locked(given)(lambda hold: hold.sequencer)().endswith(name)
         election = here.election(text(name))
-        with election.lead(PATIENCE) as leadership:
+        with election.lead(MAX_WAIT) as leadership:
             assert leadership.sequencer.endswith(f"election:{name}")
             assert here.leader_only(text(name))(lambda: "ran")() == "ran"
         assert election.resign(to=text("other"))
@@ -142,9 +142,9 @@ def test_recipes(here):
             assert list(here.party(name).members()) == ["m"]
             assert list(party.members()) == ["m"]
         barrier = here.double_barrier(text(f"{name}-double"), 1)
-        assert barrier.enter(PATIENCE)
+        assert barrier.enter(MAX_WAIT)
         assert any(f"/{name}-double/" in key for key, _ in here.config.items(linearizable=True))
-        assert barrier.leave(PATIENCE)
+        assert barrier.leave(MAX_WAIT)
 
 
 @covers(name="Shards Coordinator.shards", prefix="Shards Coordinator.shards")
@@ -184,7 +184,7 @@ def test_resources_of_transactions():
             group[name].transactions.register(
                 Odd("db"), connect=database.connect, work=lambda at, row: at.rows.add(row)
             )
-        group["a"].register("ready").get(timeout=PATIENCE)
+        group["a"].register("ready").get(timeout=MAX_WAIT)
         group.wait_until(lambda: group["a"].lock(f"{TRANSACTIONS}db@a").locked())
         with group["a"].transaction() as transaction:
             transaction.enlist(databases["a"].connect(), name=member("db")).rows.add(1)
@@ -201,16 +201,16 @@ def test_resources_of_transactions():
 def test_members(create, tmp_path):
     here = create().start()
     cluster, name = here.cluster, Odd("new")
-    cluster.add(name, Odd(f"ipc://{tmp_path}/1"), learner=True, timeout=PATIENCE)
-    cluster.replace(name, f"ipc://{tmp_path}/2", timeout=PATIENCE)
+    cluster.add(name, Odd(f"ipc://{tmp_path}/1"), learner=True, timeout=MAX_WAIT)
+    cluster.replace(name, f"ipc://{tmp_path}/2", timeout=MAX_WAIT)
     with pytest.raises(coord.MembershipError, match="'new' is already a learner"):
-        cluster.demote(name, timeout=PATIENCE)
+        cluster.demote(name, timeout=MAX_WAIT)
     assert [each.name for each in cluster.members()] == ["c", "new"]
     with pytest.raises(coord.Unavailable, match="already the leader"):
-        cluster.transfer_leadership(Odd("c"), PATIENCE)
-    cluster.remove(name, timeout=PATIENCE)
+        cluster.transfer_leadership(Odd("c"), MAX_WAIT)
+    cluster.remove(name, timeout=MAX_WAIT)
     with pytest.raises(coord.MembershipError, match="'new'"):
-        cluster.promote(name, timeout=PATIENCE)
+        cluster.promote(name, timeout=MAX_WAIT)
 
 
 @covers(name="Node Client connect open", group="Node Client connect open", cache="Client connect open", process="open")

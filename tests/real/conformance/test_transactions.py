@@ -11,7 +11,7 @@ import pytest
 import coord
 from conformance.deployment import OPTIONS
 from conformance.memory_database import Connection, Store
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.DistributedTransaction, coord.ThreePhaseTransaction, coord.Transactions)
 
@@ -163,7 +163,7 @@ def test_three_members_commit_in_three_phases(create, started, tmp_path):
         member.transactions.register(
             "store", connect=partial(Connection, stores[name]), work=lambda to, row: to.written.append(row)
         )
-        assert member.wait_ready(PATIENCE)
+        assert member.wait_ready(MAX_WAIT)
     with here.transaction(protocol="3pc", participants=["d", "e"]) as tx:
         tx.enlist(Connection(stores["c"]), name="store").written.append("ours")
         tx.call("d", "store", "theirs")

@@ -16,7 +16,7 @@ import coord
 from conformance.deployment import OPTIONS, is_newest, loop_of
 from coord.api import local_view
 from coord.engine.watches import BACKLOG
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.ConfigMap, coord.Watch)
 
@@ -51,7 +51,7 @@ def test_the_same_if_there_are_too_many_keys_to_list_at_once(entry, cfg, monkeyp
     test_there_is_no_gap_between_initial_state_and_updates(entry, cfg)
     told = threading.Event()
     with cfg.watch("db/", callback=lambda event: told.set() if event.key == "db/c" else None):
-        assert told.wait(PATIENCE)
+        assert told.wait(MAX_WAIT)
 
 
 def test_without_initial_only_what_happens(cfg):
@@ -163,7 +163,7 @@ def test_falling_behind_is_told(cfg, backlog):
             with cfg.transaction() as t:
                 for key in range(128):
                     t.put(f"k{key}", number)
-        assert isinstance(ends.get(timeout=PATIENCE), coord.Compacted), "reading earlier would make room"
+        assert isinstance(ends.get(timeout=MAX_WAIT), coord.Compacted), "reading earlier would make room"
         take(watch, backlog)
         with pytest.raises(coord.Compacted):
             next(watch)
@@ -185,7 +185,7 @@ def test_close_ends_the_iteration_of_another_thread(cfg):
     until(lambda: seen, "the event")
     watch.close()
     watch.close()
-    reader.join(PATIENCE)
+    reader.join(MAX_WAIT)
     assert not reader.is_alive()
     assert [event.value for event in seen] == [1]
     cfg["k"] = 2
@@ -205,7 +205,7 @@ def test_stop_ends_watches_with_closed_error(here):
     reader = threading.Thread(target=read)
     reader.start()
     here.stop()
-    reader.join(PATIENCE)
+    reader.join(MAX_WAIT)
     assert len(ended) == 1
     with pytest.raises(coord.ClosedError):
         next(watch)
@@ -264,7 +264,7 @@ def test_a_watch_closed_by_its_callback_calls_it_no_more(cfg):
     held = []
 
     def callback(event):
-        assert told.wait(PATIENCE)
+        assert told.wait(MAX_WAIT)
         seen.append(event.key)
         held[0].close()
 
@@ -281,7 +281,7 @@ def test_a_slow_callback_costs_no_memory(entry, here):
 
     def callback(event):
         seen.append(event.value)
-        assert gate.wait(PATIENCE)
+        assert gate.wait(MAX_WAIT)
 
     cfg["k"] = -1
     watch = cfg.watch(callback=callback)
@@ -302,7 +302,7 @@ def test_a_callback_may_block_in_any_call(entry, cfg):
         cfg["copy"] = event.value
         with cfg.transaction() as t:
             t.put("more", 1)
-        results.append(cfg.put("later", 2) if entry.is_aio else cfg.put_async("later", 2).result(PATIENCE))
+        results.append(cfg.put("later", 2) if entry.is_aio else cfg.put_async("later", 2).result(MAX_WAIT))
         results.append(cfg.get("copy", linearizable=True))
 
     with cfg.watch("k", callback=callback):
@@ -323,13 +323,13 @@ def test_no_busy_watch_starves_another(cfg):
     cfg["busy"] = 0
     with cfg.watch("busy", callback=busy, conflate=False), cfg.watch("quiet", callback=lambda _: done.set()):
         cfg["quiet"] = 1
-        assert done.wait(PATIENCE)
+        assert done.wait(MAX_WAIT)
 
 
 def test_a_callbacks_watch_that_falls_behind_says_so(cfg, backlog, caplog):
     gate = threading.Event()
     with caplog.at_level(logging.WARNING, "coord.config"):
-        watch = cfg.watch(callback=lambda _: gate.wait(PATIENCE), conflate=False)
+        watch = cfg.watch(callback=lambda _: gate.wait(MAX_WAIT), conflate=False)
         for number in range(0, backlog + 256, 128):
             with cfg.transaction() as t:
                 for key in range(128):
@@ -355,7 +355,7 @@ def test_a_watch_of_one_key(here, replay):
     config = here.config
     from_revision = config.put("k2", 1) if replay else None
     config["k2"] = config["k"] = 1
-    watch = config.watch("k", exact=True, from_revision=from_revision, conflate=False, timeout=PATIENCE)
+    watch = config.watch("k", exact=True, from_revision=from_revision, conflate=False, timeout=MAX_WAIT)
     config["k2"] = config["k"] = 2
     assert [(event.key, event.value) for event in (next(watch), next(watch))] == [("k", 1), ("k", 2)]
 
@@ -366,9 +366,9 @@ def test_the_end_of_a_watch_is_told_once(here, callback):
     closed, stopped = (here.config.watch(callback=callback, on_end=ends.put) for _ in range(2))
     closed.close()
     closed.close()
-    assert ends.get(timeout=PATIENCE) is None
+    assert ends.get(timeout=MAX_WAIT) is None
     here.stop()
-    assert isinstance(ends.get(timeout=PATIENCE), coord.ClosedError)
+    assert isinstance(ends.get(timeout=MAX_WAIT), coord.ClosedError)
     stopped.close()
     assert ends.empty()
 
@@ -391,11 +391,11 @@ def test_a_watch_that_falls_behind_ends_after_its_last_event(here, monkeypatch):
     told = SimpleQueue()
     here.config.watch(conflate=False, callback=told.put, on_end=told.put)
     here.config["k"] = 2
-    assert [type(told.get(timeout=PATIENCE)) for _ in range(2)] == [coord.Event, coord.Compacted]
+    assert [type(told.get(timeout=MAX_WAIT)) for _ in range(2)] == [coord.Event, coord.Compacted]
 
 
 def test_a_watch_reports_the_changes_of_another_coordinator(cfg, other):
-    with cfg.watch("k", conflate=False, timeout=PATIENCE) as watch:
+    with cfg.watch("k", conflate=False, timeout=MAX_WAIT) as watch:
         assert (watch.prefix, watch.closed) == ("k", False)
         revision = other.config.put("k", 1, ephemeral=True)
         assert next(watch) == coord.Event("put", "k", 1, revision)
@@ -405,7 +405,7 @@ def test_a_watch_reports_the_changes_of_another_coordinator(cfg, other):
 
 
 def test_a_watch_outlives_the_session(here, cfg, lose_session):
-    with cfg.watch("k", conflate=False, timeout=PATIENCE) as watch:
+    with cfg.watch("k", conflate=False, timeout=MAX_WAIT) as watch:
         cfg.put("k", 1, ephemeral=True)
         lose_session(here)
         cfg["k"] = 2
@@ -415,16 +415,16 @@ def test_a_watch_outlives_the_session(here, cfg, lose_session):
 def test_a_callback_registered_before_the_fork_continues(cfg, other, fork):
     cfg["k"], events, ends = 0, SimpleQueue(), SimpleQueue()
     with cfg.watch("k", callback=events.put, on_end=ends.put):
-        assert events.get(timeout=PATIENCE).value == 0
+        assert events.get(timeout=MAX_WAIT).value == 0
         fork()
         other.config["k"] = 1
-        until(lambda: events.get(timeout=PATIENCE).value == 1)
-    assert ends.get(timeout=PATIENCE) is None
+        until(lambda: events.get(timeout=MAX_WAIT).value == 1)
+    assert ends.get(timeout=MAX_WAIT) is None
 
 
 def test_an_iterator_created_before_the_fork_continues(cfg, other, fork):
     cfg["k"] = 0
-    with cfg.watch("k", conflate=False, timeout=PATIENCE) as watch:
+    with cfg.watch("k", conflate=False, timeout=MAX_WAIT) as watch:
         assert next(watch).value == 0
         fork()
         other.config["k"] = 1

@@ -12,7 +12,7 @@ from coord.system.clock import clock
 from elastic import pod_history, pod_main
 from elastic.fleet import DEADLINE, Pod
 from elastic.loopback import LoopbackFleet
-from safety import never
+from support.safety import never
 
 Results = dict[str, float]
 

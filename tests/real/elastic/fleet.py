@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import coord
-from checkout import search_path
 from coord.system.clock import clock
+from support.checkout import search_path
 
 T = TypeVar("T")
 F = TypeVar("F", bound="Fleet")

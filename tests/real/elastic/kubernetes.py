@@ -29,11 +29,11 @@ from pathlib import Path
 
 import yaml
 
-from checkout import ROOT
 from coord.system.clock import clock
 from elastic import pod_history
 from elastic.fleet import Fleet, Pod, python_environment, request
 from elastic.pod_history import Hold, Write
+from support.checkout import ROOT
 
 EXAMPLE = ROOT / "examples" / "kubernetes"
 HEADLESS, WEB, DEPLOYMENT, BUDGET = yaml.safe_load_all((EXAMPLE / "orders.yaml").read_text())

@@ -23,7 +23,7 @@ from coord.system.clock import clock
 from elastic import pod_history, pod_main, pod_system
 from elastic.fleet import GROUP, Fleet, Pod
 from elastic.pod_history import History, Hold, Write
-from ports import free_port
+from support.ports import free_port
 
 #: Where the member runs: in the master (as with `gunicorn --preload`), in a worker, or in a worker's helper process.
 MODES = {"preload": {"on_fork": "attach"}, "thread": {"mode": "thread"}, "process": {"mode": "process"}}

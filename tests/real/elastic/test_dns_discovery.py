@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import coord
-from cli.lab import PATIENCE, QUICK, Process, run, wait_until
+from cli.harness import QUICK, Process, run
 from coord.cli.checks import DOUBTFUL, FINE, WRONG, Place, check_file_system
 from coord.cli.dns_check import check_dns
 from coord.member.seeds import Answer
@@ -27,7 +27,8 @@ from coord.runtime.dns_seeds import DnsResolver, DnsSeeds, look_up_seeds
 from coord.runtime.member_config import MemberConfig
 from coord.security.keys import generate
 from coord.storage.directory import open_directory
-from ports import free_port
+from support.ports import free_port
+from support.waiting import MAX_WAIT, until
 
 SEEDS = DnsSeeds("orders.test", 7400)
 CONFIG = MemberConfig(seeds=str(SEEDS), voters=3)
@@ -48,7 +49,7 @@ class NameServer:
         if host != SEEDS.host:
             return self._real(host, port, family, *more, **named)
         self.lookups += 1
-        self.responds.wait(PATIENCE)
+        self.responds.wait(MAX_WAIT)
         if not self.hosts:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return [(socket.AF_INET6 if ":" in ip else socket.AF_INET, 1, 6, "", (ip, port)) for ip in self.hosts]
@@ -64,7 +65,7 @@ def dns(monkeypatch: pytest.MonkeyPatch) -> NameServer:
 def start(directory: Path, host: str, port: int, **more: Any) -> coord.Client:
     addresses = {"seeds": f"dns+tcp://{SEEDS.host}:{port}", "bind": f"tcp://{host}:{port}"}
     return coord.open(
-        data_dir=directory, voters=3, expect=1, options=FAST, registry=None, timeout=PATIENCE, **addresses, **more
+        data_dir=directory, voters=3, expect=1, options=FAST, registry=None, timeout=MAX_WAIT, **addresses, **more
     )
 
 
@@ -102,7 +103,7 @@ def test_lookups_per_minute(
     for step in range(240):
         now = step / 4
         resolver(urgent)
-        resolver._thread.join(PATIENCE)
+        resolver._thread.join(MAX_WAIT)
     assert dns.lookups == lookups
 
 
@@ -116,13 +117,13 @@ def test_a_hanging_lookup_blocks_neither_the_caller_nor_a_forked_child(dns: Name
         try:
             dns.responds = threading.Event()
             dns.responds.set()
-            status = int(not resolver.wait(PATIENCE).addresses)
+            status = int(not resolver.wait(MAX_WAIT).addresses)
         finally:
             os._exit(status)
     assert os.waitpid(child, 0)[1] == 0
     assert dns.lookups <= 1
     dns.responds.set()
-    assert resolver.wait(PATIENCE).addresses == ("tcp://127.0.0.1:7400",)
+    assert resolver.wait(MAX_WAIT).addresses == ("tcp://127.0.0.1:7400",)
 
 
 def test_a_thread_that_cannot_start_is_a_failed_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -130,7 +131,7 @@ def test_a_thread_that_cannot_start_is_a_failed_lookup(monkeypatch: pytest.Monke
         raise RuntimeError("can't start new thread")
 
     monkeypatch.setattr(threading.Thread, "start", refuse)
-    answer = DnsResolver(SEEDS).wait(PATIENCE)
+    answer = DnsResolver(SEEDS).wait(MAX_WAIT)
     assert "can't start new thread" in answer.error and answer.resolved_at > -math.inf
 
 
@@ -150,7 +151,7 @@ def test_default_addresses(
 ) -> None:
     dns.hosts = hosts
     monkeypatch.setattr(discovery, "interface_addresses", list)
-    config, resolver = locate(replace(CONFIG, **arguments), PATIENCE)
+    config, resolver = locate(replace(CONFIG, **arguments), MAX_WAIT)
     assert (config.bind, config.advertise) == (f"tcp://{bind}:7400", f"tcp://{advertise}:7400")
     assert resolver.family == (socket.AF_INET6 if ":" in advertise else socket.AF_INET)
 
@@ -164,7 +165,7 @@ def test_a_machine_that_is_not_listed_yet_uses_its_route_to_the_others(monkeypat
 
 def test_without_an_answer_only_a_single_address_is_chosen(dns: NameServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(discovery, "interface_addresses", lambda: ["10.0.0.5"])
-    assert locate(CONFIG, PATIENCE)[0].advertise == "tcp://10.0.0.5:7400"
+    assert locate(CONFIG, MAX_WAIT)[0].advertise == "tcp://10.0.0.5:7400"
     monkeypatch.setattr(discovery, "interface_addresses", lambda: ["10.0.0.5", "172.17.0.1"])
     with pytest.raises(coord.Unavailable, match=r"orders\.test.*Check the name, or pass advertise="):
         locate(CONFIG, 0.2)
@@ -179,7 +180,7 @@ def test_interface_addresses_belong_to_this_machine() -> None:
 
 
 def test_workers_that_start_together_get_one_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    barrier, generate_name = threading.Barrier(4, timeout=PATIENCE), discovery.generate_name
+    barrier, generate_name = threading.Barrier(4, timeout=MAX_WAIT), discovery.generate_name
 
     def generate_together() -> str:
         barrier.wait()  # all have found that there is no name yet
@@ -206,7 +207,7 @@ def test_a_damaged_name_file_is_reported(tmp_path: Path) -> None:
 
 
 def test_a_client_reports_a_name_that_does_not_resolve(dns: NameServer) -> None:
-    deadline, message = time.monotonic() + PATIENCE, ""
+    deadline, message = time.monotonic() + MAX_WAIT, ""
     while "the DNS name orders.test does not resolve" not in message:
         assert time.monotonic() < deadline, message
         with pytest.raises(coord.Unavailable) as caught:
@@ -222,10 +223,10 @@ def test_a_member_waits_for_a_name_that_does_not_resolve_and_reports_it(dns: Nam
 
     reason = "the DNS name orders.test does not resolve"
     with start(tmp_path, "127.0.0.1", free_port()) as here:
-        wait_until(lambda: reason in (here.health().ready() or ""), "the reason in the readiness check")
-        wait_until(lambda: reason in error_of_a_write(), "the reason in the error")
+        until(lambda: reason in (here.health().ready() or ""), "the reason in the readiness check")
+        until(lambda: reason in error_of_a_write(), "the reason in the error")
         dns.hosts = ["127.0.0.1"]
-        here.config.put("k", "v", timeout=PATIENCE)
+        here.config.put("k", "v", timeout=MAX_WAIT)
 
 
 def test_a_restricted_client_follows_members_that_share_a_key(dns: NameServer, tmp_path: Path) -> None:
@@ -236,18 +237,18 @@ def test_a_restricted_client_follows_members_that_share_a_key(dns: NameServer, t
     dns.hosts, port = ["127.0.0.1"], free_port()
     with (
         start(tmp_path / "old", "127.0.0.1", port, keys=member_keys) as old,
-        coord.connect(f"dns+tcp://{SEEDS.host}:{port}", keys=client_keys, timeout=PATIENCE) as client,
+        coord.connect(f"dns+tcp://{SEEDS.host}:{port}", keys=client_keys, timeout=MAX_WAIT) as client,
     ):
-        client.config.put("app/k", "v", timeout=PATIENCE)
+        client.config.put("app/k", "v", timeout=MAX_WAIT)
         dns.hosts = ["127.0.0.1", "127.0.0.2"]
         with start(tmp_path / "new", "127.0.0.2", port, keys=member_keys) as new:
-            wait_until(lambda: not new.health().ready(), "the new member")
-            old.stop(PATIENCE)
+            until(lambda: not new.health().ready(), "the new member")
+            old.stop(MAX_WAIT)
             dns.hosts = ["127.0.0.2"]
-            assert client.config.get("app/k", linearizable=True, timeout=PATIENCE) == "v"
+            assert client.config.get("app/k", linearizable=True, timeout=MAX_WAIT) == "v"
             assert client.home == (tmp_path / "new" / NAME_FILE).read_text().strip()
             with pytest.raises(coord.AuthenticationError):
-                client.config.put("other", "v", timeout=PATIENCE)
+                client.config.put("other", "v", timeout=MAX_WAIT)
 
 
 def test_coord_node_keeps_its_generated_name_and_its_data(tmp_path: Path) -> None:
@@ -259,8 +260,8 @@ def test_coord_node_keeps_its_generated_name_and_its_data(tmp_path: Path) -> Non
         node = Process("node", *flags, COORD_VOTERS="3", COORD_OPTIONS=QUICK)
         try:
             names.append(node.wait_for(" runs: group coord, up to 3 voters").split()[0])
-            wait_until(lambda: run("leader", "-d", directory).returncode == 0, "a leader")
-            done = run(*command, "--endpoints", seeds, "--key", key, "--timeout", str(PATIENCE))
+            until(lambda: run("leader", "-d", directory).returncode == 0, "a leader")
+            done = run(*command, "--endpoints", seeds, "--key", key, "--timeout", str(MAX_WAIT))
             assert done.returncode == 0, done.stderr
         finally:
             code = node.end(ending)
@@ -277,11 +278,11 @@ def test_a_client_and_a_command_find_a_member_that_only_dns_knows(dns: NameServe
         dns.hosts = [host]
         return coord.Node("a", bind=f"tcp://{host}:{port}", data_dir=tmp_path, registry=None)
 
-    with member("127.0.0.1") as first, coord.connect(name, timeout=PATIENCE) as client:
-        client.config.put("k", "v", timeout=PATIENCE)
+    with member("127.0.0.1") as first, coord.connect(name, timeout=MAX_WAIT) as client:
+        client.config.put("k", "v", timeout=MAX_WAIT)
         first.stop()
         with member("127.0.0.2"):
-            assert client.config.get("k", linearizable=True, timeout=PATIENCE) == "v"
+            assert client.config.get("k", linearizable=True, timeout=MAX_WAIT) == "v"
             assert run("get", "k", "--endpoints", name).stdout == "v\n"
 
 
@@ -299,7 +300,7 @@ def test_a_client_and_a_command_find_a_member_that_only_dns_knows(dns: NameServe
 def test_the_doctors_dns_check(dns: NameServer, hosts: str, running: dict[str, str], mark: str, text: str) -> None:
     dns.hosts = [f"127.0.0.{number}" for number in hosts]
     place = Place("state", dns=SEEDS, expect=3, peers=running, advertise="tcp://127.0.0.1:7400")
-    finding = check_dns(place, running, PATIENCE)
+    finding = check_dns(place, running, MAX_WAIT)
     assert finding.mark == mark and text in finding.found + finding.why
     assert bool(finding.fix) == (mark != FINE)
 
@@ -321,7 +322,7 @@ def test_the_doctor_before_and_after_the_start(dns: NameServer, tmp_path: Path) 
     assert [found[check] for check in ("settings", "port", "keys", "dns")] == [FINE, FINE, FINE, DOUBTFUL]
     assert not os.listdir(tmp_path)
     with start(tmp_path / "state", "127.0.0.1", port) as here:
-        here.config.put("k", "v", timeout=PATIENCE)
+        here.config.put("k", "v", timeout=MAX_WAIT)
         found = marks()
         assert [found[check] for check in ("directory", "dns", "voters")] == [FINE, FINE, DOUBTFUL]
         dns.hosts = []

@@ -10,19 +10,20 @@ from typing import Any
 import pytest
 
 import coord
-from cli.lab import PATIENCE, run, run_process, wait_until
+from cli.harness import run, run_process
 from coord.api.caller import Caller, caller_of
 from coord.cli.remote import attach
 from coord.machine import commands
 from coord.member import leader_tasks
-from ports import free_addresses
+from support.ports import free_addresses
+from support.waiting import MAX_WAIT, until
 
-SHORT = coord.Options(heartbeat=0.05, election_timeout=(0.5, 1.0), session_ttl=8.0, default_timeout=PATIENCE)
+SHORT = coord.Options(heartbeat=0.05, election_timeout=(0.5, 1.0), session_ttl=8.0, default_timeout=MAX_WAIT)
 
 
 def start(directory: Path, address: str, **more: Any) -> coord.Client:
     arguments = {"seeds": [address], "bind": address, "expect": 1, "mode": "thread", "registry": None}
-    return coord.open("a", data_dir=directory, options=SHORT, timeout=PATIENCE, **arguments, **more)
+    return coord.open("a", data_dir=directory, options=SHORT, timeout=MAX_WAIT, **arguments, **more)
 
 
 @pytest.mark.parametrize(("voters", "ttl"), [(None, 10.0), (3, 8.0)])
@@ -46,7 +47,7 @@ def test_once_runs_in_a_group_of_one_with_a_short_ttl(tmp_path, monkeypatch):
     monkeypatch.setattr(leader_tasks, "gate_command", lambda *_: commands.set_epoch(1))
     with start(tmp_path, next(free_addresses()), voters=3) as worker:
         worker.config["key"] = 1
-        with worker.lock("first", timeout=PATIENCE):
+        with worker.lock("first", timeout=MAX_WAIT):
             pass
         assert session_ttls("while the application runs") == [8.0]
     assert session_ttls("while it is stopped") == [8.0]
@@ -55,5 +56,5 @@ def test_once_runs_in_a_group_of_one_with_a_short_ttl(tmp_path, monkeypatch):
 def test_status_shows_what_a_new_process_waits_for(tmp_path):
     addresses = free_addresses()
     own, absent = next(addresses), next(addresses)
-    with coord.open("a", data_dir=tmp_path, seeds=[own, absent], bind=own, voters=3, registry=None, timeout=PATIENCE):
-        wait_until(lambda: "a: it waits" in run("status", "-d", str(tmp_path)).stdout, "the status has the reason")
+    with coord.open("a", data_dir=tmp_path, seeds=[own, absent], bind=own, voters=3, registry=None, timeout=MAX_WAIT):
+        until(lambda: "a: it waits" in run("status", "-d", str(tmp_path)).stdout, "the status has the reason")

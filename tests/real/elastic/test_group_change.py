@@ -5,8 +5,7 @@ from __future__ import annotations
 import queue
 import shutil
 import socket
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -14,16 +13,10 @@ import pytest
 
 import coord
 from coord.cli.main import main
-from ports import free_port
+from support.ports import free_port
+from support.waiting import until
 
 OPTIONS = coord.Options(default_timeout=60.0, session_ttl=300.0, wal_segment_bytes=64 << 10)
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 @pytest.fixture
@@ -58,11 +51,11 @@ def test_a_recovered_group_ends_holds_and_rolls_copies_back(client: coord.Client
         client.start(60)
         client.config["kept"], client.config["lost"] = "new", 1
         client.config.watch(initial=True, callback=lambda event: seen.update({event.key: event.value}))
-        wait_until(lambda: seen == {"kept": "new", "lost": 1})
+        until(lambda: seen == {"kept": "new", "lost": 1})
         hold = client.lock("l").acquire()
         token = hold.token
     with member(port, tmp_path / "survivor"):
-        wait_until(lambda: seen == {"kept": "old", "lost": None})
+        until(lambda: seen == {"kept": "old", "lost": None})
         assert not hold.held()
         assert dict(client.config.items()) == {"kept": "old"}
         with client.lock("l") as again:
@@ -80,13 +73,13 @@ def test_a_new_group_ends_watches_and_restores_memberships(client: coord.Client,
         party.join()
         election = client.election("e")
         election.volunteer()
-        wait_until(election.leader)
+        until(election.leader)
         assert client.config["key"] == 49
     with member(port, tmp_path / "new") as node:
         assert isinstance(ends.get(timeout=60), coord.IdentityError)
         assert client.config.get("key") is None
         node.config["key"] = "new"
-        wait_until(lambda: client.config.get("key") == "new")
-        wait_until(lambda: list(node.party("workers").members().values()) == ["here"])
-        wait_until(node.election("e").leader)
+        until(lambda: client.config.get("key") == "new")
+        until(lambda: list(node.party("workers").members().values()) == ["here"])
+        until(node.election("e").leader)
         client.stop()

@@ -8,8 +8,7 @@ import subprocess
 import sys
 import tempfile
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -24,7 +23,8 @@ from coord.storage.files import OsFiles
 from coord.storage.retirement import PREVIOUS
 from coord.storage.seen_group import has_seen_group, record_seen_group
 from elastic.fleet import python_environment
-from ports import free_port
+from support.ports import free_port
+from support.waiting import until
 
 OPTIONS = coord.Options(
     heartbeat=0.1,
@@ -34,13 +34,6 @@ OPTIONS = coord.Options(
     default_timeout=60.0,
     wal_segment_bytes=64 << 10,
 )
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 class Hosts:
@@ -66,7 +59,7 @@ class Hosts:
 
     def ready(self, *names: str, **more: Any) -> list[coord.Client]:
         handles = [self.open(name, **more) for name in names]
-        wait_until(lambda: not any(handle.health().ready() for handle in handles))
+        until(lambda: not any(handle.health().ready() for handle in handles))
         return handles
 
     def with_locks(self) -> coord.Client:
@@ -105,7 +98,7 @@ def members(handle: coord.Coordinator) -> dict[str, bool]:
 
 
 def wait_voters(handle: coord.Coordinator, names: str) -> None:
-    wait_until(lambda: members(handle) == dict.fromkeys(names, True))
+    until(lambda: members(handle) == dict.fromkeys(names, True))
 
 
 def test_open_returns_before_the_group_exists_and_reports_why(hosts: Hosts) -> None:
@@ -113,14 +106,14 @@ def test_open_returns_before_the_group_exists_and_reports_why(hosts: Hosts) -> N
     events: list[str] = []
     second.config.watch(callback=lambda event: events.append(event.key))
     for worker in (first, second):
-        wait_until(lambda worker=worker: "b.sock" in worker.health().ready())
+        until(lambda worker=worker: "b.sock" in worker.health().ready())
         assert worker.health().alive() == ""
     with pytest.raises(coord.Unavailable, match=r"b\.sock"):
         second.config.get("key", timeout=0.1)
     with pytest.raises(coord.Unavailable, match="has no data yet"):
-        wait_until(lambda: first._backend._host.member.coordinator.config.get("key", timeout=1.5))  # as a command does
+        until(lambda: first._backend._host.member.coordinator.config.get("key", timeout=1.5))  # as a command does
     hosts.open("b", "ab").config["key"] = 1
-    wait_until(lambda: events == ["key"] and not first.health().ready() and not second.health().ready())
+    until(lambda: events == ["key"] and not first.health().ready() and not second.health().ready())
 
 
 def test_a_host_forgets_its_group_only_when_all_its_processes_restart(hosts: Hosts) -> None:
@@ -158,7 +151,7 @@ def test_a_spare_works_as_a_client_and_joins_when_there_is_room(hosts: Hosts) ->
     runner.stop()
     assert has_seen_group(OsFiles(), str(hosts.directory / "s"))
     last.stop()
-    wait_until(lambda: spare.home == "s" and not spare.health().ready())
+    until(lambda: spare.home == "s" and not spare.health().ready())
     assert members(a).keys() == set("abcdefs")
     assert hold.held()
 
@@ -173,9 +166,9 @@ def test_a_removed_member_joins_again_and_its_workers_keep_their_locks(hosts: Ho
     wait_voters(a, "abc")
     before = hosts.incarnation("c")
     a.cluster.remove("c")
-    wait_until(lambda: hosts.incarnation("c") != before)
+    until(lambda: hosts.incarnation("c") != before)
     wait_voters(a, "abc")
-    wait_until(lambda: all(worker.home == "c" and not worker.health().ready() for worker in workers))
+    until(lambda: all(worker.home == "c" and not worker.health().ready() for worker in workers))
     assert all(hold.held() for hold in holds)
     assert [len(a.lock(f"l{number}").describe().holders) for number in range(2)] == [1, 1]
     assert list((hosts.directory / "c").glob(f"{PREVIOUS}{before:016x}-wal-*"))
@@ -192,9 +185,9 @@ def test_a_node_follows_a_group_whose_other_members_are_all_replaced(hosts: Host
     b, _ = hosts.ready("b", "c", seeds="n", join=True)
     a.stop(60)
     wait_voters(node, "nbc")
-    wait_until(lambda: b.cluster.leader() in ("n", "b", "c"))
+    until(lambda: b.cluster.leader() in ("n", "b", "c"))
     b.cluster.remove("n")  # its only seed is gone too, so it relies on the addresses that it has learned
-    wait_until(lambda: node._backend.home in ("b", "c"))
+    until(lambda: node._backend.home in ("b", "c"))
     assert node.config.get("key", linearizable=True) == 1
 
 
@@ -235,7 +228,7 @@ class TestLeaving:
         wait_voters(a, "abc")
         before = hosts.incarnation("c")
         runner.stop()
-        wait_until(lambda: other.home == "c" and not other.health().ready())
+        until(lambda: other.home == "c" and not other.health().ready())
         assert (hosts.incarnation("c"), members(other)["c"]) == (before, True)
         other.stop(60)
         wait_voters(a, "ab")
@@ -288,7 +281,7 @@ class TestLeaving:
         with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, env=environment) as process:
             wait_voters(a, "abc")
             with coord.connect(attach_address(str(hosts.directory / "c")), registry=None, timeout=60):
-                wait_until(lambda: presence.is_in_use(str(hosts.directory / "c")))
+                until(lambda: presence.is_in_use(str(hosts.directory / "c")))
             process.terminate()
             assert process.wait(90) == 143
         wait_voters(a, "ab")

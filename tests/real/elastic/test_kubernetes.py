@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from pages import blocks, read
+from support.pages import blocks, read
 
 pytest.importorskip("yaml")
 

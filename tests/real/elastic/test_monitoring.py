@@ -22,8 +22,8 @@ from coord.control.errors import NO_QUORUM
 from coord.metrics import dashboard
 from coord.metrics.alerts import render
 from coord.system import logs
-from node.group import until
-from ports import free_addresses
+from support.ports import free_addresses
+from support.waiting import until
 
 NOTICE = r"grants no locks for about \d+ s more"
 

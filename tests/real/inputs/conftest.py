@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import tempfile
-import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -12,10 +11,8 @@ from typing import Any
 import pytest
 
 import coord
-from ports import free_addresses
+from support.ports import free_addresses
 
-#: Nothing here takes so long; a stalled machine may.
-PATIENCE = 60.0
 QUICK = coord.Options(heartbeat=0.05, election_timeout=(0.3, 0.6), session_ttl=5.0, wal_segment_bytes=1 << 20)
 #: Nobody else leads because the machine is busy.
 STEADY = replace(QUICK, election_timeout=(5.0, 10.0), session_ttl=60.0)
@@ -65,12 +62,3 @@ def node() -> Iterator[coord.Node]:
     """A group of one, serving."""
     with coord.Node(registry=None) as node:
         yield node
-
-
-def until(condition: Any, what: str) -> Any:
-    """Wait until `condition()` is true, and return it."""
-    deadline = time.monotonic() + PATIENCE
-    while not (found := condition()):
-        assert time.monotonic() < deadline, f"never: {what}"
-        time.sleep(0.01)
-    return found

@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 import coord
-from inputs.conftest import PATIENCE, Nodes, until
+from inputs.conftest import Nodes
 from processes.harness import Group, MemberProcess
-from safety import check_states
+from support.safety import check_states
+from support.waiting import MAX_WAIT, until
 
 #: Runs what follows with a file system of its own on the directory named first. `mount -o` options come in %s.
 _MOUNT = 'mount -t tmpfs -o %s tmpfs "$0" && exec "$@"'
@@ -64,7 +65,7 @@ def test_a_disk_that_fills_up(tmp_path: Path, which: str) -> None:
         full, other = (leader, follower) if which == "leader" else (follower, leader)
         full.call("fill_disk")
         # Whoever leads, it must write this, and finds that it cannot.
-        revision = other.call("put", key="meanwhile", value=2, timeout=PATIENCE)
+        revision = other.call("put", key="meanwhile", value=2, timeout=MAX_WAIT)
         with pytest.raises(coord.StorageError, match="this member stopped because the disk failed"):
             until(lambda: full.call("status") is None, "the member has stopped")
         with pytest.raises(coord.StorageError, match="File too large"):
@@ -72,7 +73,7 @@ def test_a_disk_that_fills_up(tmp_path: Path, which: str) -> None:
         assert other.call("entry", key="meanwhile", linearizable=True) == [2, revision]
         full.close()
         full.start()
-        full.call("arrive", revision=revision, timeout=PATIENCE)
+        full.call("arrive", revision=revision, timeout=MAX_WAIT)
         assert full.call("everything").keys() == {"before", "meanwhile"}
         check_states(group.settled())
 
@@ -102,48 +103,48 @@ def assert_has_no_data(node: coord.Node) -> None:
 
 def test_a_member_with_a_wiped_disk(nodes: Nodes) -> None:
     a, b, c = nodes.start("a", "b", "c")
-    a.config.put("k", 1, timeout=PATIENCE)
-    c.config.put("k", 2, timeout=PATIENCE)
+    a.config.put("k", 1, timeout=MAX_WAIT)
+    c.config.put("k", 2, timeout=MAX_WAIT)
     c.stop()
     shutil.rmtree(nodes.directory / "c")
     (wiped,) = nodes.start("c")
     assert "refused by its group" in refused(wiped)
     assert_has_no_data(wiped)
-    assert a.config.put("k", 3, timeout=PATIENCE) > 0
-    assert b.config.get("k", linearizable=True, timeout=PATIENCE) == 3
+    assert a.config.put("k", 3, timeout=MAX_WAIT) > 0
+    assert b.config.get("k", linearizable=True, timeout=MAX_WAIT) == 3
 
 
 def test_a_volatile_voter_that_restarts_is_another_member(nodes: Nodes) -> None:
     """It takes its own place, as the successor of a lost disk does, once its predecessor has been silent for long."""
     a, b = nodes.start("a", "b")
     c = nodes.make("c", data_dir=None).start()
-    c.config.put("k", 1, timeout=PATIENCE)
+    c.config.put("k", 1, timeout=MAX_WAIT)
     before = {member.name: member.incarnation for member in a.cluster.members()}["c"]
     c.stop()
     again = nodes.make("c", data_dir=None).start()
-    assert a.config.put("k", 2, timeout=PATIENCE) > 0
-    assert b.config.get("k", linearizable=True, timeout=PATIENCE) == 2
+    assert a.config.put("k", 2, timeout=MAX_WAIT) > 0
+    assert b.config.get("k", linearizable=True, timeout=MAX_WAIT) == 2
 
     def voted() -> bool:
         found = {member.name: member for member in a.cluster.members()}["c"]
         return found.voter and found.incarnation not in (0, before)
 
     until(voted, "it votes again, as another")
-    assert again.config.get("k", linearizable=True, timeout=PATIENCE) == 2
+    assert again.config.get("k", linearizable=True, timeout=MAX_WAIT) == 2
 
 
 def test_two_with_one_name(nodes: Nodes) -> None:
     members = nodes.start("a", "b", "c")
     for member in members:
-        member.config.put("k", 1, timeout=PATIENCE)
+        member.config.put("k", 1, timeout=MAX_WAIT)
     address = next(iter(Nodes(nodes.directory).peers.values()))
     second = nodes.make("c", bind=address, data_dir=nodes.directory / "second").start()
     with pytest.raises(coord.IdentityError, match=r"refused by its group: . knows 'c' as .* stop this process"):
-        second.config.put("k", "second", timeout=PATIENCE / 4)
+        second.config.put("k", "second", timeout=MAX_WAIT / 4)
     # The one they know is not meant.
     assert members[2]._caller.running_loop().engine.refusals.reason == ""
     for member in members:
-        assert member.config.put("k", 2, timeout=PATIENCE) > 0
+        assert member.config.put("k", 2, timeout=MAX_WAIT) > 0
     assert members[2].config.get("k", linearizable=True) == 2
     assert_has_no_data(second)
 
@@ -154,8 +155,8 @@ def test_a_member_with_other_peers_than_the_group_was_founded_with(nodes: Nodes)
     with pytest.raises(coord.Unavailable, match="nothing heard from a, b"):
         odd.config.put("k", 2, timeout=1.0)
     a, b = nodes.start("a", "b")
-    a.config.put("k", 1, timeout=PATIENCE)
-    assert odd.config.get("k", linearizable=True, timeout=PATIENCE) == 1
+    a.config.put("k", 1, timeout=MAX_WAIT)
+    assert odd.config.get("k", linearizable=True, timeout=MAX_WAIT) == 1
     assert [member.name for member in odd.cluster.members()] == ["a", "b", "c"]
     assert odd.status().cluster_id == a.status().cluster_id
-    assert b.config.get("k", linearizable=True, timeout=PATIENCE) == 1
+    assert b.config.get("k", linearizable=True, timeout=MAX_WAIT) == 1

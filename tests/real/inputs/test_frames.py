@@ -16,8 +16,9 @@ from coord.transports.address import parse_peer
 from coord.wire import frame as frames
 from coord.wire import peer_codec
 from coord.wire.version import NEWEST
-from inputs.conftest import PATIENCE, STEADY, Nodes, until
-from node.group import stand_now
+from inputs.conftest import STEADY, Nodes
+from support.node_group import stand_now
+from support.waiting import MAX_WAIT, until
 
 GREETING = b"\xff" + bytes(8) + b"\x7f" + b"\x03\x00" + b"NULL".ljust(20, b"\0") + bytes(32)
 
@@ -27,7 +28,7 @@ def leader(nodes: Nodes) -> coord.Node:
     """The leader of a group of three that has written something."""
     members = [nodes.make(name, options=STEADY).start() for name in "abc"]
     stand_now(members[0])
-    members[0].config.put("k", 1, timeout=PATIENCE)
+    members[0].config.put("k", 1, timeout=MAX_WAIT)
     leaders: list[coord.Node] = until(lambda: [node for node in members if node.status().role == "leader"], "a leader")
     return leaders[0]
 
@@ -43,7 +44,7 @@ def stranger(leader: coord.Node) -> Iterator[zmq.Socket[bytes]]:
 
 def undisturbed(leader: coord.Node, term: int) -> None:
     """The same leader in the same term, it serves, and knows nothing it was not told by its own group."""
-    assert leader.config.put("after", "all", timeout=PATIENCE) > 0
+    assert leader.config.put("after", "all", timeout=MAX_WAIT) > 0
     status = leader.status()
     assert (status.role, status.term) == ("leader", term)
     assert leader.config.snapshot() == {"k": 1, "after": "all"}
@@ -55,7 +56,7 @@ def dropped(leader: coord.Node, reason: str) -> int:
 
 def dial(leader: coord.Node) -> socket.socket:
     address = parse_peer(leader._caller.running_loop().transport.address)
-    return socket.create_connection((address.host, address.port), timeout=PATIENCE)
+    return socket.create_connection((address.host, address.port), timeout=MAX_WAIT)
 
 
 def closed_by_peer(connection: socket.socket) -> bool:

@@ -11,7 +11,7 @@ import pytest
 
 import coord
 from inputs.conftest import Nodes
-from ports import free_addresses
+from support.ports import free_addresses
 
 HOME = "tcp://127.0.0.1:7400"
 THREE: dict[Any, str] = {"a": HOME, "b": "tcp://127.0.0.1:7401", "c": "tcp://127.0.0.1:7402"}

@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 
 import coord
-from cli.lab import output
-from inputs.conftest import PATIENCE, Nodes
+from cli.harness import output
+from inputs.conftest import Nodes
+from support.waiting import MAX_WAIT
 
 MEMBERS = {"Node": coord.Node, "process": partial(coord.Node, mode="process"), "open": coord.open}
 
@@ -27,7 +28,7 @@ def home(nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.mark.parametrize("make", MEMBERS.values(), ids=MEMBERS)
 def test_the_data_goes_to_the_home_directory(make: Callable[..., Any], home: Path) -> None:
     with make(data_dir="~/data", registry=None) as member:
-        member.config.put("key", 1, timeout=PATIENCE)
+        member.config.put("key", 1, timeout=MAX_WAIT)
     assert (home / "data" / "identity").exists()
     assert not os.listdir()
     assert str(home / "data") in output("recover", "--dry-run", COORD_DATA_DIR="~/data")
@@ -44,7 +45,7 @@ def test_a_group_under_a_literal_tilde_is_refused(make: Callable[..., Any], home
 def test_socket_paths(nodes: Nodes, home: Path) -> None:
     nodes.peers = {name: f"ipc://~/{name}.sock" for name in "ab"}
     _, b = nodes.start("a", "b")
-    with coord.connect("ipc://~/a.sock", timeout=PATIENCE) as client:
-        client.config.put("key", 1, timeout=PATIENCE)
-    assert b.config.get("key", linearizable=True, timeout=PATIENCE) == 1
+    with coord.connect("ipc://~/a.sock", timeout=MAX_WAIT) as client:
+        client.config.put("key", 1, timeout=MAX_WAIT)
+    assert b.config.get("key", linearizable=True, timeout=MAX_WAIT) == 1
     assert (home / "a.sock").exists()

@@ -11,7 +11,7 @@ import pytest
 
 import coord
 import coord.aio
-from cli.lab import run
+from cli.harness import run
 from coord.api import job_cleanup
 from coord.api.once import records
 

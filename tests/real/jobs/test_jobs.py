@@ -18,8 +18,8 @@ import pytest
 
 import coord
 from coord.api.once import records
-from node.group import until
-from safety import never
+from support.safety import never
+from support.waiting import until
 
 KILLS = int(os.environ.get("COORD_JOB_KILLS", "12"))
 #: Seconds from the beginning of a run to the kill: before, during and after the work.

@@ -7,7 +7,7 @@ from collections import Counter
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from node.group import PATIENCE
+from support.waiting import MAX_WAIT
 
 WRITES = "coord_raft_proposals_total{result=answered}"
 
@@ -60,7 +60,7 @@ class Page(dict):
 def await_values(scrape, expected):
     """Return the first page from `scrape()` that has the `expected` values. None stands for an absent series, and a
     function for any value that it accepts."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + MAX_WAIT
     while True:
         page = scrape()
         wrong = {key: (page.get(key), value) for key, value in expected.items() if not _matches(page.get(key), value)}

@@ -1,7 +1,4 @@
-"""Groups of real members that show their metrics, and what may befall one of them.
-
-What must not live here: which alerts follow (`monitoring.test_faults`).
-"""
+"""Groups of real members that show their metrics, and what may befall one of them."""
 
 from __future__ import annotations
 
@@ -11,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from faults.disk import SmallDisk
+from campaigns.faults.disk import SmallDisk
 from monitoring.prometheus import ScrapedGroup
-from node.group import until
+from support.waiting import until
 
 #: The limits of the alerts are made for elections as by default. Locks are lost, and disks full, a little sooner.
 OPTIONS: dict[str, Any] = {"session_ttl": 6.0, "wal_segment_bytes": 256 << 10}

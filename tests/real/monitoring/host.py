@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from monitoring.exposition import Page
-from opening.lab import SMALL, HostProcess, ManyProcesses
+from opening.harness import SMALL, HostProcess, ManyProcesses
 
 MEMBER_UP = {"coord_up": 1, "coord_raft_is_leader": 1}
 

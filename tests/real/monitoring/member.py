@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import prometheus_client
 
+from campaigns.starved.host import Host
 from processes import member
-from starved.host import Host
 
 
 class Served(Host):

@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from coord.system.clock import clock
-from ports import free_addresses
-from processes.harness import PATIENCE, Group
+from processes.harness import Group
+from support.ports import free_addresses
+from support.waiting import MAX_WAIT
 
 PROGRAM = shutil.which("prometheus")
 _pause = threading.Event()
@@ -86,10 +87,10 @@ class Prometheus:
 
     def _get(self, path: str) -> dict[str, Any]:
         url = f"http://{self._address}/api/v1/{path}"
-        deadline = clock() + PATIENCE
+        deadline = clock() + MAX_WAIT
         while True:
             try:
-                with urllib.request.urlopen(url, timeout=PATIENCE) as answer:
+                with urllib.request.urlopen(url, timeout=MAX_WAIT) as answer:
                     return json.load(answer)["data"]
             except urllib.error.HTTPError as error:
                 if error.code != 503:

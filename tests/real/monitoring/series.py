@@ -1,7 +1,4 @@
-"""45 minutes of a healthy group with three members and a client, in promtool's notation, and a runner for promtool.
-
-What must not live here: the expected alerts and panel values.
-"""
+"""45 minutes of a healthy group with three members and a client, in promtool's notation, and a runner for promtool."""
 
 from __future__ import annotations
 

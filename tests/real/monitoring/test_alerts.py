@@ -10,7 +10,7 @@ from coord.metrics import dashboard
 from coord.metrics.alerts import ALERTS, render
 from coord.metrics.families import FAMILIES
 from monitoring.series import AT, HEALTHY, needs_promtool, of, promtool, returns, rising, scraped, steady, step
-from pages import read
+from support.pages import read
 
 MEMBERS = ("a", "b", "c")
 NODES = (*MEMBERS, "client")

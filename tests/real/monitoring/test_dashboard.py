@@ -14,8 +14,8 @@ from coord.cli.main import main
 from coord.metrics.dashboard import ROWS, render
 from monitoring.prometheus import PROGRAM, Prometheus, ScrapedGroup
 from monitoring.series import HEALTHY, needs_promtool, of, promtool, returns, rising, scraped, steady, step
-from node.group import until
-from ports import free_addresses
+from support.ports import free_addresses
+from support.waiting import until
 
 DASHBOARD = json.loads(render())
 PANELS = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]

@@ -16,8 +16,8 @@ from coord.metrics.alerts import render
 from monitoring import faults
 from monitoring.faults import Watched
 from monitoring.prometheus import FASTER, PROGRAM, Prometheus, unexpected
-from node.group import until
-from ports import free_addresses
+from support.ports import free_addresses
+from support.waiting import until
 
 #: What happens, and what is meant to fire then.
 FAULTS: dict[str, tuple[Callable[[Watched], None], set[str]]] = {

@@ -12,19 +12,19 @@ from urllib.request import urlopen
 import pytest
 
 from conformance.holds import in_thread
-from hosts.server import Server, run
+from frameworks.server import Server, run
 from monitoring.exposition import WRITES, Page, above, await_values
 from monitoring.host import MEMBER_UP, ScrapedProcess, new_host, work_done
-from node.group import PATIENCE, until
-from ports import free_port
 from processes.harness import MemberGone
+from support.ports import free_port
+from support.waiting import MAX_WAIT, until
 
 
 def test_the_port_and_every_registry_show_all_workers():
     port = free_port()
 
     def scrape_port():
-        with urlopen(f"http://127.0.0.1:{port}/metrics", timeout=PATIENCE) as response:
+        with urlopen(f"http://127.0.0.1:{port}/metrics", timeout=MAX_WAIT) as response:
             return Page(response.read().decode())
 
     with new_host(metrics=port) as host:
@@ -52,7 +52,7 @@ def test_every_uvicorn_worker_serves_the_metrics_of_all():
         def all_were_scraped():
             # Concurrent requests, so that one worker cannot serve them all.
             for request in [in_thread(server.get, "/metrics") for _ in range(8)]:
-                response = request.result(PATIENCE)
+                response = request.result(MAX_WAIT)
                 assert Page(response["page"]).items() >= expected.items()
                 workers.discard(response["pid"])
             return not workers
@@ -130,7 +130,7 @@ def test_counters_never_decrease_while_workers_are_replaced_and_the_member_moves
             replace(host.member(), ScrapedProcess.orphan)
         finally:
             done.set()
-        assert scraping.result(PATIENCE)[runs] > 0
+        assert scraping.result(MAX_WAIT)[runs] > 0
 
 
 def test_short_lived_workers_leave_few_files():
@@ -150,7 +150,7 @@ def test_ten_thousand_lock_names_add_at_most_500_series():
         for batch in range(10):
             names = [[f"{worker.name}/{batch}/{number}" for number in range(250)] for worker in workers]
             for call in [worker.ask("hold_each", names=own) for worker, own in zip(workers, names, strict=True)]:
-                call.result(PATIENCE)
+                call.result(MAX_WAIT)
         pages = [await_values(worker.scrape, {"coord_lock_hold_seconds_count": 10_000}) for worker in workers]
         assert len({series for page in pages for series in page} - before.keys()) <= 500
         for page in pages:

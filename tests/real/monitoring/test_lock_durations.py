@@ -7,7 +7,7 @@ import pytest
 
 import coord
 from coord.system.clock import clock
-from node.group import until
+from support.waiting import until
 
 
 @pytest.mark.parametrize("entry_point", [coord.Node, coord.open])

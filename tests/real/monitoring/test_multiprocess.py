@@ -15,8 +15,9 @@ from prometheus_client.parser import text_string_to_metric_families
 import coord
 from monitoring.exposition import await_values
 from monitoring.host import MEMBER_UP, new_host, work_done
-from node.group import PATIENCE, STEADY, until
-from ports import free_port
+from support.node_group import STEADY
+from support.ports import free_port
+from support.waiting import MAX_WAIT, until
 
 WORKER = """
 import prometheus_client, sys, coord
@@ -48,7 +49,7 @@ def test_the_page_of_all_workers_has_the_node(tmp_path: Path) -> None:
 
     def page() -> dict[str, float]:
         text = subprocess.run(
-            [sys.executable, "-c", PAGE], env=environment, capture_output=True, text=True, check=True, timeout=PATIENCE
+            [sys.executable, "-c", PAGE], env=environment, capture_output=True, text=True, check=True, timeout=MAX_WAIT
         ).stdout
         samples = [sample for family in text_string_to_metric_families(text) for sample in family.samples]
         return {sample.name + sample.labels.get("le", ""): sample.value for sample in samples}

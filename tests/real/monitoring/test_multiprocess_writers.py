@@ -9,8 +9,8 @@ import pytest
 from prometheus_client import CollectorRegistry
 from prometheus_client.multiprocess import MultiProcessCollector
 
-from node.group import PATIENCE
-from ports import free_port
+from support.ports import free_port
+from support.waiting import MAX_WAIT
 
 
 @pytest.fixture
@@ -20,7 +20,7 @@ def counted_holds(tmp_path):
     def run(program):
         environment = {**os.environ, "PROMETHEUS_MULTIPROC_DIR": str(tmp_path)}
         command = [sys.executable, "-c", textwrap.dedent(program)]
-        subprocess.run(command, env=environment, cwd=tmp_path, check=True, timeout=PATIENCE)
+        subprocess.run(command, env=environment, cwd=tmp_path, check=True, timeout=MAX_WAIT)
         registry = CollectorRegistry()
         MultiProcessCollector(registry, str(tmp_path))
         labels = {"group": "coord", "node": "a", "name": "x"}

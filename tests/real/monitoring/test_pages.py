@@ -22,9 +22,10 @@ from prometheus_client import CollectorRegistry, Gauge
 import coord
 from coord import health
 from coord.metrics import http
-from node.group import PATIENCE, Group, until
 from opening.conftest import SMALL, Opener, directory, opened
-from ports import free_addresses
+from support.node_group import Group
+from support.ports import free_addresses
+from support.waiting import MAX_WAIT, until
 
 __all__ = ["directory", "opened"]  # fixtures
 
@@ -48,7 +49,7 @@ def alone(port: int) -> Iterator[coord.Node]:
 def ask(port: int, path: str, method: str = "GET") -> tuple[int, str]:
     request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", method=method)
     try:
-        with urllib.request.urlopen(request, timeout=PATIENCE) as answer:
+        with urllib.request.urlopen(request, timeout=MAX_WAIT) as answer:
             return answer.status, answer.read().decode()
     except urllib.error.HTTPError as error:
         with error:
@@ -97,7 +98,7 @@ def test_probes_follow_what_happens_to_a_group() -> None:
 
 
 def test_a_report_says_what_the_group_holds(alone: coord.Node) -> None:
-    with alone.lock("nightly"), alone.election("boss").lead(PATIENCE):
+    with alone.lock("nightly"), alone.election("boss").lead(MAX_WAIT):
         alone.config["k"] = "never shown"
         status, text = look(alone, "/report.json")
     report = json.loads(text)
@@ -183,7 +184,7 @@ def test_a_stuck_thread_is_told_from_a_late_one(alone: coord.Node, monkeypatch: 
     known = json.loads(visit(app, "/report.json")[1])
     monkeypatch.setattr(health, "_REPORT_SECONDS", 0.0)
     free = threading.Event()
-    stuck = threading.Thread(target=alone._caller.running_loop().call, args=(lambda: free.wait(PATIENCE), PATIENCE))
+    stuck = threading.Thread(target=alone._caller.running_loop().call, args=(lambda: free.wait(MAX_WAIT), MAX_WAIT))
     stuck.start()
     try:
         assert visit(app, "/livez") == (200, "ok\n"), "it is late"

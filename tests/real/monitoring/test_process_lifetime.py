@@ -9,7 +9,7 @@ import prometheus_client
 import coord
 from coord.api.caller import caller_of
 from coord.runtime.metric_readers import WorkerReader
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 IN_CHILD = """
 import gc, multiprocessing, threading, time, coord, prometheus_client
@@ -23,7 +23,7 @@ child.join()
 def output_of_child(directory, source):
     """Run the function `main` of `source` in a child of `multiprocessing`, as uvicorn runs its workers."""
     command = [sys.executable, "-c", IN_CHILD.format(textwrap.dedent(source))]
-    return subprocess.check_output(command, cwd=directory, text=True, timeout=PATIENCE).strip()
+    return subprocess.check_output(command, cwd=directory, text=True, timeout=MAX_WAIT).strip()
 
 
 def test_a_multiprocessing_child_frees_its_stopped_members(tmp_path):

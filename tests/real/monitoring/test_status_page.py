@@ -28,9 +28,9 @@ from coord import health
 from coord.api.caller import caller_of
 from coord.testing.participants import Watched
 from coord.wire.timetable import Timetable
-from node.group import until
-from ports import free_addresses, free_port
 from processes.harness import Group
+from support.ports import free_addresses, free_port
+from support.waiting import until
 
 BROWSER, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
 #: It asks nobody but the page's server for anything, and shares nothing with another one.

@@ -14,9 +14,10 @@ import pytest
 from coord.metrics.alerts import render
 from coord.security.keys import generate
 from monitoring.prometheus import FASTER, PROGRAM, Prometheus, unexpected
-from opening.lab import SMALL, HostProcess, until
-from ports import free_addresses, free_port
-from scheduled.outage import LONG_PERIOD, key_after_outage
+from opening.harness import SMALL, HostProcess
+from schedules.outage import LONG_PERIOD, key_after_outage
+from support.ports import free_addresses, free_port
+from support.waiting import until
 
 pytestmark = pytest.mark.skipif(PROGRAM is None, reason="needs Debian's package prometheus")
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import coord
-from node.group import STEADY, Group, LabNode
+from support.node_group import STEADY, Group, LabNode
 
 
 @pytest.fixture

@@ -24,12 +24,13 @@ from coord.api.caller import caller_of
 from coord.engine.lease import JEOPARDY
 from coord.machine import commands
 from coord.raft.batch import encode_entry
-from node.group import PATIENCE, QUICK, STEADY, until
-from public_parameters import parameters
+from support.node_group import QUICK, STEADY
+from support.public_parameters import parameters
+from support.waiting import MAX_WAIT, until
 
 
 def until_called(called):
-    assert called.wait(PATIENCE), "the function was not called"
+    assert called.wait(MAX_WAIT), "the function was not called"
 
 
 def watch(node, fn, called):
@@ -64,7 +65,7 @@ def on_stuck(make):
     def case(node, fn, called):
         with coord.testing.Group(virtual=True) as group, suppress(coord.LeadershipLost):
             election = make(group["a"], "e", on_stuck=fn, stop_timeout=1, ttl=1)
-            with election.lead(PATIENCE):
+            with election.lead(MAX_WAIT):
                 group.wait_until(called.is_set)
 
     return case
@@ -78,14 +79,14 @@ def expire_session(node):
     """Expire the session now. `cluster.end_session` would wait for its TTL."""
     loop = caller_of(node).running_loop()
     entry = encode_entry(commands.expire_session(node.session.id, loop.engine.core.term))
-    loop.call(lambda: loop.engine.core.propose(loop.clock(), [entry]), PATIENCE)
+    loop.call(lambda: loop.engine.core.propose(loop.clock(), [entry]), MAX_WAIT)
 
 
 def shard_on_stuck(make):
     def case(node, fn, called):
         started = threading.Event()
         shards = make(node, "s", count=1, on_stuck=fn, stop_timeout=0)
-        shards.on_assigned(lambda shard: (started.set(), called.wait(PATIENCE)))
+        shards.on_assigned(lambda shard: (started.set(), called.wait(MAX_WAIT)))
         until_called(started)
         expire_session(node)
         until_called(called)
@@ -100,7 +101,7 @@ def on_lost(node, fn, called):
 
 def on_change(node, fn, called):
     node.session.on_change(fn)
-    assert node.wait_ready(PATIENCE)
+    assert node.wait_ready(MAX_WAIT)
     node.stop()
 
 
@@ -121,7 +122,7 @@ def work(node, fn, called):
     with coord.testing.Group(virtual=True) as group:
         for each in group.running:
             each.transactions.register("db", connect=Database("db", each.name, False).connect, work=fn)
-        group["a"].register("ready").get(timeout=PATIENCE)
+        group["a"].register("ready").get(timeout=MAX_WAIT)
         transaction = group["a"].transaction(protocol="3pc", participants=["b", "c"])
         transaction.call("b", "db")
         with pytest.raises(coord.TransactionAborted, match="voted no: TypeError"):
@@ -216,7 +217,7 @@ async def async_on_jeopardy(node, fn, called):
 async def async_on_stuck(node, fn, called):
     election = node.election("e", on_stuck=fn, stop_timeout=0, ttl=0.3, lock_delay=0)
     done = threading.Event()
-    election.on_elected(lambda leadership: done.wait(PATIENCE))
+    election.on_elected(lambda leadership: done.wait(MAX_WAIT))
     election.volunteer()
     await called.wait()
     done.set()
@@ -225,7 +226,7 @@ async def async_on_stuck(node, fn, called):
 async def async_shard_on_stuck(node, fn, called):
     started, done = threading.Event(), threading.Event()
     shards = node.shards("s", count=1, on_stuck=fn, stop_timeout=0)
-    shards.on_assigned(lambda shard: (started.set(), done.wait(PATIENCE)))
+    shards.on_assigned(lambda shard: (started.set(), done.wait(MAX_WAIT)))
     await asyncio.to_thread(until_called, started)
     expire_session(node.sync)
     await called.wait()
@@ -233,7 +234,7 @@ async def async_shard_on_stuck(node, fn, called):
 
 
 async def async_on_change(node, fn, called):
-    assert await node.wait_ready(PATIENCE)
+    assert await node.wait_ready(MAX_WAIT)
     node.session.on_change(fn)
     await node.stop()
 
@@ -376,7 +377,7 @@ def run_async_case(case, fn, called):
                 await result
             await called.wait()
 
-    asyncio.run(asyncio.wait_for(main(), PATIENCE))
+    asyncio.run(asyncio.wait_for(main(), MAX_WAIT))
 
 
 @pytest.mark.parametrize("hidden", [False, True], ids=["declared", "hidden"])

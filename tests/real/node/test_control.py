@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 import coord
+from cli.harness import complaint, output
 from cli.holding import Asker
-from cli.lab import PATIENCE, complaint, output
 from coord.control import operations
 from coord.control.client import ControlClient
 from coord.control.errors import CommandError
@@ -22,8 +22,8 @@ from coord.control.listener import SOCKET, address_in, target_of
 from coord.control.protocol import receive_frame, send_frame
 from coord.member.promised_leases import promised
 from coord.system.clock import clock
-from node.group import until
-from node.test_life import coord_threads, needs_proc, open_files, run
+from node.test_lifecycle import coord_threads, needs_proc, open_files, run
+from support.waiting import MAX_WAIT, until
 
 #: How often a member starts and stops.
 LIVES = int(os.environ.get("COORD_LIVES", "30"))
@@ -51,7 +51,7 @@ def test_until_the_first_command_there_is_no_thread_and_no_import(directory: str
 def dial(data_dir: str) -> socket.socket:
     """A connection that says nothing yet."""
     connection = socket.socket(socket.AF_UNIX)
-    connection.settimeout(PATIENCE)
+    connection.settimeout(MAX_WAIT)
     connection.connect(target_of(address_in(data_dir)).sockaddr)
     return connection
 
@@ -165,7 +165,7 @@ def test_a_stop_answers_or_ends_what_is_under_way(directory: str) -> None:
         until(lambda: coord_threads() == [], "the end of its threads")
         assert silent.recv(1) == b""
     for thread in asking:
-        thread.join(PATIENCE)
+        thread.join(MAX_WAIT)
     assert said == ["member 'a' has been stopped"] * 2
 
 
@@ -186,7 +186,7 @@ def test_what_programs_may_still_use_outlasts_a_stop(directory: str, delay: floa
         assert words[-1] == "lost"
         assert promised(data_dir).until >= asker.ends_at - 1e-3
         with coord.Node(data_dir=data_dir, options=options, registry=None) as again:
-            hold = again.lock("x").acquire(timeout=PATIENCE)
+            hold = again.lock("x").acquire(timeout=MAX_WAIT)
             assert hold is not None
             assert clock() >= asker.ends_at
 

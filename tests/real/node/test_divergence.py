@@ -8,7 +8,8 @@ import pytest
 
 import coord
 from coord.machine.records import make_row
-from node.group import PATIENCE, Group, until
+from support.node_group import Group
+from support.waiting import MAX_WAIT, until
 
 
 def _corrupt(node: coord.Node, key: str, value: bytes) -> None:
@@ -22,7 +23,7 @@ def _corrupt(node: coord.Node, key: str, value: bytes) -> None:
         after = make_row(key.encode(), value, before[1], before, 0, 0)
         store.commit(store.revision, [(key, before, after)], 0)
 
-    loop.call(change, PATIENCE)
+    loop.call(change, MAX_WAIT)
 
 
 def _write(node: coord.Node, count: int) -> None:

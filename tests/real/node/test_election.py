@@ -10,7 +10,7 @@ import threading
 import pytest
 
 from coord.testing import Group
-from node.group import PATIENCE
+from support.waiting import MAX_WAIT
 
 FORK = """
 import os, coord
@@ -73,9 +73,9 @@ def test_jeopardy_is_reported_while_a_hook_works() -> None:
     with Group() as group:
         election = group["a"].election("job")
         election.on_jeopardy(lambda leadership: warned.set())
-        election.on_elected(lambda leadership: began.set() or may_end.wait(2 * PATIENCE))
+        election.on_elected(lambda leadership: began.set() or may_end.wait(2 * MAX_WAIT))
         election.volunteer()
-        assert began.wait(PATIENCE)
+        assert began.wait(MAX_WAIT)
         group.partition(["a"])
-        assert warned.wait(PATIENCE), "the hooks' thread was busy"
+        assert warned.wait(MAX_WAIT), "the hooks' thread was busy"
         may_end.set()

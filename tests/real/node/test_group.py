@@ -10,7 +10,8 @@ import pytest
 
 import coord
 from coord.system.clock import clock
-from node.group import PATIENCE, QUICK, Group, LabNode, converged, until
+from support.node_group import QUICK, Group, LabNode, converged
+from support.waiting import MAX_WAIT, until
 
 
 def test_every_member_reads_its_own_writes_at_once(three: Group) -> None:
@@ -141,7 +142,7 @@ def test_a_member_cut_off_for_longer_than_its_ttl_writes_again_exactly_once(thre
     assert cut.config["owned"] == 1, "a local read does not know"
     cut.reconnect()
     assert cut.config.update("count", lambda count: count + 1) == 1
-    assert waiting.exception(PATIENCE) is None
+    assert waiting.exception(MAX_WAIT) is None
     assert cut.config.get("owned", linearizable=True) is None
     assert cut.session_id not in (0, session)
     for number in range(2, 30):
@@ -167,7 +168,7 @@ def test_a_member_whose_session_came_and_went_unseen_writes_again(three: Group, 
         replica.own.renew("expired")
         return replica.numbering.session
 
-    session: int = loop.call(begin_anew, PATIENCE)
+    session: int = loop.call(begin_anew, MAX_WAIT)
     assert session != first
     machine = leader._caller.running_loop().engine.machine
     if until(lambda: machine.has_session(session) or cut.status().leader is None, "the open"):
@@ -204,7 +205,7 @@ def test_without_a_quorum_reads_are_local_and_writes_say_unavailable(three: Grou
         assert clock() - started > 0.15
         assert isinstance(caught.value, TimeoutError)
         assert caught.value.leader is None
-    error = lone.config.put_async("k", 3, timeout=0.2).exception(PATIENCE)
+    error = lone.config.put_async("k", 3, timeout=0.2).exception(MAX_WAIT)
     assert isinstance(error, coord.Unavailable)
     until(lambda: lone.config.age() > 0.3, "age")
     with pytest.raises(coord.TooStale):
@@ -225,7 +226,7 @@ def test_unavailable_had_no_effect(make_group: Callable[..., Group]) -> None:
         with pytest.raises(coord.Unavailable):
             a.config.put("k", number, timeout=0.05)
     futures = [a.config.put_async("k", number, timeout=0.05) for number in range(6, 9)]
-    assert [type(future.exception(PATIENCE)) for future in futures] == [coord.Unavailable] * 3
+    assert [type(future.exception(MAX_WAIT)) for future in futures] == [coord.Unavailable] * 3
     group.start("b", "c")
     group.leader()
     a.config["after"] = 1
@@ -281,9 +282,9 @@ def test_a_write_survives_a_change_of_leader_under_way(three: Group, leader: Lab
     waiting = [leader.config.put_async("k", number) for number in range(1, 4)]
     theirs = followers[0].config.put_async("theirs", 1)
     three.leader(among=[node.name for node in followers])
-    assert theirs.exception(PATIENCE) is None
+    assert theirs.exception(MAX_WAIT) is None
     leader.reconnect()
-    revisions = [future.result(PATIENCE) for future in waiting]
+    revisions = [future.result(MAX_WAIT) for future in waiting]
     assert revisions == sorted(revisions), "in the order of the calls"
     entry = leader.config.entry("k", linearizable=True)
     assert entry is not None and (entry.value, entry.version) == (3, 4)
@@ -298,7 +299,7 @@ def test_writes_are_exactly_once_and_in_order_while_leadership_moves(three: Grou
         try:
             while not stop.is_set():
                 futures = [config.put_async(name, counts[name] + number + 1) for number in range(5)]
-                revisions = [future.result(PATIENCE) for future in futures]
+                revisions = [future.result(MAX_WAIT) for future in futures]
                 assert revisions == sorted(set(revisions))
                 counts[name] += 5
         except BaseException as error:

@@ -11,7 +11,8 @@ import pytest
 import coord
 from coord.raft.batch import NOOP, encode_entry, make_batch
 from coord.system import logs
-from node.group import PATIENCE, QUICK, STEADY, Group, LabNode, until
+from support.node_group import QUICK, STEADY, Group, LabNode
+from support.waiting import MAX_WAIT, until
 
 
 def reigns(coordinator: coord.Coordinator) -> list[tuple[int, str, str]]:
@@ -38,7 +39,7 @@ def test_all_members_know_who_led_and_why_no_more(
         # A leader that stops hands over, if it can.
         assert known[2][1] == third.name and known[2][2]
         assert [change.at is not None and began - 60 < change.at <= time.time() for change in node.cluster.history()]
-    logs.flush(PATIENCE)
+    logs.flush(MAX_WAIT)
     why = f"{heir.name} leads, since term {second.term}, after {first.name}: {first.name} handed leadership over"
     said = [record for record in caplog.records if record.getMessage().endswith(why)]
     assert {vars(record)["node"] for record in said} >= set(three.nodes)
@@ -61,7 +62,7 @@ def test_a_client_is_told_by_its_home(three: Group, leader: LabNode) -> None:
         (change,) = client.cluster.history()
         (own,) = leader.cluster.history()
         assert change.at is not None and own.at is not None
-        assert abs(change.at - own.at) < PATIENCE
+        assert abs(change.at - own.at) < MAX_WAIT
 
 
 def test_what_was_before_its_start_has_no_time(make_group: Callable[..., Group]) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 import coord
 from coord.testing import Group
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 
 @pytest.mark.parametrize("kill", [False, True])
@@ -41,7 +41,7 @@ def test_members_exclude_each_other(kill: bool) -> None:
             until(lambda: len(tokens) > 5, "some to have held it")
             group.kill(group.leader())
         for thread in threads:
-            thread.join(PATIENCE)
+            thread.join(MAX_WAIT)
             assert not thread.is_alive()
         assert worst == [1]
         assert tokens == sorted(set(tokens))

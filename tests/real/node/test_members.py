@@ -12,7 +12,8 @@ from collections.abc import Callable
 import pytest
 
 import coord
-from node.group import PATIENCE, QUICK, Group, LabNode, converged, until
+from support.node_group import QUICK, Group, LabNode, converged
+from support.waiting import MAX_WAIT, until
 
 
 def voters(node: coord.Node) -> list[str]:
@@ -85,7 +86,7 @@ def test_a_learner_reads_and_does_not_vote(durable: Group, directory: str) -> No
     assert next(seen).value == "x"
     assert node.status().role == "learner"
     assert voters(leader) == ["a", "b", "c"]
-    with node.lock("l").acquire(timeout=PATIENCE) as hold:
+    with node.lock("l").acquire(timeout=MAX_WAIT) as hold:
         assert hold.held()
     node.cluster.promote("d")
     until(lambda: "d" in voters(leader), "the learner votes")

@@ -7,7 +7,8 @@ import pytest
 
 import coord
 from coord.api.caller import caller_of
-from node.group import PATIENCE, STEADY, until
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT, until
 
 HOUR = 3600
 #: 2026-01-01 00:00 UTC.
@@ -33,7 +34,7 @@ def schedule_threads():
 def test_many_runs_are_concurrent_and_leave_one_thread(here):
     barrier, passed = threading.Barrier(50), []
     for number in range(50):
-        here.schedule(f"job/{number}", HOUR)(lambda: passed.append(barrier.wait(PATIENCE)))
+        here.schedule(f"job/{number}", HOUR)(lambda: passed.append(barrier.wait(MAX_WAIT)))
     make_due(here, 50)
     until(lambda: len(passed) == 50 and schedule_threads() == ["coord-schedule-timer"])
     here.stop()
@@ -53,7 +54,7 @@ def test_a_run_waits_for_a_thread(here, monkeypatch):
     until(lambda: here.config.keys("coord/schedule/"))
     monkeypatch.setattr(threading.Thread, "start", limited)
     make_due(here)
-    assert ran.wait(PATIENCE)
+    assert ran.wait(MAX_WAIT)
     assert refused
 
 
@@ -69,8 +70,8 @@ def test_stop_waits_until_the_run_and_the_next_due_time_are_recorded(tmp_path):
             until(lambda: caller.jobs.over)
 
         make_due(node)
-        assert began.wait(PATIENCE)
-        node.stop(PATIENCE)
+        assert began.wait(MAX_WAIT)
+        node.stop(MAX_WAIT)
     with coord.Node(options=STEADY, registry=None, data_dir=tmp_path) as node:
         assert [value["next"] for _, value in node.config.items("coord/schedule/")] == [T + 2 * HOUR]
 

@@ -10,10 +10,10 @@ import pytest
 
 import coord
 from coord.transports.curve import new_secret, public_of
-from node.group import PATIENCE, until
-from ports import free_addresses
+from support.ports import free_addresses
+from support.waiting import MAX_WAIT, until
 
-OPTIONS = coord.Options(heartbeat=0.05, election_timeout=(1.0, 2.0), default_timeout=PATIENCE)
+OPTIONS = coord.Options(heartbeat=0.05, election_timeout=(1.0, 2.0), default_timeout=MAX_WAIT)
 
 
 class Hosts:
@@ -30,8 +30,8 @@ class Hosts:
         arguments = {"bind": self.addresses[place], "data_dir": f"{self.directory}/{place}", "seeds": self.seeds}
         arguments |= {"options": OPTIONS, "registry": None, "keys": self.keys.get(place), **more}
         if way == "open":
-            return self.stack.enter_context(coord.open(self.names[place], timeout=PATIENCE, **arguments))
-        return self.stack.enter_context(coord.Node(self.names[place], mode=way, **arguments).start(PATIENCE))
+            return self.stack.enter_context(coord.open(self.names[place], timeout=MAX_WAIT, **arguments))
+        return self.stack.enter_context(coord.Node(self.names[place], mode=way, **arguments).start(MAX_WAIT))
 
     def lock(self):
         secrets = {place: new_secret() for place in self.names}
@@ -59,7 +59,7 @@ def test_one_call_founds_joins_returns_and_replaces(hosts, way, keys):
     c.config["k"] = 1
     d = hosts.start("d", way, leave_on_stop=True)
     hosts.await_voters(d, "abcd")
-    d.stop(PATIENCE)
+    d.stop(MAX_WAIT)
     hosts.await_voters(a, "abc")
     hosts.start("d", way)
     hosts.await_voters(a, "abcd")
@@ -145,11 +145,11 @@ def test_registers_outlast_two_voters_that_leave_and_one_more_that_stops(hosts):
     hosts.await_voters(a, "abcde")
     a.register("r").set(7)
     with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda node: node.stop(PATIENCE), (a, b)))
+        list(pool.map(lambda node: node.stop(MAX_WAIT), (a, b)))
     hosts.await_voters(c, "cde")
     with pytest.raises(coord.MembershipError, match="fewer than 3 voters"):
         d.cluster.demote("c")
-    c.stop(PATIENCE)
+    c.stop(MAX_WAIT)
     hosts.await_voters(d, "cde")
     assert e.register("r").get() == 7
 
@@ -166,7 +166,7 @@ def test_the_command_joins_is_demoted_and_leaves(hosts):
     subprocess.run([*program, "member", "promote", "d", *data, "--timeout", "60"], check=True)
     hosts.await_voters(a, "abcd")
     process.terminate()
-    assert process.wait(PATIENCE) == 0
+    assert process.wait(MAX_WAIT) == 0
     hosts.await_voters(a, "abc")
 
 

@@ -6,11 +6,11 @@ import pytest
 
 import coord
 from coord.api.session import Session
-from node.group import until
+from support.waiting import until
 
 
 def test_a_health_check_that_goes_well_beats_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Which keeps the session, as `tests/simulated/handles` shows."""
+    """Which keeps the session, as `tests/simulated/api` shows."""
     beats: list[float] = []
     beat = Session.beat
 

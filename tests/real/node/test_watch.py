@@ -14,7 +14,8 @@ import pytest
 import coord
 from coord.engine.watches import Watch, Watches
 from coord.system.threads import Waits
-from node.group import PATIENCE, Group, until
+from support.node_group import Group
+from support.waiting import MAX_WAIT, until
 
 
 def take(watch: coord.Watch, count: int) -> list[coord.Event]:
@@ -55,9 +56,9 @@ def test_a_watch_begun_while_its_member_stops_ends_too() -> None:
 
         reader = threading.Thread(target=watch_for_ever)
         reader.start()
-        begun.wait(PATIENCE)
+        begun.wait(MAX_WAIT)
         node.stop()
-        reader.join(PATIENCE)
+        reader.join(MAX_WAIT)
         assert len(ended) == 1
 
 

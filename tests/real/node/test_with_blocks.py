@@ -18,7 +18,7 @@ from greenlet import greenlet
 
 import coord
 from coord.api import blocks
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 
 class ContextWorker:
@@ -53,7 +53,7 @@ def workers(request: pytest.FixtureRequest) -> Iterator[list[Any]]:
 
 
 def on(worker: Any, *call: Any) -> Any:
-    return worker.submit(*call).result(PATIENCE)
+    return worker.submit(*call).result(MAX_WAIT)
 
 
 def generator(manager: Any) -> Iterator[Any]:
@@ -116,7 +116,7 @@ def test_the_next_request_on_a_pool_thread_waits(
     second = workers[0].submit(enter_2)
     until(lambda: second.done() or lock.describe().waiting, "the second request")
     on(workers[1], leave_1)
-    assert second.result(PATIENCE).held()
+    assert second.result(MAX_WAIT).held()
     on(workers[1], leave_2)
     assert not lock.locked()
 
@@ -253,17 +253,17 @@ def test_a_task_that_would_block_the_holders_event_loop_is_reported(alone: coord
 
 
 def test_resign_on_the_thread_that_entered_lead_waits_for_the_block(alone: coord.Node, workers: Any) -> None:
-    election = alone.election("scheduler", stop_timeout=PATIENCE)
+    election = alone.election("scheduler", stop_timeout=MAX_WAIT)
     enter, leave = in_generator(election.lead())
     leadership = on(workers[0], enter)
     resigned = workers[0].submit(election.resign)
-    assert leadership.stopping.wait(PATIENCE)
+    assert leadership.stopping.wait(MAX_WAIT)
     on(workers[1], leave)
-    assert resigned.result(PATIENCE) is True
+    assert resigned.result(MAX_WAIT) is True
 
 
 def test_resign_inside_lead_does_not_wait_for_itself_on_another_thread(alone: coord.Node, workers: Any) -> None:
-    election = alone.election("scheduler", stop_timeout=2 * PATIENCE)
+    election = alone.election("scheduler", stop_timeout=2 * MAX_WAIT)
 
     def request() -> Iterator[Any]:
         with election.lead():

@@ -16,8 +16,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from coord.system.clock import clock
-from opening.lab import HostProcess, ManyProcesses, until
-from safety import never
+from opening.harness import HostProcess, ManyProcesses
+from support.safety import never
+from support.waiting import until
 
 #: The key all add to.
 TOTAL = "total"

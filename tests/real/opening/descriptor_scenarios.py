@@ -12,9 +12,9 @@ from contextlib import suppress
 from functools import wraps
 
 import coord
-from node.group import PATIENCE, until
 from opening.scenario import in_child, open_here, scenario
-from ports import free_port
+from support.ports import free_port
+from support.waiting import MAX_WAIT, until
 
 #: libzmq's internal descriptors, which stay open if another thread opened a file when they were created.
 _INERT = ("anon_inode:[eventfd]", "anon_inode:[eventpoll]")
@@ -63,12 +63,12 @@ def fork_during(event: str, matches: Callable[..., bool], act: Callable[[], obje
     def hook(name: str, arguments: tuple[object, ...]) -> None:
         if name == event and not paused.is_set() and matches(*arguments):
             paused.set()
-            resume.wait(PATIENCE)
+            resume.wait(MAX_WAIT)
 
     sys.addaudithook(hook)
     thread = threading.Thread(target=act)
     thread.start()
-    assert paused.wait(PATIENCE)
+    assert paused.wait(MAX_WAIT)
     try:
         check()
     finally:

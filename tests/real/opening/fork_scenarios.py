@@ -20,13 +20,13 @@ from typing import Any
 import pytest
 
 import coord
-from node.group import PATIENCE, until
 from opening import descriptor_scenarios  # noqa: F401 - adds its scenarios
 from opening.scenario import SCENARIOS, in_child, open_here, scenario
+from support.waiting import MAX_WAIT, until
 
 
 def take(queue: Queue[Any], count: int) -> list[Any]:
-    return [queue.get(timeout=PATIENCE) for _ in range(count)]
+    return [queue.get(timeout=MAX_WAIT) for _ in range(count)]
 
 
 @scenario
@@ -46,7 +46,7 @@ def watches_resume_without_a_gap() -> None:
     def slow_callback(event: coord.Event) -> None:
         if event.value == 2 and os.getpid() == parent:
             busy.set()
-            release.wait(PATIENCE)
+            release.wait(MAX_WAIT)
         values.append(event.value)
 
     here.config["k"] = 1
@@ -54,7 +54,7 @@ def watches_resume_without_a_gap() -> None:
     iterator = here.config.watch("k", conflate=False)
     here.config["k"] = 2
     here.config["k"] = 3
-    assert busy.wait(PATIENCE) and next(iterator).value == 1
+    assert busy.wait(MAX_WAIT) and next(iterator).value == 1
 
     def check() -> None:
         assert [next(iterator).value for _ in range(4)] == [2, 3, 4, None]
@@ -112,7 +112,7 @@ def a_callback_does_not_continue_in_the_child_that_it_forks() -> None:
 
     def check() -> None:
         here.config["k"] = os.getpid()
-        assert isinstance(ends.get(timeout=PATIENCE), coord.ForkedError)
+        assert isinstance(ends.get(timeout=MAX_WAIT), coord.ForkedError)
 
     here.config.watch("k", callback=lambda event: event.value or done.put(in_child(check)), on_end=ends.put)
     here.config["k"] = 0
@@ -232,7 +232,7 @@ def a_multiprocessing_child_warns_and_attaches_only_when_used() -> None:
     here.config.watch("k", callback=lambda event: values.put(event.value))
 
     def check() -> None:
-        until(lambda: "the watch of 'k'" in records.get(timeout=PATIENCE).getMessage(), "it warns")
+        until(lambda: "the watch of 'k'" in records.get(timeout=MAX_WAIT).getMessage(), "it warns")
         assert here._caller.loop is None
         here.config["k"] = 1
         assert take(values, 1) == [1]
@@ -277,8 +277,8 @@ def a_watch_of_an_earlier_run_does_not_attach_the_child() -> None:
     here, busy = open_here(), threading.Event()
     here.config["k"] = 1
     # The callback is still running, so the end of its watch has not been reported.
-    here.config.watch("k", callback=lambda event: (busy.set(), threading.Event().wait(PATIENCE)))
-    assert busy.wait(PATIENCE)
+    here.config.watch("k", callback=lambda event: (busy.set(), threading.Event().wait(MAX_WAIT)))
+    assert busy.wait(MAX_WAIT)
     here.stop(0.2)
     here.start()
 

@@ -1,7 +1,6 @@
 """A process that forks, with coordinators in all moments of their lives at once; prints what became of its children.
 
-Run as a program, so that nothing of the test runner is forked: `python -m opening.forking DIRECTORY WAY ROUNDS`. What
-must not live here: servers that fork (`hosts.forked`).
+Run as a program, so that nothing of the test runner is forked: `python -m opening.forking DIRECTORY WAY ROUNDS`.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from typing import Any
 
 import coord
-from node.group import PATIENCE
+from support.waiting import MAX_WAIT
 
 #: No pause of the machine ends a session, or a call.
 _OPTIONS = coord.Options(wal_segment_bytes=64 << 10, session_ttl=300.0, default_timeout=60.0)
@@ -58,7 +57,7 @@ def use(heres: list[coord.Client]) -> Found:
 
 
 def _rests() -> bool:
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + MAX_WAIT
     while time.monotonic() < deadline:
         before, since = time.process_time(), time.monotonic()
         time.sleep(_WATCHED_SECONDS)

@@ -12,7 +12,8 @@ from dataclasses import replace
 from threading import Barrier
 
 import coord
-from node.group import QUICK, until
+from support.node_group import QUICK
+from support.waiting import until
 
 
 def say(what: str, found: object) -> None:

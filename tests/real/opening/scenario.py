@@ -10,7 +10,7 @@ from typing import Any
 
 import coord
 from coord.api import lifecycle
-from node.group import PATIENCE
+from support.waiting import MAX_WAIT
 
 SCENARIOS: dict[str, Callable[[], None]] = {}
 
@@ -32,7 +32,7 @@ def in_child(check: Callable[[], object], first_in_parent: Callable[[], object] 
     reader, writer = os.pipe()
     if not (pid := os.fork()):
         try:
-            signal.alarm(3 * int(PATIENCE))
+            signal.alarm(3 * int(MAX_WAIT))
             os.close(writer)
             os.read(reader, 1)
             check()

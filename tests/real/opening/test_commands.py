@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from cli.harness import Process, output, parsed, run
 from cli.holding import Diary, Ear, is_gone
-from cli.lab import PATIENCE, Process, output, parsed, run
 from coord.system.clock import clock
-from opening.lab import SMALL, ManyProcesses, until
+from opening.harness import SMALL, ManyProcesses
+from support.waiting import MAX_WAIT, until
 
 #: Short leases, for who has to see one end; and elections that leave room for them.
 SHORT = {**SMALL, "heartbeat": 0.05, "election_timeout": [0.3, 0.6], "session_ttl": 3.0}
@@ -92,7 +93,7 @@ def test_what_a_program_holds_when_the_member_moves(host: ManyProcesses, directo
         other.call("take", lock="x")
         assert is_gone(pid)
         assert number == signal.SIGTERM or clock() >= ear.ends_at
-        assert holder.process.wait(PATIENCE) is not None
+        assert holder.process.wait(MAX_WAIT) is not None
     finally:
         holder.end(signal.SIGKILL)
         ear.close()

@@ -21,14 +21,14 @@ from coord.system.clock import clock
 from coord.system.processes import Book, Deaths, Process, this_process
 from coord.transports.poller import wait_readable
 from coord.wire.client_messages import Alive
-from opening.lab import ManyProcesses, until
-from ports import free_addresses
-from processes.harness import PATIENCE
+from opening.harness import ManyProcesses
+from support.ports import free_addresses
+from support.waiting import MAX_WAIT, until
 
 #: Holders that are killed to see how long the next one waits.
 HEIRS = int(os.environ.get("COORD_HEIRS", "1"))
 #: A session lasts longer than any test waits.
-OPTIONS = {"wal_segment_bytes": 64 << 10, "session_ttl": 5 * PATIENCE, "default_timeout": 50.0}
+OPTIONS = {"wal_segment_bytes": 64 << 10, "session_ttl": 5 * MAX_WAIT, "default_timeout": 50.0}
 
 
 @pytest.fixture(scope="module")
@@ -63,7 +63,7 @@ def test_what_a_dead_process_held_is_free(host: ManyProcesses) -> None:
         until(partial(other.call, "waiting", lock="dead"), "the heir waits")
         moment = clock()
         os.kill(one.pid, signal.SIGKILL)
-        assert heir.result(PATIENCE) > before
+        assert heir.result(MAX_WAIT) > before
         waited.append(1000 * (clock() - moment))
         one.close()
         other.call("give", lock="dead")
@@ -105,7 +105,7 @@ def test_also_if_it_had_said_good_bye(tmp_path: Path) -> None:
     with coord.Node("a", bind=address, peers={"a": address}, registry=None) as node:
         child = subprocess.Popen([sys.executable, "-c", HOLDER, address], stdin=-1, stdout=-1)
         assert child.communicate()[0] == b"bye\n"
-        assert node.lock("kept").acquire(timeout=PATIENCE)
+        assert node.lock("kept").acquire(timeout=MAX_WAIT)
 
 
 FAR = """
@@ -128,7 +128,7 @@ def test_a_short_session_frees_what_was_held_on_another_host() -> None:
             assert child.stdout is not None and child.stdout.readline() == b"ready\n"
             child.kill()
             moment = clock()
-            hold = node.lock("far").acquire(timeout=PATIENCE)
+            hold = node.lock("far").acquire(timeout=MAX_WAIT)
             waited.append(1000 * (clock() - moment))
             child.communicate()
             assert hold and hold.release() is None
@@ -202,7 +202,7 @@ def test_a_process_that_proc_hides_is_not_dead(monkeypatch: pytest.MonkeyPatch) 
     child.kill()
     child.communicate()
     (fd,) = watched.ready
-    assert wait_readable([fd], PATIENCE) == [fd]
+    assert wait_readable([fd], MAX_WAIT) == [fd]
     watched.ready[fd]()
     assert watched.dead == [process]
 

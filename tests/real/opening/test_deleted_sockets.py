@@ -10,11 +10,10 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.lab import output
+from cli.harness import output
 from coord.transports import places
 from opening.conftest import SMALL, Opener
-from opening.lab import until
-from processes.harness import PATIENCE
+from support.waiting import MAX_WAIT, until
 
 
 def delete_and_wait(directory: Path) -> None:
@@ -54,7 +53,7 @@ def test_a_node_listens_again_at_its_ipc_address(directory: Path) -> None:
     with coord.Node("a", bind=address, options=SMALL, registry=None) as node:
         node.config["k"] = 1
         (directory / "a.sock").unlink()
-        with coord.connect(address, timeout=PATIENCE) as client:
+        with coord.connect(address, timeout=MAX_WAIT) as client:
             assert client.config["k"] == 1
 
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from checkout import search_path
 from opening.forking import WAYS, expected
+from support.checkout import search_path
 
 #: More of them find what is rare.
 ROUNDS = int(os.environ.get("COORD_FORKS", "3"))

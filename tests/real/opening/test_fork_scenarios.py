@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from checkout import search_path
 from opening.fork_scenarios import SCENARIOS
+from support.checkout import search_path
 
 
 @pytest.fixture(scope="module")

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 import coord
-from opening.lab import until
-from pages import blocks, read, shell_variables, typed
-from ports import free_port
+from support.pages import blocks, read, shell_variables, typed
+from support.ports import free_port
+from support.waiting import until
 
 PAGE = read("deploy")
 SECTION = PAGE.partition("## From one machine to three")[2].partition("\n## ")[0]

@@ -16,7 +16,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
-from cli.lab import Process
+from cli.harness import Process
 from coord.runtime import host as host_member
 from coord.runtime.helper import Helper, from_row, to_row
 from coord.runtime.host import HostMember
@@ -25,7 +25,8 @@ from coord.security.keys import Keys
 from coord.system import spawn
 from coord.system.processes import open_process, this_process
 from opening.conftest import Opener
-from opening.lab import SMALL, ManyProcesses, until
+from opening.harness import SMALL, ManyProcesses
+from support.waiting import until
 
 
 def helper_of(one: coord.Client) -> int:

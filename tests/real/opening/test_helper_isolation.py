@@ -13,9 +13,9 @@ from textwrap import dedent
 import pytest
 
 import coord
-from opening.lab import until
 from opening.test_helper import gone
-from ports import free_port
+from support.ports import free_port
+from support.waiting import until
 
 #: Starts each program. `log` collects coord's warnings, and `compute_until` makes the process look CPU-bound.
 PRELUDE = """

@@ -10,9 +10,8 @@ import pytest
 
 import coord
 from opening.conftest import SMALL, Opener
-from opening.lab import until
-from ports import free_addresses
-from processes.harness import PATIENCE
+from support.ports import free_addresses
+from support.waiting import MAX_WAIT, until
 
 
 def test_all_that_share_it_let_go(directory: Path, opened: Opener) -> None:
@@ -25,7 +24,7 @@ def test_all_that_share_it_let_go(directory: Path, opened: Opener) -> None:
     assert late.lock("one's").acquire()
     for before in (one, other):
         with pytest.raises(coord.StorageError, match="deleted, moved or replaced"):
-            before.config.put("x", 1, timeout=PATIENCE)
+            before.config.put("x", 1, timeout=MAX_WAIT)
 
 
 def test_a_node_stops_and_starts_again_where_it_is_put_back(directory: Path) -> None:
@@ -46,9 +45,9 @@ def test_a_group_of_several_goes_on(directory: Path, opened: Opener) -> None:
     """What the host's processes hold is safe in the group, and they reach it through the other members."""
     peers = dict(zip("abc", free_addresses(), strict=False))
     here = {name: opened(name, data_dir=directory / name, bind=peers[name], peers=peers) for name in "abc"}
-    hold = here["a"].lock("job").acquire(timeout=PATIENCE)
+    hold = here["a"].lock("job").acquire(timeout=MAX_WAIT)
     shutil.rmtree(directory / "a")
     until(lambda: here["a"].home not in ("a", None), "it has another home")
-    here["a"].config.put("x", 1, timeout=PATIENCE)
+    here["a"].config.put("x", 1, timeout=MAX_WAIT)
     assert hold.held()
     assert not here["b"].lock("job").acquire(timeout=0)

@@ -28,12 +28,11 @@ from coord.system.clock import clock
 from coord.system.processes import Book, this_process
 from coord.wire.frame import Identity
 from coord.wire.peer_messages import MemberAlive
-from opening.lab import until
-from ports import free_addresses
-from processes.harness import PATIENCE
+from support.ports import free_addresses
+from support.waiting import MAX_WAIT, until
 
 #: Without the neighbours' help, nobody would wait for so long.
-OPTIONS = coord.Options(wal_segment_bytes=64 << 10, session_ttl=5 * PATIENCE, default_timeout=PATIENCE)
+OPTIONS = coord.Options(wal_segment_bytes=64 << 10, session_ttl=5 * MAX_WAIT, default_timeout=MAX_WAIT)
 
 MEMBER = """
 import ast, sys, coord
@@ -63,7 +62,7 @@ class Neighbours:
     def settings(self, name: str) -> dict[str, object]:
         return {"bind": self.peers[name], "peers": self.peers, "data_dir": str(self.folder / name)}
 
-    def start(self, make: str, lock: str = "", ttl: float = 5 * PATIENCE) -> subprocess.Popen[bytes]:
+    def start(self, make: str, lock: str = "", ttl: float = 5 * MAX_WAIT) -> subprocess.Popen[bytes]:
         settings = repr({"name": "a", "registry": None, **self.settings("a")})
         child = subprocess.Popen([sys.executable, "-c", MEMBER, make, settings, str(ttl), lock], stdin=-1, stdout=-1)
         assert child.stdout is not None and child.stdout.readline() == b"ready\n"
@@ -73,7 +72,7 @@ class Neighbours:
     @staticmethod
     def _known(node: coord.Node) -> dict[str, object]:
         loop = node._caller.running_loop()
-        return dict(loop.call(lambda: dict(member_of(loop).service.dead_owners._neighbours), PATIENCE))
+        return dict(loop.call(lambda: dict(member_of(loop).service.dead_owners._neighbours), MAX_WAIT))
 
 
 @pytest.fixture
@@ -93,7 +92,7 @@ def test_what_a_killed_member_held_is_free(short_folder: Path, make: str) -> Non
         assert heir.acquire(blocking=False) is None
         child.kill()
         child.communicate()
-        assert heir.acquire(timeout=PATIENCE), "nobody vouched for its death"
+        assert heir.acquire(timeout=MAX_WAIT), "nobody vouched for its death"
 
 
 def test_what_its_programs_rely_on_is_kept_until_their_lease_is_over(short_folder: Path) -> None:
@@ -107,7 +106,7 @@ def test_what_its_programs_rely_on_is_kept_until_their_lease_is_over(short_folde
         child.kill()
         child.communicate()
         program.end()
-        assert neighbours.nodes[0].lock("nightly").acquire(timeout=PATIENCE)
+        assert neighbours.nodes[0].lock("nightly").acquire(timeout=MAX_WAIT)
         assert clock() >= program.ends_at
 
 
@@ -178,7 +177,7 @@ def test_who_cannot_read_what_it_promised_does_nothing(left: Path, tmp_path: Pat
 
 def test_it_waits_until_the_promised_leases_are_over(left: Path) -> None:
     witness = Witness()
-    promises, ends_at = Promises(str(left)), clock() + PATIENCE
+    promises, ends_at = Promises(str(left)), clock() + MAX_WAIT
     promises.write(ends_at, 0.0)
     promises.close()
     witness.sees_die(left)

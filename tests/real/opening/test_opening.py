@@ -19,7 +19,7 @@ import prometheus_client
 import pytest
 
 import coord
-from cli.lab import output
+from cli.harness import output
 from coord.engine.loop import Loop
 from coord.opening import Opened
 from coord.runtime import host as host_member
@@ -27,8 +27,8 @@ from coord.runtime.helper import Helper
 from coord.runtime.host import ATTACH, HostMember, attach_address
 from coord.system.clock import clock
 from coord.transports import places
-from node.group import PATIENCE, until
 from opening.conftest import SMALL, Opener
+from support.waiting import MAX_WAIT, until
 
 #: How often a member starts and stops.
 LIVES = int(os.environ.get("COORD_LIVES", "20"))
@@ -84,18 +84,18 @@ def test_a_read_waits_for_a_start_that_another_thread_has_begun(
     def start_slowly(loop: Loop, timeout: float) -> None:
         if loop is lazy._caller.loop:
             begun.set()
-            assert go.wait(PATIENCE)
+            assert go.wait(MAX_WAIT)
         start(loop, timeout)
 
     monkeypatch.setattr(Loop, "start", start_slowly)
     with ThreadPoolExecutor(2) as threads:
         first = threads.submit(lazy.config.get, "k", "none")
-        assert begun.wait(PATIENCE)
+        assert begun.wait(MAX_WAIT)
         second = threads.submit(lazy.config.get, "k", "none")
         # It is to wait; an error would come at once.
         wait([second], 0.3)
         go.set()
-        assert (first.result(PATIENCE), second.result(PATIENCE)) == ("none", "none")
+        assert (first.result(MAX_WAIT), second.result(MAX_WAIT)) == ("none", "none")
 
 
 def test_a_lazy_one_that_was_stopped_does_not_start(opened: Opener, directory: Path) -> None:
@@ -277,10 +277,10 @@ def test_all_that_stop_together_end_their_sessions(opened: Opener) -> None:
     worker = threading.Thread(target=second.election("e").run, args=(work,))
     worker.start()
     assert second.lock("l").acquire(timeout=5)
-    assert begun.wait(PATIENCE), "nobody leads"
-    stopper = threading.Thread(target=second.stop, args=(PATIENCE,))
+    assert begun.wait(MAX_WAIT), "nobody leads"
+    stopper = threading.Thread(target=second.stop, args=(MAX_WAIT,))
     stopper.start()
-    assert told.wait(PATIENCE), "the work is not told to stop"
+    assert told.wait(MAX_WAIT), "the work is not told to stop"
     first.stop()
     gone.set()
     stopper.join()

@@ -18,9 +18,10 @@ import pytest
 import coord
 from coord.system.clock import clock
 from opening.campaign import run, table
-from opening.lab import SMALL, HostProcess, ManyProcesses, until
-from ports import free_addresses
+from opening.harness import SMALL, HostProcess, ManyProcesses
 from processes.harness import MemberGone
+from support.ports import free_addresses
+from support.waiting import until
 
 ROUNDS = int(os.environ.get("COORD_ROUNDS", "2"))
 

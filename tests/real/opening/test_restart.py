@@ -16,8 +16,8 @@ from coord.api import lifecycle
 from coord.api.lock import ELECTION
 from coord.runtime.client import ClientBackend
 from coord.runtime.shared import SharedBackend
-from node.group import PATIENCE, until
 from opening.conftest import SMALL, Opener
+from support.waiting import MAX_WAIT, until
 
 
 @pytest.mark.parametrize("lazy", [False, True])
@@ -59,7 +59,7 @@ def test_decorators_work_in_every_run(opened: Opener, lazy: bool) -> None:
     leading = here.leader_only("jobs")(lambda: "led")
     for run in range(3):
         with here:
-            assert terms.get(timeout=PATIENCE).held()
+            assert terms.get(timeout=MAX_WAIT).held()
             assert (job(key=str(run)), locked(), until(leading, "it leads")) == ("ran", "locked", "led")
         for call in (job, locked, leading):
             with pytest.raises(coord.ClosedError):
@@ -74,16 +74,16 @@ def test_session_callback_health_check_and_recovery_continue(opened: Opener, mon
     here = opened(healthcheck=lambda: checked.set() or True)
     here.session.on_change(states.put)
     here.transactions.register("db", connect=lambda: connected.set() or sqlite3.connect(":memory:"))
-    assert connected.wait(PATIENCE)
+    assert connected.wait(MAX_WAIT)
     for _ in range(2):
         here.config["k"] = 1
         here.stop()
-        until(lambda: states.get(timeout=PATIENCE) == here.session.EXPIRED, "the end of the session is reported")
+        until(lambda: states.get(timeout=MAX_WAIT) == here.session.EXPIRED, "the end of the session is reported")
         checked.clear()
         connected.clear()
         here.start()
-        assert checked.wait(PATIENCE)
-        assert connected.wait(PATIENCE)
+        assert checked.wait(MAX_WAIT)
+        assert connected.wait(MAX_WAIT)
 
 
 def test_watches_and_memberships_end_at_stop_and_handles_can_be_used_again(opened: Opener) -> None:
@@ -97,7 +97,7 @@ def test_watches_and_memberships_end_at_stop_and_handles_can_be_used_again(opene
     party.join()
     assert barrier.enter()
     here.stop()
-    assert isinstance(ends.get(timeout=PATIENCE), coord.ClosedError)
+    assert isinstance(ends.get(timeout=MAX_WAIT), coord.ClosedError)
     here.start()
     here.config["k"] = 1
     with pytest.raises(coord.ClosedError):
@@ -121,7 +121,7 @@ def test_only_candidates_that_volunteered_before_the_start_stand_again(opened: O
     with here:
         until(lambda: early.is_leader, "it leads again")
         assert [repr(one).rpartition(", ")[2] for one in (late, resigned)] == ["not campaigning>"] * 2
-        with late.lead(PATIENCE) as leadership:
+        with late.lead(MAX_WAIT) as leadership:
             assert leadership.held()
         with pytest.raises(coord.ClosedError):
             closed.volunteer()
@@ -131,10 +131,10 @@ def test_a_candidate_stands_again_only_after_the_work_of_the_previous_run(opened
     here = opened(lazy=True)
     election, finish = here.election("e", lock_delay=0.0), threading.Event()
     terms: Queue[coord.Leadership] = Queue()
-    election.on_elected(lambda leadership: (terms.put(leadership), finish.wait(PATIENCE)))
+    election.on_elected(lambda leadership: (terms.put(leadership), finish.wait(MAX_WAIT)))
     election.volunteer()
     here.start()
-    terms.get(timeout=PATIENCE)
+    terms.get(timeout=MAX_WAIT)
     here.stop(0.1)
     here.start()
     here.config["k"] = 1  # a request for the election's lock would have come first
@@ -175,24 +175,24 @@ def test_a_lazy_handle_retries_after_its_client_has_failed_to_attach(
         with pytest.raises(coord.Unavailable):
             here.config["k"] = 1
     here.config["k"] = 1
-    assert led.wait(PATIENCE)
+    assert led.wait(MAX_WAIT)
 
 
 def test_start_waits_for_a_stop_in_progress(opened: Opener) -> None:
     here, finish = opened(), threading.Event()
     terms: Queue[coord.Leadership] = Queue()
-    here.on_leader(lambda leadership: (terms.put(leadership), finish.wait(PATIENCE)))
-    first = terms.get(timeout=PATIENCE)
+    here.on_leader(lambda leadership: (terms.put(leadership), finish.wait(MAX_WAIT)))
+    first = terms.get(timeout=MAX_WAIT)
     with ThreadPoolExecutor(2) as threads:
-        stopping = threads.submit(here.stop, PATIENCE)
-        assert first.stopping.wait(PATIENCE)
+        stopping = threads.submit(here.stop, MAX_WAIT)
+        assert first.stopping.wait(MAX_WAIT)
         with pytest.raises(coord.Unavailable, match="still stopping"):
             here.start(0.01)
-        starting = threads.submit(here.start, PATIENCE)
+        starting = threads.submit(here.start, MAX_WAIT)
         finish.set()
-        stopping.result(PATIENCE)
-        starting.result(PATIENCE)
-    assert terms.get(timeout=PATIENCE).held()
+        stopping.result(MAX_WAIT)
+        starting.result(MAX_WAIT)
+    assert terms.get(timeout=MAX_WAIT).held()
 
 
 def test_a_stop_at_the_beginning_of_a_restart_is_not_lost(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -220,18 +220,18 @@ def test_a_first_use_waits_for_another_start_only_until_its_timeout(
 
     def slow(backend: SharedBackend, timeout: float) -> None:
         starting.set()
-        finish.wait(PATIENCE)
+        finish.wait(MAX_WAIT)
         begin_run(backend, timeout)
 
     monkeypatch.setattr(SharedBackend, "begin_run", slow)
     monkeypatch.setattr(lifecycle, "_START_SECONDS", 0.01)
     with ThreadPoolExecutor(1) as threads:
-        started = threads.submit(here.start, 2 * PATIENCE)
-        assert starting.wait(PATIENCE)
+        started = threads.submit(here.start, 2 * MAX_WAIT)
+        assert starting.wait(MAX_WAIT)
         with pytest.raises(coord.Unavailable, match="still starting"):
             here.config.get("k")
         finish.set()
-        started.result(PATIENCE)
+        started.result(MAX_WAIT)
 
 
 @pytest.mark.parametrize("call", [lambda here: here.start(30.0), lambda here: here.config.get("k")])

@@ -1,7 +1,4 @@
-"""One process of a host, told what to do by lines of JSON, as `processes.member` is.
-
-What must not live here: anything that judges what happened (`opening.lab`, the tests).
-"""
+"""One process of a host, told what to do by lines of JSON, as `processes.member` is."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Groups of real member processes: started by exec, asked over pipes, killed by pid.
-
-What must not live here: what a member does (`processes.member`), what a history may look like (`processes.history`).
-"""
+"""Groups of real member processes: started by exec, asked over pipes, killed by pid."""
 
 from __future__ import annotations
 
@@ -22,11 +19,9 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from ports import free_addresses
-from standstill import stand_still
-
-#: Nothing here takes so long; a stalled machine may.
-PATIENCE = 60.0
+from support.pausing import stand_still
+from support.ports import free_addresses
+from support.waiting import MAX_WAIT
 
 
 class MemberGone(Exception):
@@ -91,7 +86,7 @@ class MemberProcess:
 
     def wait_started(self) -> None:
         """Until it serves; raises what kept it from starting."""
-        self._started.result(PATIENCE)
+        self._started.result(MAX_WAIT)
 
     def start(self) -> None:
         self.launch()
@@ -118,13 +113,13 @@ class MemberProcess:
     def call(self, do: str, **arguments: Any) -> Any:
         """Ask, and wait for the answer. Raises what the call raised there, or MemberGone."""
         try:
-            return self.ask(do, **arguments).result(PATIENCE)
+            return self.ask(do, **arguments).result(MAX_WAIT)
         except FutureTimeout as error:
             # On Python 3.11 and later coord's own time-outs arrive here too.
             if isinstance(error, coord.CoordError):
                 raise
             raise AssertionError(
-                f"member {self.name} did not answer {do} within {PATIENCE} s:\n{self.tail()}"
+                f"member {self.name} did not answer {do} within {MAX_WAIT} s:\n{self.tail()}"
             ) from error
 
     def tail(self) -> str:
@@ -165,9 +160,9 @@ class MemberProcess:
         # What is still in its buffer nobody will read.
         with self._lock, contextlib.suppress(OSError):
             process.stdin.close()
-        process.wait(PATIENCE)
+        process.wait(MAX_WAIT)
         assert self._listener is not None
-        self._listener.join(PATIENCE)
+        self._listener.join(MAX_WAIT)
 
     def _listen(self, process: subprocess.Popen[bytes], number: int) -> None:
         assert process.stdout is not None
@@ -241,7 +236,7 @@ class Group:
 
     def leader(self, *, of: MemberProcess | None = None) -> MemberProcess:
         """The leader, once there is one that a live member (`of`: that one) knows and that knows it too."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + MAX_WAIT
         while time.monotonic() < deadline:
             for asked in [of] if of is not None else self.alive:
                 name = asked.call("status")["leader"]
@@ -258,7 +253,7 @@ class Group:
 
     def settled(self) -> list[dict[str, Any]]:
         """Every live member's status, once all have applied the same."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + MAX_WAIT
         while True:
             found = [member.call("status") for member in self.alive]
             if len({status["applied_index"] for status in found}) == 1:

@@ -1,7 +1,7 @@
 """What was written, acknowledged and seen, and what may not be: the judge of the tests that kill processes.
 
 Each value is written once. A write is acknowledged, refused (certainly no effect) or unknown; later on it is there, not
-there, or either. What must not live here: processes, threads, waiting.
+there, or either.
 """
 
 from __future__ import annotations

@@ -2,7 +2,6 @@
 
 It answers on standard output, each line whole before the next begins: what the process said before it was killed is
 there to be read afterwards. It ends with its input, so it never outlives the test that started it.
-What must not live here: anything that judges what happened (`processes.history`, the tests).
 """
 
 from __future__ import annotations

@@ -15,8 +15,9 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from processes.harness import PATIENCE, Group, MemberProcess
-from safety import check_states
+from processes.harness import Group, MemberProcess
+from support.safety import check_states
+from support.waiting import MAX_WAIT
 
 ROUNDS = int(os.environ.get("COORD_ROUNDS", "1"))
 EVERY_SECONDS = 0.005
@@ -38,7 +39,7 @@ def stop(leader: MemberProcess) -> None:
 
 def wait_written(member: MemberProcess, key: str, more: int) -> None:
     """Until the paced writer has got so much further."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + MAX_WAIT
     found = member.call("entry", key=key)
     goal = (found[0] if found else 0) + more
     while found is None or found[0] < goal:
@@ -63,7 +64,7 @@ def take_away(group: Group, way: Callable[[MemberProcess], None], key: str) -> f
     way(leader)
     wait_written(writer, key, STEADY_WRITES)
     writer.call("rest")
-    gap = longest_gap(paced.result(PATIENCE), since)
+    gap = longest_gap(paced.result(MAX_WAIT), since)
     if way is pause:
         leader.resume()
     else:

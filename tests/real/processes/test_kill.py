@@ -10,10 +10,11 @@ import random
 import time
 from pathlib import Path
 
-from processes.harness import PATIENCE, Group, MemberProcess
+from processes.harness import Group, MemberProcess
 from processes.history import History
 from processes.workload import Workload
-from safety import check_states
+from support.safety import check_states
+from support.waiting import MAX_WAIT
 
 ROUNDS = int(os.environ.get("COORD_ROUNDS", "4"))
 WRITES = 1000 if ROUNDS >= 20 else 150
@@ -68,7 +69,7 @@ def test_kill_9_loses_nothing(tmp_path: Path) -> None:
     with Group(tmp_path) as group:
         for number in range(ROUNDS):
             print(run_round(number, group, history, rng))
-        group["a"].call("put", key="end", value="end", timeout=PATIENCE)
+        group["a"].call("put", key="end", value="end", timeout=MAX_WAIT)
         settled = group.settled()
         check_states(settled)
     assert history.acknowledged >= ROUNDS * WRITES

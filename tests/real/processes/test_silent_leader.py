@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from node.group import until
 from processes.harness import Group
+from support.waiting import until
 
 #: Far longer than what happens here, so that no noise of the machine deposes anybody. A follower asks after a fifth.
 TIMEOUT = (15.0, 30.0)

@@ -1,7 +1,4 @@
-"""Writers and readers on a group whose members come and go, each with a thread here, all reporting to one history.
-
-What must not live here: what is done to the members (the tests).
-"""
+"""Writers and readers on a group whose members come and go, each with a thread here, all reporting to one history."""
 
 from __future__ import annotations
 
@@ -12,8 +9,9 @@ from collections.abc import Callable
 from typing import Any
 
 import coord
-from processes.harness import PATIENCE, Group, MemberGone, MemberProcess
+from processes.harness import Group, MemberGone, MemberProcess
 from processes.history import History
+from support.waiting import MAX_WAIT
 
 WRITERS = 6
 READERS = 2
@@ -44,14 +42,14 @@ class Workload:
     def __exit__(self, *error: object) -> None:
         self._ending.set()
         for thread in self._threads:
-            thread.join(PATIENCE)
+            thread.join(MAX_WAIT)
             assert not thread.is_alive(), "a call hangs"
 
     def wait(self, acknowledged: int) -> None:
         """Until so many writes have been acknowledged in all."""
         with self._progress:
             done = self._progress.wait_for(
-                lambda: self._problems or self.history.acknowledged >= acknowledged, PATIENCE
+                lambda: self._problems or self.history.acknowledged >= acknowledged, MAX_WAIT
             )
         self.check()
         assert done, "the writes do not go on:\n" + "\n".join(member.tail() for member in self._group.members.values())

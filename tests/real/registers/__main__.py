@@ -9,7 +9,7 @@ from collections import defaultdict
 from itertools import pairwise
 from statistics import median
 
-from registers.lab import group_in
+from registers.harness import group_in
 
 ROUNDS = 5
 

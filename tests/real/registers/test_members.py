@@ -11,12 +11,12 @@ from prometheus_client import CollectorRegistry
 
 import coord
 import coord.aio
-from cli.lab import complaint, output, parsed
+from cli.harness import complaint, output, parsed
 from coord.member.clients import register_calls
 from coord.paxos.operations import INCREMENT, SET
-from ports import free_addresses
-from safety import never
-from transactions.databases import until
+from support.ports import free_addresses
+from support.safety import never
+from support.waiting import until
 
 OPTIONS = coord.Options(default_timeout=60.0)
 

@@ -9,11 +9,12 @@ from contextlib import closing
 import pytest
 
 import coord
-from checkout import ROOT
 from coord.paxos import sites
-from registers.lab import group_in
-from safety import never
-from transactions.databases import INITDB, MISSING, PATIENCE, Postgres, connect, dsn, read, until
+from registers.harness import group_in
+from support.checkout import ROOT
+from support.safety import never
+from support.waiting import MAX_WAIT, until
+from transactions.databases import INITDB, MISSING, Postgres, connect, dsn, read
 
 
 def test_each_increment_happens_once_whoever_fails(tmp_path):
@@ -28,7 +29,7 @@ def test_each_increment_happens_once_whoever_fails(tmp_path):
             progress()
             step()
         group["a"].call("enough"), group["b"].call("enough")
-        sums = sorted(total for future in counting for total in future.result(PATIENCE))
+        sums = sorted(total for future in counting for total in future.result(MAX_WAIT))
         never(sums != list(range(1, len(sums) + 1)), "an increment was lost or doubled")
         for member in group.alive:
             member.kill()
@@ -64,7 +65,7 @@ def test_three_phases_with_cut_links(lab, step, cut, commits):
     error = (
         group["a"]
         .ask("transact", key=f"cut{step}", cut_at=step, names=cut, timeout=50 if commits else 3)
-        .exception(PATIENCE)
+        .exception(MAX_WAIT)
     )
     never(outcome(postgres, f"cut{step}") != (error is None), "the caller was told the wrong outcome")
     group["a"].call("cut", names="")
@@ -84,4 +85,4 @@ def test_the_majority_goes_on_and_the_minority_says_that_it_is_blocked(lab):
 
 def test_the_example(lab):
     command = [sys.executable, ROOT / "examples" / "three_phase.py", dsn(lab[1].port)]
-    assert subprocess.check_output(command, text=True, timeout=PATIENCE) == "member 'c' voted no\nbooked: [1, 2, 3]\n"
+    assert subprocess.check_output(command, text=True, timeout=MAX_WAIT) == "member 'c' voted no\nbooked: [1, 2, 3]\n"

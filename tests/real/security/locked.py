@@ -1,7 +1,4 @@
-"""A group whose members have keys, in this process, over real sockets.
-
-What must not live here: assertions about what keys do.
-"""
+"""A group whose members have keys, in this process, over real sockets."""
 
 from __future__ import annotations
 
@@ -10,8 +7,9 @@ from pathlib import Path
 
 import coord
 from coord.security.keys import generate
-from node.group import QUICK, until
-from ports import free_port
+from support.node_group import QUICK
+from support.ports import free_port
+from support.waiting import until
 
 #: Nobody loses a session because the machine is busy.
 SETTLED = replace(QUICK, session_ttl=60.0)

@@ -18,9 +18,10 @@ import coord
 from coord.raft.messages import TimeoutNow
 from coord.security.keys import generate
 from coord.wire.peer_codec import encode
-from node.group import QUICK, until
-from ports import free_port
 from security.locked import Locked
+from support.node_group import QUICK
+from support.ports import free_port
+from support.waiting import until
 
 Connect = Callable[..., coord.Client]
 CANARY = b"canary-in-plain-text"

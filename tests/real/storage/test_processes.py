@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 import coord
-from checkout import search_path
 from coord.errors import IdentityError
 from coord.storage.files import OsFiles
 from storage.builders import appended, batch, open_data, open_storage, put
+from support.checkout import search_path
 
 ROOT = Path(coord.__file__).parent.parent
 

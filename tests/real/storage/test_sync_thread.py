@@ -18,8 +18,7 @@ from coord.storage.records import MARK
 from coord.storage.recovery import read_log
 from coord.storage.wal import WriteAheadLog
 from storage.builders import appended, batch, open_storage, put, take_snapshot
-
-PATIENCE = 60.0
+from support.waiting import MAX_WAIT
 
 
 class GatedFiles(OsFiles):
@@ -40,7 +39,7 @@ class GatedFiles(OsFiles):
 
     def sync(self, handle: int) -> None:
         self.waiting.set()
-        assert self.gate.wait(PATIENCE)
+        assert self.gate.wait(MAX_WAIT)
         if self.error is not None:
             raise self.error
         self.syncs += 1
@@ -70,7 +69,7 @@ class Progress:
 
     def until(self, condition: Callable[[], bool]) -> None:
         with self._changed:
-            assert self._changed.wait_for(condition, PATIENCE)
+            assert self._changed.wait_for(condition, MAX_WAIT)
 
 
 @pytest.fixture
@@ -91,7 +90,7 @@ def test_trap_45_a_stalled_sync_does_not_hold_the_caller_and_groups_what_waits(
     progress = Progress(storage)
     files.close_gate()
     put(storage, appended(1, 1, 1))
-    assert files.waiting.wait(PATIENCE)
+    assert files.waiting.wait(MAX_WAIT)
     before = files.writes
     for index in range(2, 12):
         put(storage, appended(index, index, 1))
@@ -111,7 +110,7 @@ def open_auto(files: OsFiles, path: Path, segment_bytes: int = 20_000) -> DiskSt
 
 
 def test_a_quick_disk_is_synced_by_who_asks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", PATIENCE)
+    monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", MAX_WAIT)
     storage = open_auto(OsFiles(), tmp_path, segment_bytes=5000)
     progress = Progress(storage)
     done_here = 0
@@ -138,7 +137,7 @@ def test_only_the_first_sync_that_hangs_holds_the_caller(
     assert storage.durable() == 1  # it was held up until then
     files.close_gate()
     put(storage, appended(2, 2, 1))
-    assert files.waiting.wait(PATIENCE)
+    assert files.waiting.wait(MAX_WAIT)
     assert storage.durable() == 1
     files.gate.set()
     progress.until(lambda: storage.durable() == 2)
@@ -154,9 +153,9 @@ def test_only_the_first_sync_that_hangs_holds_the_caller(
 
 @pytest.mark.parametrize(("usual", "pause", "here"), [(2, 3, True), (2, 0, False), (6, 30, False)])
 def test_a_slower_disk_is_synced_by_who_asks_after_a_pause(tmp_path, monkeypatch, usual, pause, here):
-    monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", PATIENCE)
+    monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", MAX_WAIT)
     storage = open_auto(OsFiles(), tmp_path)
-    storage._usual, storage._written_at = usual * PATIENCE, disk_module.time.monotonic() - pause * PATIENCE
+    storage._usual, storage._written_at = usual * MAX_WAIT, disk_module.time.monotonic() - pause * MAX_WAIT
     storage._fastest = storage._usual
     assert storage._is_mine() is here
     storage.close()
@@ -184,8 +183,8 @@ def test_nobody_overtakes_the_thread(files: GatedFiles, tmp_path: Path, monkeypa
     progress = Progress(storage)
     files.close_gate()
     put(storage, appended(1, 1, 1))
-    assert files.waiting.wait(PATIENCE)
-    monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", PATIENCE)
+    assert files.waiting.wait(MAX_WAIT)
+    monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", MAX_WAIT)
     put(storage, appended(2, 2, 1))
     assert storage.durable() == 0
     files.gate.set()
@@ -195,7 +194,7 @@ def test_nobody_overtakes_the_thread(files: GatedFiles, tmp_path: Path, monkeypa
 
 
 def test_what_was_synced_here_is_marked_by_the_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", PATIENCE)
+    monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", MAX_WAIT)
     marked = threading.Event()
     mark = WriteAheadLog.mark
 
@@ -210,7 +209,7 @@ def test_what_was_synced_here_is_marked_by_the_thread(tmp_path: Path, monkeypatc
     for index in range(1, 4):
         marked.clear()
         put(storage, appended(index, index, 1))
-        assert marked.wait(PATIENCE)
+        assert marked.wait(MAX_WAIT)
     storage.close()
 
 
@@ -247,7 +246,7 @@ def test_the_next_segment_is_prepared_ahead(tmp_path: Path, monkeypatch: pytest.
 
     monkeypatch.setattr(files, "create", watching)
     put(storage, appended(1, 1, 1, size=3000))
-    assert prepared.wait(PATIENCE)
+    assert prepared.wait(MAX_WAIT)
     # Rolling takes the prepared one: nothing is created for it.
     prepared.clear()
     put(storage, appended(2, 2, 1, size=2000))
@@ -268,7 +267,7 @@ def test_when_idle_it_writes_down_what_is_on_disk(files: GatedFiles, tmp_path: P
 
     files.write = watching
     put(storage, appended(1, 1, 1))
-    assert marked.wait(PATIENCE)
+    assert marked.wait(MAX_WAIT)
     reading = read_log(OsFiles(), f"{tmp_path}/m")
     assert reading.tail[-1].kind == MARK
     assert reading.durable == reading.tail[-2].sequence
@@ -328,7 +327,7 @@ def test_close_does_not_wait_for_a_hanging_sync(
     storage = open_threaded(files, tmp_path)
     files.close_gate()
     put(storage, appended(1, 1, 1))
-    assert files.waiting.wait(PATIENCE)
+    assert files.waiting.wait(MAX_WAIT)
     storage.close()
     assert "has not returned" in str(storage.failure)
     # The thread may still write, so nobody else gets the directory until it has ended.
@@ -337,7 +336,7 @@ def test_close_does_not_wait_for_a_hanging_sync(
     thread = storage._thread
     assert thread is not None
     files.gate.set()
-    thread.join(PATIENCE)
+    thread.join(MAX_WAIT)
     assert storage.durable() == 0
     again = open_storage(OsFiles(), f"{tmp_path}/m")
     assert again.recover().damage == ""

@@ -10,10 +10,10 @@ import pytest
 
 import coord
 import coord.aio
-from checkout import search_path
 from coord.testing import in_memory
-from node.group import until
-from pages import blocks, read
+from support.checkout import search_path
+from support.pages import blocks, read
+from support.waiting import until
 
 TIMEOUT = 60.0
 #: Nothing listens there.

@@ -14,15 +14,15 @@ import pytest
 import coord
 import coord.testing
 import coord.testing.plugin
-from checkout import ROOT
-from pages import blocks, read
+from support.checkout import ROOT
+from support.pages import blocks, read
+from support.waiting import LONG_WAIT
 
 #: Where `coord` can be imported from: the checkout, or where it is installed.
 HOME = Path(coord.__file__).resolve().parent.parent
 DOCS = read("testing")
 EXAMPLE = ROOT / "examples" / "test_with_coord.py"
 PLUGIN = ("-p", "coord.testing.plugin")
-PATIENCE = 120.0
 
 
 def run(folder: Path, *arguments: str, path: tuple[Path, ...] = ()) -> tuple[int, str]:
@@ -37,7 +37,7 @@ def run(folder: Path, *arguments: str, path: tuple[Path, ...] = ()) -> tuple[int
             "PYTHONPATH": os.pathsep.join(map(str, (*path, HOME))),
             "PYTHONDONTWRITEBYTECODE": "1",
         },
-        timeout=PATIENCE,
+        timeout=LONG_WAIT,
         check=False,
     )
     return done.returncode, done.stdout + done.stderr
@@ -225,7 +225,7 @@ def test_the_example_runs_as_a_script_and_under_pytest(tmp_path: Path) -> None:
         text=True,
         cwd=tmp_path,
         env={**os.environ, "PYTHONPATH": str(HOME), "PYTHONWARNINGS": "error", "PYTHONDONTWRITEBYTECODE": "1"},
-        timeout=PATIENCE,
+        timeout=LONG_WAIT,
         check=False,
     )
     assert (done.returncode, done.stderr) == (0, "")

@@ -17,7 +17,7 @@ import pytest
 import coord
 from coord.system.clock import clock
 from coord.testing import QUICK, Group
-from node.group import PATIENCE, until
+from support.waiting import MAX_WAIT, until
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ for thread in set(threading.enumerate()) - {threading.current_thread()}:
 def test_no_port_no_file_and_no_thread_is_left(tmp_path: Path) -> None:
     """In a process of its own: in this one, what earlier tests have left may open or close descriptors meanwhile."""
     environment = {**os.environ, "PYTHONPATH": str(Path(coord.__file__).parent.parent)}
-    subprocess.run([sys.executable, "-c", LEAVES_NOTHING], cwd=tmp_path, env=environment, timeout=PATIENCE, check=True)
+    subprocess.run([sys.executable, "-c", LEAVES_NOTHING], cwd=tmp_path, env=environment, timeout=MAX_WAIT, check=True)
     assert list(tmp_path.iterdir()) == []
 
 
@@ -73,7 +73,7 @@ def test_calls_from_many_threads_while_leaders_die(group: Group) -> None:
             leader = group.leader()
             group.kill(leader)
             group.restart(leader)
-        counted = sum(future.result(PATIENCE) for future in futures)
+        counted = sum(future.result(MAX_WAIT) for future in futures)
     group.wait_converged()
     assert counted <= group["a"].config["n"] <= 60
 
@@ -84,21 +84,21 @@ def test_a_call_that_waits_hears_that_its_node_was_killed(group: Group) -> None:
         if name != leader.name:
             group.pause(name)
     with ThreadPoolExecutor(2) as pool:
-        write: Future[int] = pool.submit(leader.config.put, "k", 1, timeout=10 * PATIENCE)
-        read: Future[Any] = pool.submit(leader.config.get, "k", linearizable=True, timeout=10 * PATIENCE)
+        write: Future[int] = pool.submit(leader.config.put, "k", 1, timeout=10 * MAX_WAIT)
+        read: Future[Any] = pool.submit(leader.config.get, "k", linearizable=True, timeout=10 * MAX_WAIT)
         group.wait_until(lambda: leader._caller.running_loop().engine.unanswered, what="the write")
         group.kill(leader)
         with pytest.raises(coord.CoordError, match="killed"):
-            write.result(PATIENCE)
+            write.result(MAX_WAIT)
         with pytest.raises(coord.CoordError, match=r"killed|no answer"):
-            read.result(PATIENCE)
+            read.result(MAX_WAIT)
 
 
 def test_futures_of_a_killed_node_are_answered(group: Group) -> None:
     follower = group.followers()[0]
     futures = [follower.config.put_async("k", number) for number in range(500)]
     group.kill(follower)
-    done = wait(futures, PATIENCE)
+    done = wait(futures, MAX_WAIT)
     assert not done.not_done, f"{len(done.not_done)} futures were forgotten"
     with pytest.raises(coord.ClosedError):
         follower.config.put_async("k", 1)
@@ -134,12 +134,12 @@ def test_closing_returns_soon_with_everybody_cut_off_and_calls_waiting() -> None
         nodes = [group[name] for name in group.names]
         group.leader()
         group.partition(*group.names)
-        futures = [node.config.put_async("k", 1, timeout=10 * PATIENCE) for node in nodes]
+        futures = [node.config.put_async("k", 1, timeout=10 * MAX_WAIT) for node in nodes]
         began = clock()
-    assert clock() - began < PATIENCE
+    assert clock() - began < MAX_WAIT
     for future in futures:
         with pytest.raises(coord.CoordError):
-            future.result(PATIENCE)
+            future.result(MAX_WAIT)
     until(lambda: coord_threads() == [], "the end of its threads")
 
 

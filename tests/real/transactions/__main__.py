@@ -9,10 +9,10 @@ import tempfile
 from pathlib import Path
 
 from transactions.databases import DRIVERS, INITDB, MISSING
-from transactions.figures import measure
 from transactions.full_matrix import run_matrix
 from transactions.latency import compare
 from transactions.matrix import SETUPS
+from transactions.measurements import measure
 from transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING
 
 FAULTS = list(dict.fromkeys(fault for faults in SETUPS.values() for fault in faults))

@@ -8,31 +8,21 @@ import signal
 import sqlite3
 import subprocess
 import tempfile
-import time
 from contextlib import closing, suppress
 from pathlib import Path
 
 import psycopg
 import psycopg2
 
-from ports import free_port
+from support.ports import free_port
+from support.waiting import MAX_WAIT, until
 
-PATIENCE = 60.0
 INITDB = shutil.which("initdb") or max(map(str, Path("/usr/lib/postgresql").glob("*/bin/initdb")), default=None)
 MISSING = "needs PostgreSQL's server, of Debian's package postgresql"
 #: The mode of each.
 DRIVERS = {"psycopg": None, "psycopg2": None, "psycopg-marker": "marker", "psycopg2-marker": "marker", "sqlite": None}
 NAMES = ("one", "two")
 TABLE = "CREATE TABLE rows (key TEXT PRIMARY KEY)"
-
-
-def until(condition, what, seconds=PATIENCE, interval=0.02):
-    """For what sends no event."""
-    deadline = time.monotonic() + seconds
-    while not (found := condition()):
-        assert time.monotonic() < deadline, f"waited in vain for {what}"
-        time.sleep(interval)
-    return found
 
 
 def connect(driver, place, name="one"):
@@ -140,7 +130,7 @@ class Postgres:
         """Shut down immediately, as in a crash. Unlike `kill`, this frees the server's shared memory."""
         if self.running:
             self._process.send_signal(signal.SIGQUIT)
-            self._process.wait(PATIENCE)
+            self._process.wait(MAX_WAIT)
 
     def kill(self):
         children = self.ask("SELECT pid FROM pg_stat_activity WHERE pid != pg_backend_pid()")
@@ -148,4 +138,4 @@ class Postgres:
         for child in children:
             with suppress(ProcessLookupError):
                 os.kill(child, signal.SIGKILL)
-        self._process.wait(PATIENCE)
+        self._process.wait(MAX_WAIT)

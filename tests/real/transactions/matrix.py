@@ -17,8 +17,9 @@ from typing import NamedTuple
 import coord
 from coord.security.keys import generate
 from processes.harness import Group, MemberProcess
-from safety import never
-from transactions.databases import DRIVERS, PATIENCE, connect, make_sqlite, read, until
+from support.safety import never
+from support.waiting import MAX_WAIT, until
+from transactions.databases import DRIVERS, connect, make_sqlite, read
 from transactions.deployment import Deployment
 from transactions.wire import Wire
 
@@ -141,7 +142,7 @@ class Harness(ExitStack):
             ended = time.monotonic()
             if worker.alive:
                 worker.call("link", cut=False)
-            reported = running.result(PATIENCE) if worker.alive else "nothing"
+            reported = running.result(MAX_WAIT) if worker.alive else "nothing"
             until(partial(self._is_clean, id), f"the recovery of {id}", interval=POLL_SECONDS)
             seconds = time.monotonic() - ended
         return Result(self._read(key), reported, seconds, bool(self.here.lock(key).describe().transactions))
@@ -159,7 +160,7 @@ class Harness(ExitStack):
         if then in ("request", "answer"):
             wire.hold(then)
             worker.call("go")
-            assert wire.holds.wait(PATIENCE)
+            assert wire.holds.wait(MAX_WAIT)
         elif then == "decided":
             until(lambda: status().state != "undecided", "the decision")
         elif then == "forgotten":

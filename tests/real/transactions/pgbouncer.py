@@ -8,8 +8,9 @@ from contextlib import ExitStack, suppress
 
 import psycopg
 
-from ports import free_port
-from transactions.databases import NAMES, PATIENCE, connect, dsn, make_server_directory, run, until
+from support.ports import free_port
+from support.waiting import MAX_WAIT, until
+from transactions.databases import NAMES, connect, dsn, make_server_directory, run
 
 PGBOUNCER = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
 PGBOUNCER_MISSING = "needs PgBouncer, from Debian's package pgbouncer"
@@ -80,4 +81,4 @@ class PgBouncer:
 
     def kill(self):
         self._process.kill()
-        self._process.wait(PATIENCE)
+        self._process.wait(MAX_WAIT)

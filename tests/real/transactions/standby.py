@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import subprocess
 
-from transactions.databases import Postgres, program, until
+from support.waiting import until
+from transactions.databases import Postgres, program
 from transactions.wire import Wire
 
 _WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"

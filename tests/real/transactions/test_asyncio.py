@@ -23,9 +23,9 @@ from coord.aio.resources import wait_on
 from coord.testing import check_participant
 from coord.testing.participants import Watched
 from coord.transactions.participants.adapt import adapt
+from support.waiting import MAX_WAIT, until
 from transactions import databases
 from transactions.async_drivers import asyncpg_dsn, engine_of, read, write
-from transactions.databases import PATIENCE, until
 
 drivers = pytest.mark.parametrize("driver", ["asyncpg", "psycopg"])
 modes = pytest.mark.parametrize("mode", ["prepare", "marker"])
@@ -86,7 +86,7 @@ def in_event_loop(test):
     def run(app, **arguments):
         async def main():
             async with app:
-                await asyncio.wait_for(test(app, **arguments), 2 * PATIENCE)
+                await asyncio.wait_for(test(app, **arguments), 2 * MAX_WAIT)
 
         asyncio.run(main())
 
@@ -171,13 +171,13 @@ async def test_cancellation_during_a_statement_of_the_block(app, driver, key, ca
 
 @in_event_loop
 async def test_a_wait_for_the_pool_can_be_cancelled(app, key):
-    engine = app.engine("asyncpg", pool_size=1, max_overflow=0, pool_timeout=PATIENCE)
+    engine = app.engine("asyncpg", pool_size=1, max_overflow=0, pool_timeout=MAX_WAIT)
     async with AsyncSession(engine) as session:
         async with engine.connect():
             task = asyncio.create_task(app.transact(session, key))
             await asyncio.sleep(0)
             task.cancel()
-            assert (await asyncio.wait([task], timeout=PATIENCE / 2))[0]
+            assert (await asyncio.wait([task], timeout=MAX_WAIT / 2))[0]
         await app.transact(session, key)
 
 
@@ -324,7 +324,7 @@ def test_asyncpg_notices_a_cancelled_wait_for_the_standby(here, standby, key):
 async def test_a_cancelled_call_of_recovery_does_not_cancel_the_caller(app, key, caplog):
     async def connect():
         asyncio.current_task().cancel()
-        await asyncio.sleep(PATIENCE)
+        await asyncio.sleep(MAX_WAIT)
 
     await (tx := app.here.transaction()).enlist(await app.asyncpg(), name="one")
     async with tx:
@@ -394,8 +394,8 @@ def test_stop_waits_until_recovery_has_closed_its_connection(postgres):
 
         node.transactions.register("one", connect=connect)
         async with node:
-            connection = await asyncio.wait_for(opened.get(), PATIENCE)
-            await node.stop(PATIENCE)
+            connection = await asyncio.wait_for(opened.get(), MAX_WAIT)
+            await node.stop(MAX_WAIT)
             assert connection.is_closed()
 
     asyncio.run(main())

@@ -19,7 +19,8 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import ConnectionHandler
 
 import coord
-from transactions.databases import PATIENCE, make_sqlite, read, run, write
+from support.waiting import MAX_WAIT
+from transactions.databases import make_sqlite, read, run, write
 from transactions.outages import at_every_step, disconnect, transact_with_outage
 
 POOL = {"pool": {"min_size": 1, "max_size": 1}}
@@ -159,7 +160,7 @@ def test_a_pooled_connection_that_is_closed_in_the_block(here, postgres, add_ali
 
     def pass_on():
         connection.close()
-        borrowed.append(other := connection.pool.getconn(PATIENCE))
+        borrowed.append(other := connection.pool.getconn(MAX_WAIT))
         other.execute("BEGIN")
         write(other, f"{key}-other")
 
@@ -249,7 +250,7 @@ def test_manage_py_test(request, tmp_path, kind):
     elif kind == "postgresql":
         database = on_server(request.getfixturevalue("postgres")) | {"USER": "root"}
     script = Path(__file__).with_name("django_project.py")
-    subprocess.run([sys.executable, script, json.dumps(database)], check=True, timeout=PATIENCE, cwd=tmp_path)
+    subprocess.run([sys.executable, script, json.dumps(database)], check=True, timeout=MAX_WAIT, cwd=tmp_path)
     assert list(tmp_path.iterdir()) == []
 
 

@@ -19,10 +19,11 @@ from sqlalchemy import orm
 
 import coord
 import coord.aio
-from cli.lab import complaint, output, parsed
+from cli.harness import complaint, output, parsed
 from coord.testing.participants import Watched
 from coord.transactions.participants.adapt import adapt
-from transactions.databases import PATIENCE, dsn, until, write
+from support.waiting import MAX_WAIT, until
+from transactions.databases import dsn, write
 
 on_sqlite = pytest.mark.parametrize("database", ["sqlite"], indirect=True)
 
@@ -60,8 +61,8 @@ def test_a_client_waits_for_a_held_key(database, tmp_path, key, mode):
         with pytest.raises(coord.Unavailable, match=id):
             here.config.put(key, 1, timeout=2.0)
         waiting = [
-            pool.submit(here.config.put, key, 2, timeout=PATIENCE),
-            pool.submit(asyncio.run, coord.aio.Coordinator(here).config.put(key, 2, timeout=PATIENCE)),
+            pool.submit(here.config.put, key, 2, timeout=MAX_WAIT),
+            pool.submit(asyncio.run, coord.aio.Coordinator(here).config.put(key, 2, timeout=MAX_WAIT)),
         ]
         until(lambda: len(here._caller.loop.engine.queries) >= 2, "both to wait")
         here.transactions.register("one", connect=database.connect)
@@ -99,7 +100,7 @@ def test_asyncio(here, database, key):
 
     async def transact(key, within):
         if database.driver == "sqlite":
-            connection = sqlite3.connect(f"{database.place}/one.db", timeout=PATIENCE, check_same_thread=False)
+            connection = sqlite3.connect(f"{database.place}/one.db", timeout=MAX_WAIT, check_same_thread=False)
         else:
             connection = await psycopg.AsyncConnection.connect(dsn(database.place), autocommit=True)
         try:
@@ -178,5 +179,5 @@ def test_django(database, key):
         settings = {"ENGINE": "django.db.backends.postgresql", "NAME": "one", "USER": "app"}
         settings |= {"HOST": "127.0.0.1", "PORT": database.place}
     script = Path(__file__).with_name("django_app.py")
-    subprocess.run([sys.executable, script, json.dumps([settings, database.mode, key])], check=True, timeout=PATIENCE)
+    subprocess.run([sys.executable, script, json.dumps([settings, database.mode, key])], check=True, timeout=MAX_WAIT)
     assert (database.has(key), database.has(f"{key}-aborted")) == (True, False)

@@ -12,7 +12,8 @@ import coord
 from coord.system import logs
 from coord.transactions.participants.adapt import adapt
 from coord.transactions.participants.base import FORMAT_ID
-from transactions.databases import PATIENCE, dsn, run, until, write
+from support.waiting import MAX_WAIT, until
+from transactions.databases import dsn, run, write
 from transactions.test_participants import on, transact
 
 pytestmark = on("psycopg-marker", "psycopg2-marker")
@@ -72,7 +73,7 @@ def test_several_existing_tables_are_chosen_by_the_search_path(database, sql, ke
         assert [adapt(open_in(database, path), "marker").identity() for path in paths] == ["first", "second", "third"]
     finally:
         sql(f'DROP SCHEMA "{key}" CASCADE')
-    logs.flush(PATIENCE)
+    logs.flush(MAX_WAIT)
     assert caplog.text.count("each have a table coord_decisions") == 1
 
 
@@ -130,7 +131,7 @@ def test_simultaneous_first_uses_in_different_schemas_create_one_table(database,
             futures.append(pool.submit(adapt(connection, "marker").identity))
             until(lambda: run(blocker, waiting) == [len(futures)], "a blocked first use")
         blocker.rollback()
-        assert len({future.result(PATIENCE) for future in futures}) == 1
+        assert len({future.result(MAX_WAIT) for future in futures}) == 1
     assert sql(SCHEMAS) == [f"role_{key}_0"]
 
 

@@ -9,7 +9,8 @@ import pytest
 
 import coord
 from coord.transactions.participants.adapt import adapt
-from transactions.databases import DRIVERS, connect, read, run, until
+from support.waiting import until
+from transactions.databases import DRIVERS, connect, read, run
 from transactions.standby import Standby
 from transactions.test_participants import transact
 

@@ -12,7 +12,8 @@ import coord
 import coord.aio
 from coord.transactions.participants.adapt import adapt
 from coord.transactions.participants.base import FORMAT_ID
-from transactions.databases import Postgres, connect, dsn, read, run, until, write
+from support.waiting import until
+from transactions.databases import Postgres, connect, dsn, read, run, write
 from transactions.pgbouncer import PgBouncer
 from transactions.test_participants import on, on_postgres, transact
 from transactions.wire import Wire

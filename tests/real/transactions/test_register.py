@@ -15,13 +15,14 @@ import coord
 from coord.testing.participants import Watched
 from coord.transactions.participants.adapt import adapt
 from coord.transactions.resource import Resource
-from transactions.databases import PATIENCE, connect, dsn, read, until, write
+from support.waiting import MAX_WAIT, until
+from transactions.databases import connect, dsn, read, write
 from transactions.standby import Standby
 
 
 @pytest.fixture
 def here():
-    with coord.Node(options=coord.Options(default_timeout=PATIENCE, transaction_grace=1.0), registry=None) as node:
+    with coord.Node(options=coord.Options(default_timeout=MAX_WAIT, transaction_grace=1.0), registry=None) as node:
         yield node
 
 
@@ -58,7 +59,7 @@ def recover_with(here, port, key, connect):
     "connect_of", [lambda pool: pool.connection, lambda pool: pool.getconn, lambda pool: lambda: pool.getconn()]
 )
 def test_a_psycopg_pool_gets_its_connections_back(here, postgres, key, connect_of):
-    with psycopg_pool.ConnectionPool(dsn(postgres.port), min_size=1, max_size=1, timeout=PATIENCE) as pool:
+    with psycopg_pool.ConnectionPool(dsn(postgres.port), min_size=1, max_size=1, timeout=MAX_WAIT) as pool:
         recover_with(here, postgres.port, key, connect_of(pool))
         with pool.connection() as connection:
             assert (read(connection, key), connection.autocommit) == (True, False)
@@ -93,7 +94,7 @@ def test_a_psycopg2_pool_that_cannot_be_found_is_reported(postgres):
 @pytest.mark.parametrize("method", ["connect", "raw_connection"])
 def test_an_engine_gets_its_connections_back(here, postgres, key, driver, method):
     url = f"postgresql+{driver}://app@127.0.0.1:{postgres.port}/one"
-    engine = sqlalchemy.create_engine(url, pool_size=1, max_overflow=0, pool_timeout=PATIENCE)
+    engine = sqlalchemy.create_engine(url, pool_size=1, max_overflow=0, pool_timeout=MAX_WAIT)
     try:
         recover_with(here, postgres.port, key, getattr(engine, method))
         with engine.connect() as connection:
@@ -113,7 +114,7 @@ def test_a_context_manager_is_exited_after_an_error(here, caplog):
             exited.set()
 
     here.transactions.register("one", connect=borrow)
-    assert exited.wait(PATIENCE)
+    assert exited.wait(MAX_WAIT)
     until(lambda: "cannot take part" in caplog.text, "the warning")
 
 

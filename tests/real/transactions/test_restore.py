@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.lab import complaint, output, parsed
-from cli.lab import run as command
+from cli.harness import complaint, output, parsed
+from cli.harness import run as command
 from cli.test_snapshot import saved_file
 from commits.databases import Database
 from coord.api.caller import caller_of
@@ -20,10 +20,11 @@ from coord.testing.participants import Watched
 from coord.transactions.participants.adapt import adapt
 from coord.transactions.participants.base import FORMAT_ID
 from coord.transactions.records import Records
-from transactions.databases import PATIENCE, run, until, write
+from support.waiting import MAX_WAIT, until
+from transactions.databases import run, write
 from transactions.test_hosts import leave_in_doubt
 
-OPTIONS = coord.Options(default_timeout=PATIENCE, transaction_grace=0.4)
+OPTIONS = coord.Options(default_timeout=MAX_WAIT, transaction_grace=0.4)
 
 
 class Group:
@@ -182,6 +183,6 @@ def test_the_abort_of_an_intent_in_the_backup_rolls_back_its_branches(directory,
 def test_resolve_succeeds_for_a_branch_in_doubt_that_was_finished_by_hand(directory):
     group, id = Group(directory, "a"), "0123456789abcdef-999-1"
     with group.running() as [node]:
-        caller_of(node).propose(commands.report_branch, (id, "one@1", None), PATIENCE)
+        caller_of(node).propose(commands.report_branch, (id, "one@1", None), MAX_WAIT)
         output("txn", "resolve", id, "--finished", "one", *group.at)
         assert parsed("txn", "ls", *group.at) == []

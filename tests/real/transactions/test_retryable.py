@@ -21,7 +21,8 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 import coord
 from coord.transactions.participants.driver_errors import is_transient, may_pass
-from transactions.databases import PATIENCE, connect, make_sqlite, run, until, write
+from support.waiting import MAX_WAIT, until
+from transactions.databases import connect, make_sqlite, run, write
 
 POSTGRESQL = [
     *("psycopg", "psycopg2", "asyncpg", "django+psycopg"),
@@ -108,7 +109,7 @@ def deadlock(execute, server, key):
             execute("SET LOCAL deadlock_timeout = '1ms'")
             execute("SELECT pg_advisory_xact_lock(2)")
         finally:
-            waiter.join(PATIENCE)
+            waiter.join(MAX_WAIT)
 
 
 def serialization_failure(execute, server, key):

@@ -6,7 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 
-from transactions.databases import PATIENCE, dsn, run, until, write
+from support.waiting import MAX_WAIT, until
+from transactions.databases import dsn, run, write
 
 
 def test_pgbouncer_runs_consecutive_transactions_in_different_sessions(pgbouncer):
@@ -21,6 +22,6 @@ def test_failover_loses_only_the_commit_whose_wait_was_cancelled(standby):
         standby.cut_replication()
         writing = pool.submit(write, connection, "cancelled")
         until(standby.cancel_waits, "the commit to wait for the standby")
-        writing.result(PATIENCE)
+        writing.result(MAX_WAIT)
     standby.fail_over()
     assert standby.ask("SELECT key FROM rows", "one") == ["replicated"]

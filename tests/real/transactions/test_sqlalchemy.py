@@ -14,8 +14,8 @@ from coord.transactions.participants.adapt import adapt
 from transactions.conftest import Database
 from transactions.databases import make_sqlite
 from transactions.outages import at_every_step, disconnect, transact_with_outage
+from transactions.test_failures import engine_of
 from transactions.test_hosts import Row
-from transactions.test_mishaps import engine_of
 from transactions.test_participants import on, on_postgres
 
 

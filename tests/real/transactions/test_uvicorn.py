@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from checkout import ROOT
-from hosts.server import Server
+from frameworks.server import Server
+from support.checkout import ROOT
+from support.waiting import until
 from transactions.async_drivers import url
-from transactions.databases import until
 
 
 @pytest.fixture

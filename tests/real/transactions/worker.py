@@ -16,7 +16,8 @@ from coord.testing.participants import Watched
 from coord.transactions.commit import Commit
 from coord.transactions.participants.adapt import adapt
 from processes import member
-from transactions.databases import PATIENCE, connect, write
+from support.waiting import MAX_WAIT
+from transactions.databases import connect, write
 
 
 class Recoverer:
@@ -93,7 +94,7 @@ class Committer:
         return "committed"
 
     def reached(self):
-        assert self._reached.wait(PATIENCE / 2)
+        assert self._reached.wait(MAX_WAIT / 2)
         return self._tx.id
 
     def go(self):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from transport_lab import Lab, OtherProcess
+from support.transport_harness import Lab, OtherProcess
 
 
 @pytest.fixture(params=["tcp", "ipc", "tcp direct", "ipc direct", "memory"])

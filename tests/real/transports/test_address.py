@@ -14,7 +14,8 @@ from coord.transports import link
 from coord.transports.address import is_local, look_up, parse_bind, parse_peer
 from coord.transports.resolver import Resolver
 from coord.transports.zeromq import ZeroMQTransport
-from transport_lab import GREETING, PATIENCE, READY_ROUTER, Lab, Member, turns_for, until
+from support.transport_harness import GREETING, READY_ROUTER, Lab, Member, turns_for, until
+from support.waiting import MAX_WAIT
 
 MALFORMED = [
     ("", "does not start with"),
@@ -140,7 +141,7 @@ class Names:
             return list(self._real(host, port, type=type, flags=flags))
         self.asked += 1
         self.threads.add(threading.current_thread().name)
-        assert self.answering.wait(PATIENCE)
+        assert self.answering.wait(MAX_WAIT)
         if host not in self.known:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (number, port)) for number in self.known[host]]
@@ -179,7 +180,7 @@ def test_a_name_server_that_hangs_stalls_nobody(tcp_lab: Lab, names: Names) -> N
     assert a.transport.dropped()["unresolved"] == 1
     begun = time.monotonic()
     a.transport.close()
-    assert time.monotonic() - begun < PATIENCE / 2
+    assert time.monotonic() - begun < MAX_WAIT / 2
 
 
 def test_an_unknown_name_is_asked_for_again(tcp_lab: Lab, names: Names, caplog: pytest.LogCaptureFixture) -> None:
@@ -252,7 +253,7 @@ def test_moving_on_to_another_address_proves_nothing(
 
 def _accept(listener: socket.socket, member: Member) -> tuple[socket.socket, object]:
     listener.settimeout(0.02)
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + MAX_WAIT
     while time.monotonic() < deadline:
         member.turn()
         try:
@@ -296,7 +297,7 @@ def test_a_resolver_asks_once_for_what_is_waiting(names: Names) -> None:
     for host in ("b", "c", "c", "c"):
         resolver.ask(parse_peer(f"tcp://{host}.example:7400"))
     names.answering.set()
-    assert told.acquire(timeout=PATIENCE) and told.acquire(timeout=PATIENCE)
+    assert told.acquire(timeout=MAX_WAIT) and told.acquire(timeout=MAX_WAIT)
     assert [address.host for address, _, _ in resolver.answers()] == ["b.example", "c.example"]
     resolver.close()
     resolver.ask(parse_peer("tcp://d.example:7400"))

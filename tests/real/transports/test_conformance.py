@@ -12,7 +12,8 @@ import coord
 from coord.errors import ConfigurationError
 from coord.transports.base import Arrival, PeerEvent, Transport
 from coord.transports.zeromq import ZeroMQTransport
-from transport_lab import PATIENCE, Lab, Member, turns_for, until
+from support.transport_harness import Lab, Member, turns_for, until
+from support.waiting import MAX_WAIT
 
 
 def test_frames_arrive_whole_and_in_order(lab: Lab) -> None:
@@ -132,7 +133,7 @@ def test_receive_gives_no_more_than_asked_for(lab: Lab) -> None:
     for number in range(10):
         assert a.transport.send("b", b"%d" % number)
     sizes: list[int] = []
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + MAX_WAIT
     while sum(sizes) < 10 and time.monotonic() < deadline:
         b.transport.poll(1.0)
         sizes.append(len(b.transport.receive(3)))
@@ -175,7 +176,7 @@ def test_poll_sleeps_as_long_as_told(lab: Lab) -> None:
         assert a.transport.receive(10) == []
     a.transport.poll(0.0)
     a.transport.poll(-1.0)
-    assert time.monotonic() - begun < PATIENCE
+    assert time.monotonic() - begun < MAX_WAIT
 
 
 def test_a_wake_before_poll_ends_the_next_one(lab: Lab) -> None:
@@ -185,8 +186,8 @@ def test_a_wake_before_poll_ends_the_next_one(lab: Lab) -> None:
     for _ in range(100):
         begun = time.monotonic()
         a.transport.wake()
-        a.transport.poll(PATIENCE * 2)
-        assert time.monotonic() - begun < PATIENCE
+        a.transport.poll(MAX_WAIT * 2)
+        assert time.monotonic() - begun < MAX_WAIT
 
 
 def test_no_wake_is_ever_lost(lab: Lab) -> None:
@@ -208,9 +209,9 @@ def test_no_wake_is_ever_lost(lab: Lab) -> None:
     seen = 0
     while seen < total:
         begun = time.monotonic()
-        a.transport.poll(PATIENCE * 2)
+        a.transport.poll(MAX_WAIT * 2)
         # Frames, events: none. So only a wake ends a poll, and a lost one would make it sleep.
-        assert time.monotonic() - begun < PATIENCE
+        assert time.monotonic() - begun < MAX_WAIT
         a.transport.receive(64)
         while handed:
             handed.popleft()
@@ -229,14 +230,14 @@ def test_a_wake_ends_a_sleep_that_has_begun(lab: Lab) -> None:
 
     def owner() -> None:
         asleep.set()
-        a.transport.poll(PATIENCE * 2)
+        a.transport.poll(MAX_WAIT * 2)
         woken.set()
 
     thread = threading.Thread(target=owner)
     thread.start()
-    assert asleep.wait(PATIENCE)
+    assert asleep.wait(MAX_WAIT)
     a.transport.wake()
-    assert woken.wait(PATIENCE)
+    assert woken.wait(MAX_WAIT)
     thread.join()
 
 
@@ -246,8 +247,8 @@ def test_a_frame_ends_a_sleep(lab: Lab) -> None:
     begun = time.monotonic()
     assert a.transport.send("b", b"x")
     while not b.frames:
-        b.turn(timeout=PATIENCE * 2)
-    assert time.monotonic() - begun < PATIENCE
+        b.turn(timeout=MAX_WAIT * 2)
+    assert time.monotonic() - begun < MAX_WAIT
 
 
 def test_close_is_prompt_and_final(lab: Lab) -> None:
@@ -257,15 +258,15 @@ def test_close_is_prompt_and_final(lab: Lab) -> None:
     begun = time.monotonic()
     a.transport.close()
     a.transport.close()
-    assert time.monotonic() - begun < PATIENCE / 2
+    assert time.monotonic() - begun < MAX_WAIT / 2
     assert not a.transport.send("b", b"x")
     assert a.transport.receive(10) == []
-    a.transport.poll(PATIENCE * 2)
+    a.transport.poll(MAX_WAIT * 2)
     a.transport.wake()
     a.transport.set_peers({"b": lab.address("b")})
     assert not a.transport.send("b", b"x")
     assert all(isinstance(event, PeerEvent) for event in a.transport.events())
-    assert time.monotonic() - begun < PATIENCE
+    assert time.monotonic() - begun < MAX_WAIT
     b.turn()
 
 

@@ -19,7 +19,8 @@ from coord.transports.dialer import Dialer
 from coord.transports.memory import MemoryNetwork, MemoryTransport
 from coord.transports.router import REPLIES_QUEUED
 from coord.transports.zeromq import ZeroMQTransport
-from transport_lab import PATIENCE, READY_DEALER, Member, shake_hands, turns_for, until
+from support.transport_harness import READY_DEALER, Member, shake_hands, turns_for, until
+from support.waiting import MAX_WAIT
 
 
 class End(Member):
@@ -203,7 +204,7 @@ def test_a_signal_is_not_lost_by_sending_in_between(start: Make) -> None:
         until(lambda: len(home.arrived) == 2 * number + 2, home)  # noqa: B023
         while len(client.arrived) <= number:
             before = len(client.arrived)
-            client.turn(timeout=PATIENCE)
+            client.turn(timeout=MAX_WAIT)
             assert len(client.arrived) > before, "slept on something that had arrived"
 
 
@@ -345,7 +346,7 @@ def test_large_frames_that_come_faster_than_they_are_taken_are_thrown_away(start
         thread.start()
         honest = 0
         try:
-            deadline = time.monotonic() + PATIENCE
+            deadline = time.monotonic() + MAX_WAIT
             while home.transport.dropped()["flood"] < 1000:
                 assert time.monotonic() < deadline, "nothing is thrown away"
                 honest += client.transport.send("home", b"honest")

@@ -13,7 +13,7 @@ import pytest
 
 from coord.transports import curve, direct
 from coord.transports.zeromq import ZeroMQTransport
-from transport_lab import Lab, Member, until
+from support.transport_harness import Lab, Member, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only there")
 

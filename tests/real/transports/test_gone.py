@@ -14,7 +14,8 @@ import pytest
 from coord.transports import link, probe
 from coord.transports.address import Target
 from coord.transports.zeromq import ZeroMQTransport
-from transport_lab import GREETING, PATIENCE, READY_ROUTER, Lab, Member, OtherProcess, turns_for, until
+from support.transport_harness import GREETING, READY_ROUTER, Lab, Member, OtherProcess, turns_for, until
+from support.waiting import MAX_WAIT
 
 Start = Callable[..., OtherProcess]
 
@@ -22,7 +23,7 @@ Start = Callable[..., OtherProcess]
 @pytest.fixture
 def watcher(request: pytest.FixtureRequest) -> Iterator[Member]:
     """A member that misses a silent peer only if the test says after how many seconds."""
-    patience = getattr(request, "param", PATIENCE)
+    patience = getattr(request, "param", MAX_WAIT)
     transport = ZeroMQTransport(None, heartbeat_interval=patience / 5, heartbeat_timeout=patience)
     transport.start()
     yield Member(transport)

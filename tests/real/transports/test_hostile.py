@@ -18,7 +18,8 @@ import zmq
 from coord.transports import callers
 from coord.transports.poller import wait_readable
 from coord.transports.zeromq import ANSWERS_PAUSE, ANSWERS_TAKEN, ZeroMQTransport
-from transport_lab import GREETING, PATIENCE, READY_DEALER, READY_ROUTER, Lab, Member, shake_hands, turns_for, until
+from support.transport_harness import GREETING, READY_DEALER, READY_ROUTER, Lab, Member, shake_hands, turns_for, until
+from support.waiting import MAX_WAIT
 
 MORE, LONG = 1, 2
 
@@ -294,7 +295,7 @@ def test_descriptors_are_left_to_the_rest_of_the_process(
         member.turn(timeout=0.0)
     until(lambda: member.transport.dropped()["descriptors"] > 10, member)
     assert strangers[0].recv(1 << 16) is not None
-    strangers[0].settimeout(PATIENCE)
+    strangers[0].settimeout(MAX_WAIT)
     while strangers[0].recv(1 << 16):
         continue
     assert_serves(member, peer)
@@ -357,14 +358,14 @@ def test_a_peer_that_comes_and_goes_while_nobody_looks() -> None:
         try:
             while connections < 5000:
                 # The first ones come for certain, however late.
-                _welcome(listener, PATIENCE if connections <= 100 else 0.5)
+                _welcome(listener, MAX_WAIT if connections <= 100 else 0.5)
                 connections += 1
         except TimeoutError:
             pass  # libzmq's thread waits for room
         assert 100 < connections < 5000
         begun = time.monotonic()
         transport.close()
-        assert time.monotonic() - begun < PATIENCE / 2
+        assert time.monotonic() - begun < MAX_WAIT / 2
 
 
 def _welcome(listener: socket.socket, patience: float) -> None:

@@ -20,8 +20,9 @@ from coord.transports.memory import MemoryNetwork
 from coord.transports.poller import Poller
 from coord.transports.probe import Greeting
 from coord.transports.zeromq import ZeroMQTransport
-from standstill import stand_still
-from transport_lab import PATIENCE, Lab, Member, OtherProcess, until
+from support.pausing import stand_still
+from support.transport_harness import Lab, Member, OtherProcess, until
+from support.waiting import MAX_WAIT
 
 
 class Asker:
@@ -43,7 +44,7 @@ class Asker:
         """Take the next answer."""
         before = self.planned
         while self.planned == before:
-            self.poller.poll(PATIENCE)
+            self.poller.poll(MAX_WAIT)
 
     def later(self, seconds: float) -> None:
         self.now += seconds
@@ -222,13 +223,13 @@ def test_a_stopped_process_is_told_from_a_busy_one(
         until(lambda: link.due == float("inf"), watcher)
 
     process.ask("hold")
-    ask(PATIENCE)
+    ask(MAX_WAIT)
     assert watcher.kinds("b") == ["up"]
     stand_still(process.process.pid)
     ask(0.3)
     assert watcher.kinds("b") == ["up", "still"]
     process.process.send_signal(signal.SIGCONT)
-    ask(PATIENCE)
+    ask(MAX_WAIT)
     assert watcher.kinds("b") == ["up", "still"]
 
 

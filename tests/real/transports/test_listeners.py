@@ -10,7 +10,8 @@ import pytest
 from coord.errors import ConfigurationError
 from coord.transports.dialer import Dialer
 from coord.transports.zeromq import ZeroMQTransport
-from transport_lab import GREETING, PATIENCE, READY_DEALER, Member, until
+from support.transport_harness import GREETING, READY_DEALER, Member, until
+from support.waiting import MAX_WAIT
 
 
 @pytest.fixture
@@ -134,7 +135,7 @@ def server(start, path):
 @pytest.fixture
 def raw(stack, server, path):
     opened = stack.enter_context(socket.socket(socket.AF_UNIX))
-    opened.settimeout(PATIENCE)
+    opened.settimeout(MAX_WAIT)
     opened.connect(str(path))
     return opened
 

@@ -14,7 +14,8 @@ import pytest
 
 from coord.transports.base import DOWN, GONE, UP, PeerEvent
 from coord.transports.memory import LinkFaults, MemoryNetwork, MemoryTransport
-from transport_lab import PATIENCE, Member, until
+from support.transport_harness import Member, until
+from support.waiting import MAX_WAIT
 
 WILD = LinkFaults(delay=0.01, jitter=0.05, loss=0.2, duplicate=0.2, reorder=0.3)
 
@@ -327,7 +328,7 @@ def test_three_threads_talk_through_faults() -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(PATIENCE)
+        thread.join(MAX_WAIT)
     deadline.set()
     assert heard == {"a": {b"b", b"c"}, "b": {b"a", b"c"}, "c": {b"a", b"b"}}
 

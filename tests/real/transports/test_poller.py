@@ -11,7 +11,7 @@ import pytest
 
 from coord.transports import nonblocking
 from coord.transports.poller import Poller
-from transport_lab import PATIENCE
+from support.waiting import MAX_WAIT
 
 
 @pytest.fixture(params=["eventfd", "pipe"])
@@ -30,7 +30,7 @@ def test_a_handler_runs_when_its_descriptor_is_ready(poller: Poller) -> None:
     poller.poll(0.0)
     assert seen == []
     os.write(write_fd, b"x")
-    poller.poll(PATIENCE)
+    poller.poll(MAX_WAIT)
     assert seen == [b"x"]
     poller.forget(read_fd)
     poller.forget(read_fd)
@@ -52,7 +52,7 @@ def test_a_handler_forgotten_by_an_earlier_one_does_not_run(poller: Poller) -> N
     for number, (read_fd, write_fd) in enumerate(pipes):
         poller.watch(read_fd, lambda number=number: forget_the_other(number))
         os.write(write_fd, b"x")
-    poller.poll(PATIENCE)
+    poller.poll(MAX_WAIT)
     assert len(ran) == 1
     for pair in pipes:
         for fd in pair:
@@ -69,14 +69,14 @@ def test_no_wake_is_lost_and_many_are_one(poller: Poller) -> None:
             turn[0] = number + 1
             poller.wake()
             if number % 3 == 0:
-                assert done.acquire(timeout=PATIENCE)
+                assert done.acquire(timeout=MAX_WAIT)
 
     thread = threading.Thread(target=waker)
     thread.start()
     seen = 0
     polls = 0
     while seen < rounds:
-        poller.poll(PATIENCE * 3)
+        poller.poll(MAX_WAIT * 3)
         polls += 1
         for number in range(seen, turn[0]):
             if number % 3 == 0:
@@ -105,8 +105,8 @@ class WokenWhileParking(Poller):
 def test_a_wake_in_the_worst_moment() -> None:
     poller = WokenWhileParking()
     begun = time.monotonic()
-    poller.poll(PATIENCE * 3)
-    assert time.monotonic() - begun < PATIENCE
+    poller.poll(MAX_WAIT * 3)
+    assert time.monotonic() - begun < MAX_WAIT
     poller.close()
 
 
@@ -118,8 +118,8 @@ def test_waking_a_sleeper_that_is_full_of_wake_ups(poller: Poller) -> None:
     poller._parked = False
     poller._woken = False
     begun = time.monotonic()
-    poller.poll(PATIENCE * 3)
-    assert time.monotonic() - begun < PATIENCE
+    poller.poll(MAX_WAIT * 3)
+    assert time.monotonic() - begun < MAX_WAIT
 
 
 def test_a_thread_that_stands_still_keeps_no_other_from_waking(poller: Poller, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -129,17 +129,17 @@ def test_a_thread_that_stands_still_keeps_no_other_from_waking(poller: Poller, m
     def write_later(fd: int, data: bytes) -> int:
         if threading.current_thread() is still:
             stands.set()
-            assert go_on.wait(PATIENCE * 3)
+            assert go_on.wait(MAX_WAIT * 3)
         return write(fd, data)
 
     monkeypatch.setattr(nonblocking, "write", write_later)
     still, other = (threading.Thread(target=poller.wake) for _ in range(2))
     poller._parked = True
     still.start()
-    assert stands.wait(PATIENCE)
+    assert stands.wait(MAX_WAIT)
     poller._parked = True
     other.start()
-    other.join(PATIENCE)
+    other.join(MAX_WAIT)
     assert not other.is_alive()
     # Nor does a thread write into a file that has since got the number.
     fd = poller._ends.write_fd

@@ -19,7 +19,8 @@ from coord.errors import ConfigurationError
 from coord.system import logs
 from coord.transports import link, poller
 from coord.transports.zeromq import ZeroMQTransport
-from transport_lab import PATIENCE, Lab, Member, OtherProcess, turns_for, until
+from support.transport_harness import Lab, Member, OtherProcess, turns_for, until
+from support.waiting import MAX_WAIT
 
 
 def start_error(bind: str) -> str:
@@ -192,7 +193,7 @@ def test_a_peer_that_nobody_could_dial_is_left_out(socket_lab: Lab, caplog: pyte
     assert a.transport.send("b", b"x")
     assert not any(a.transport.send(peer, b"x") for peer in nonsense)
     until(lambda: b.frames == [b"x"], b)
-    logs.flush(PATIENCE)
+    logs.flush(MAX_WAIT)
     said = [record.getMessage() for record in caplog.records]
     assert [text.partition(":")[0] for text in said] == [f"cannot reach peer {peer} yet" for peer in nonsense]
     assert "'tcp://10.0.0.1' has no port" in said[0]
@@ -230,8 +231,8 @@ def test_a_wake_before_start_is_not_lost(tcp_lab: Lab) -> None:
     transport.wake()
     transport.start()
     begun = time.monotonic()
-    transport.poll(PATIENCE * 2)
-    assert time.monotonic() - begun < PATIENCE
+    transport.poll(MAX_WAIT * 2)
+    assert time.monotonic() - begun < MAX_WAIT
 
 
 def test_many_starts_leave_nothing_behind(tmp_path: Path) -> None:
@@ -278,7 +279,7 @@ def test_a_transport_nobody_closed_does_not_hang_the_process(ending: str) -> Non
         f"{ending}\n"
     )
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
-    run = subprocess.run([sys.executable, "-c", script], timeout=PATIENCE, env=environment, check=False)
+    run = subprocess.run([sys.executable, "-c", script], timeout=MAX_WAIT, env=environment, check=False)
     assert run.returncode == 0
 
 

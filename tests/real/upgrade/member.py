@@ -1,6 +1,6 @@
 """A member in a process of its own, of the present release or the next (`upgrade.release`): which, its path says.
 
-As `processes.member`, and it tells which versions are spoken. What must not live here: judging.
+As `processes.member`, and it tells which versions are spoken.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The release to come: a copy of this one that speaks one protocol version more, and has something new in it.
 
 What is new is a command, `put_reversed`, which the present release does not know. It stands for whatever a later
-version may bring, and shows what adding that takes; see CONTRIBUTING.md. What must not live here: what is done with it.
+version may bring, and shows what adding that takes; see CONTRIBUTING.md.
 """
 
 from __future__ import annotations

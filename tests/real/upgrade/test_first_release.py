@@ -9,10 +9,11 @@ from contextlib import closing
 import pytest
 
 import coord
-from checkout import ROOT
-from processes.harness import PATIENCE, Group
+from processes.harness import Group
 from processes.history import History
 from processes.workload import Workload
+from support.checkout import ROOT
+from support.waiting import MAX_WAIT
 from upgrade.test_rolling import WRITES, check_end, use
 
 FIRST_RELEASE = "c4cdd0d"
@@ -38,7 +39,7 @@ def test_what_is_new_waits_for_the_last_member(tmp_path):
         with Workload(group, history, 1) as load:
             for member in group.alive:
                 load.wait(history.acknowledged + WRITES)
-                client.config.put("new/attached", True, timeout=PATIENCE)
+                client.config.put("new/attached", True, timeout=MAX_WAIT)
                 assert client.lock("job").describe().transactions == ()
                 with pytest.raises(coord.Unavailable):
                     commit(client, connection, 1.0)
@@ -47,8 +48,8 @@ def test_what_is_new_waits_for_the_last_member(tmp_path):
                 member.kill()
                 use(member, None)
                 member.start()
-            commit(client, connection, PATIENCE)
-            assert client.decide("new", 1, timeout=PATIENCE) == 1
+            commit(client, connection, MAX_WAIT)
+            assert client.decide("new", 1, timeout=MAX_WAIT) == 1
             load.wait(history.acknowledged + WRITES)
         load.check()
         check_end(group, history)

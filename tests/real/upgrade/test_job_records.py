@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.lab import PATIENCE, environment
+from cli.harness import environment
 from coord.api.once import records
+from support.waiting import MAX_WAIT
 from upgrade.test_once_command import release  # noqa: F401
 
 #: Calls the job for each key, and prints the outcomes. Keys that start with "order" are explicit.
@@ -31,7 +32,7 @@ def test_only_superseded_periods_of_an_older_release_are_deleted(release: Path) 
 
         def older(*keys: str) -> list[str]:
             command, variables = [sys.executable, "-c", WORKER, directory, *keys], environment(PYTHONPATH=str(release))
-            return subprocess.check_output(command, env=variables, cwd="/", text=True, timeout=PATIENCE).split()
+            return subprocess.check_output(command, env=variables, cwd="/", text=True, timeout=MAX_WAIT).split()
 
         periods = [f"{number:02}" for number in range(61)]
         assert older("order 1", "order 2", *periods) == ["ran"] * 63

@@ -10,12 +10,13 @@ from pathlib import Path
 import pytest
 
 import coord
-from checkout import ROOT
-from cli.lab import PATIENCE, Process, environment, parsed, run, run_process
+from cli.harness import Process, environment, parsed, run, run_process
 from cli.test_once_rules import by_command, check_agreement
 from cli.test_once_schedules import DECADE, declare
 from coord.control.client import ControlClient, control_address
-from ports import free_addresses
+from support.checkout import ROOT
+from support.ports import free_addresses
+from support.waiting import MAX_WAIT
 
 
 @pytest.fixture(params=["c4cdd0d", "ec146c5"])
@@ -68,13 +69,13 @@ def test_the_command_shares_a_directory_with_an_older_application(release: Path)
         application = ["env", f"PYTHONPATH={release}", sys.executable, "-c", APPLICATION, directory]
         command = ["once", "run", "-d", directory, "report"]
         current = ["env", f"PYTHONPATH={environment()['PYTHONPATH']}", sys.executable, "-m", "coord.cli", *command]
-        subprocess.run([*application, *current, "monday", "--", "true"], check=True, timeout=PATIENCE, cwd="/")
+        subprocess.run([*application, *current, "monday", "--", "true"], check=True, timeout=MAX_WAIT, cwd="/")
         assert run("get", "starts", "-d", directory).stdout == "1\n"
         # The application starts and stops during the job.
         done = run_process(*command, "tuesday", "--", *application, "true")
         assert done.returncode == 0, done.stderr
         # It could not start if the command had raised the protocol version.
-        subprocess.run([*application, "true"], check=True, timeout=PATIENCE, cwd="/")
+        subprocess.run([*application, "true"], check=True, timeout=MAX_WAIT, cwd="/")
         assert run("get", "starts", "-d", directory).stdout == "3\n"
         assert run("once", "ls", "-d", directory).stdout.count(" done ") == 2
 

@@ -17,10 +17,11 @@ import pytest
 import coord
 from coord.machine.replies import BAD_COMMAND, OK
 from coord.wire.version import NEWEST
-from processes.harness import PATIENCE, Group, MemberProcess
+from processes.harness import Group, MemberProcess
 from processes.history import History
 from processes.workload import Workload
-from safety import check_states
+from support.safety import check_states
+from support.waiting import MAX_WAIT
 from upgrade.release import NEXT, OPERATION, make_next
 
 #: Enough for each thing learned to have been written down many times over.
@@ -66,7 +67,7 @@ def use(member: MemberProcess, release: Path | None) -> None:
 
 
 def until(what: str, condition: Callable[[], bool], group: Group) -> None:
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + MAX_WAIT
     while not condition():
         if time.monotonic() > deadline:
             versions = {member.name: member.call("versions") for member in group.alive}

@@ -15,12 +15,12 @@ from typing import Any
 import pytest
 
 import coord
-from checkout import ROOT
 from coord.member import worker_versions
 from coord.storage.lives import LifeLock
 from coord.wire.version import NEWEST
-from opening.lab import until
-from ports import free_addresses
+from support.checkout import ROOT
+from support.ports import free_addresses
+from support.waiting import until
 
 #: The newest protocol version of each release.
 RELEASES = {"c4cdd0d": 1, "ec146c5": 2}

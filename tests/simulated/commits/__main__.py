@@ -7,8 +7,8 @@ import logging
 from collections import Counter
 
 from commits.failover import FailoverWorld
-from commits.mistakes import MISTAKES, hunt
-from commits.world import World
+from commits.mutants import MISTAKES, hunt
+from commits.simulation import World
 
 parser = argparse.ArgumentParser(prog="python tests commits", description=__doc__)
 parser.add_argument("--first", type=int, default=0)

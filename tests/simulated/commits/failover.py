@@ -9,7 +9,7 @@ from contextlib import nullcontext
 from functools import partial
 from unittest.mock import patch
 
-from commits.world import SECONDS, World, demand
+from commits.simulation import SECONDS, World, demand
 from coord.machine import outcomes
 from coord.machine.cluster_clock import NANOSECONDS
 

@@ -6,7 +6,7 @@ import pytest
 
 import coord
 from commits.databases import Database
-from commits.world import protocol_2
+from commits.simulation import protocol_2
 from coord.api.caller import caller_of
 from coord.machine import outcomes
 from coord.machine.cluster_clock import NANOSECONDS

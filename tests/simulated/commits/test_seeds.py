@@ -7,8 +7,8 @@ from collections import Counter
 import pytest
 
 from commits.failover import FailoverWorld
-from commits.mistakes import MISTAKES, hunt
-from commits.world import FAULTS, World, protocol_2
+from commits.mutants import MISTAKES, hunt
+from commits.simulation import FAULTS, World, protocol_2
 
 #: Where the hunt begins: `python tests commits --mutants` tells.
 FIRST = {

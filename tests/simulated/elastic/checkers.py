@@ -12,7 +12,7 @@ from coord.testing.process import Process, Watcher
 
 if TYPE_CHECKING:
     from elastic.client import Client
-    from elastic.world import World
+    from elastic.simulation import World
 
 #: A group admits this many members more than it has voters.
 LEARNERS = 4

@@ -15,7 +15,7 @@ from coord.wire.frame import Identity
 from elastic.workload import LOCK
 
 if TYPE_CHECKING:
-    from elastic.world import World
+    from elastic.simulation import World
 
 
 class Client:

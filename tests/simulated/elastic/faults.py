@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from coord.testing.chance import stream
 from coord.testing.network import between
-from elastic.world import Pod, World
+from elastic.simulation import Pod, World
 
 
 class Faults:

@@ -17,7 +17,7 @@ from coord.member.listing import DnsListing
 from coord.raft import founding
 from elastic.checkers import Violation
 from elastic.scenarios import SCENARIOS, Run
-from elastic.world import EPOCH_START, Stuck
+from elastic.simulation import EPOCH_START, Stuck
 from simulation.rewrite import Edit, rewritten
 
 _TWO_GROUPS, _SHRINKING, _FALLING = "two groups", "shrinking quorum", "falling token"

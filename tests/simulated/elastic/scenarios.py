@@ -16,7 +16,7 @@ from coord.testing.hardware import Hardware
 from coord.testing.network import Conditions
 from elastic.client import Client
 from elastic.faults import Faults
-from elastic.world import OPTIONS, STOP_SECONDS, Pod, World
+from elastic.simulation import OPTIONS, STOP_SECONDS, Pod, World
 
 Results = dict[str, float]
 #: The least seconds between two lookups at rest. A lookup is two queries: A and AAAA.

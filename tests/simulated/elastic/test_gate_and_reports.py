@@ -11,7 +11,7 @@ from coord.machine.lock_table import EPOCH_SHIFT
 from coord.member.figures import figures_of
 from coord.member.report import report_of
 from coord.system import logs
-from elastic.world import Pod, World
+from elastic.simulation import Pod, World
 
 #: The start of epoch 1,000,000 as Unix time.
 MINUTE = 1_735_689_600 + 60 * 1_000_000

@@ -17,7 +17,7 @@ from coord.raft.batch import encode_entry
 from coord.raft.core import Core
 from coord.storage.promise import PROMISE, load_promise
 from coord.testing.disk import DATA
-from elastic.world import Pod, World
+from elastic.simulation import Pod, World
 from simulation.rewrite import Edit, rewritten
 
 #: Long enough for a recovery to happen, if anything allows it.

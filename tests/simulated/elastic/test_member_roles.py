@@ -9,7 +9,7 @@ from coord.paxos.operations import INCREMENT, OK, Call
 from coord.testing.disk import SimDisk
 from coord.testing.hardware import Start
 from coord.wire.peer_messages import Leave
-from elastic.world import World
+from elastic.simulation import World
 
 
 def settled(replicas, seed=1, **arguments):

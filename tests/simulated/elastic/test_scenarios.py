@@ -6,7 +6,7 @@ import pytest
 
 from elastic.mutants import MUTANTS, first_catch
 from elastic.scenarios import SCENARIOS, Run
-from how_many import seeds
+from support.sample_sizes import seeds
 
 
 @pytest.mark.parametrize("name", SCENARIOS)

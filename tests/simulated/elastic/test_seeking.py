@@ -11,7 +11,7 @@ from coord.member.seeking import Seeking
 from coord.testing.network import Conditions
 from coord.transports.base import NAMELESS
 from coord.wire.peer_messages import Founding
-from elastic.world import World
+from elastic.simulation import World
 
 WORLDS = range(int(os.environ.get("COORD_WORLDS", "2")))
 SILENT = "tcp://10.9.9.9:7400"

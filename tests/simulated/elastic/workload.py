@@ -12,7 +12,7 @@ from coord.testing.chance import stream
 from coord.testing.process import Process
 
 if TYPE_CHECKING:
-    from elastic.world import World
+    from elastic.simulation import World
 
 LOCK = "lock"
 _VALUE = encode_value(1)

@@ -11,7 +11,7 @@ import sys
 from exhaustive.known import LARGE, SMALL, problem_of
 from exhaustive.scope import FREE, INSTANT, REAL, SLOW, Scope
 from exhaustive.search import Outcome, Search
-from exhaustive.story import Story
+from exhaustive.trace import Story
 
 
 def options() -> argparse.Namespace:

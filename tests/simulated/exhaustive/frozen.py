@@ -13,8 +13,6 @@ What is abstracted:
 - *Chance.* Election timeouts are all the shortest: late is late. The number a follower's reads begin with is one
   thousand more with each life, for what is random there only has to differ.
 - *Order* of what is sent at once: there is none, the network has none either.
-
-What must not live here: which inputs there are (`exhaustive.turn`), what must hold (`exhaustive.rules`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Scopes that were searched to their end, and how many states each has: the same in every run and under every Python.
 
-The numbers change with the core's behaviour; whoever changed that says here what they are now. What must not live here:
-the search itself.
+The numbers change with the core's behaviour; whoever changed that says here what they are now.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Mistakes put back into the core, one at a time, and the scope in which the search must find each.
 
 A mutant rewrites a few words of one function; where the words are no longer there, applying it fails, so the table
-cannot silently come to test nothing. What must not live here: the search.
+cannot silently come to test nothing.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from coord.raft.roles import LEADER
 from exhaustive.frozen import NAMES, FrozenLog, Local
-from exhaustive.turn import Turn, log_end, log_term, require
+from exhaustive.iteration import Turn, log_end, log_term, require
 
 MAJORITY = len(NAMES) // 2 + 1
 

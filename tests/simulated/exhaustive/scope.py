@@ -1,7 +1,4 @@
-"""How far a search goes: the bounds, and where it begins.
-
-What must not live here: the search itself.
-"""
+"""How far a search goes: the bounds, and where it begins."""
 
 from __future__ import annotations
 

@@ -19,8 +19,6 @@ never: so loss, reordering and any number of repetitions need no steps of their 
 - *Turns are atomic* (`turn`), and a member that crashes is back at once: while it is away, messages are simply late.
 
 Breadth first, so the first violation found has the shortest story, up to those free answers.
-
-What must not live here: the rules, or what a turn is.
 """
 
 from __future__ import annotations
@@ -42,10 +40,10 @@ from coord.raft.messages import (
     VoteResponse,
 )
 from exhaustive.frozen import NAMES, FrozenMessage, Local, rename, swap_names
+from exhaustive.iteration import Input, Process, Step, Turn, Violation, deliveries, inputs, require
 from exhaustive.rules import History, judge
 from exhaustive.scope import INSTANT, Scope
-from exhaustive.story import Story
-from exhaustive.turn import Input, Process, Step, Turn, Violation, deliveries, inputs, require
+from exhaustive.trace import Story
 
 PLACES = range(len(NAMES))
 ORDERS = list(permutations(PLACES))

@@ -16,7 +16,7 @@ from exhaustive.mutants import MUTANTS, TWO_LEAD, Mutant, applied
 from exhaustive.rules import differ_at
 from exhaustive.scope import Scope
 from exhaustive.search import ORDERS, Outcome, Search
-from exhaustive.story import Story
+from exhaustive.trace import Story
 
 
 @pytest.mark.parametrize("name", SMALL)

@@ -41,9 +41,9 @@ from exhaustive.frozen import (
     thaw,
     thaw_message,
 )
+from exhaustive.iteration import Input, Process, Turn, deliveries, inputs
 from exhaustive.mutants import FORWARDED_SLOWLY
 from exhaustive.scope import FREE, INSTANT, REAL, Scope
-from exhaustive.turn import Input, Process, Turn, deliveries, inputs
 
 SCOPES = [
     Scope(terms=4, entries=4, crashes=9, rounds=30, reads=30, pre_votes=REAL, stickiness=True),

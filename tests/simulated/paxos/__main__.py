@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from collections import Counter
 
-from paxos.mistakes import MISTAKES, hunt
+from paxos.mutants import MISTAKES, hunt
 from paxos.schedules import registers, three_phase
 
 parser = argparse.ArgumentParser(prog="python tests paxos", description=__doc__)

@@ -7,8 +7,8 @@ from collections import Counter
 
 from coord.paxos.operations import ANY, COLLECT, GET, INCREMENT, LOST, SET
 from coord.paxos.three_phase import ABORT, COMMIT
-from paxos.judge import demand
-from paxos.lab import Lab, Member
+from paxos.checker import demand
+from paxos.harness import Lab, Member
 
 
 class Weather:

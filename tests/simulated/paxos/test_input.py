@@ -11,7 +11,7 @@ from coord.paxos.operations import COLLECT, GET, INCREMENT, LIST, SET
 from coord.security.permissions import read_rights
 from golden.test_golden import agrees, from_text, to_text
 from machine.test_transactions import spoiled
-from paxos.lab import Lab
+from paxos.harness import Lab
 from paxos.schedules import Worker
 from storage.builders import PATH, fresh_storage
 

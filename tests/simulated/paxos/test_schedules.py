@@ -6,9 +6,9 @@ from collections import Counter
 
 import pytest
 
-from paxos.mistakes import MISTAKES, hunt
+from paxos.mutants import MISTAKES, hunt
+from paxos.scenarios import STORIES
 from paxos.schedules import registers, three_phase
-from paxos.stories import STORIES
 
 
 @pytest.mark.parametrize("first", range(0, 5000, 1000))

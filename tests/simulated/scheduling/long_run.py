@@ -18,11 +18,11 @@ from datetime import date, datetime, time, timedelta
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
-from checkout import ROOT
 from coord.testing.disk import SimDisk
 from coord.testing.simulation import Simulation
 from coord.testing.virtual import VirtualWorld
 from scheduling.deployment import DAY, HOUR, MINUTE, Deployment, utc
+from support.checkout import ROOT
 
 START = utc("2026-01-20 14:00")
 #: Faults happen this long after a whole second: after the runs that were due, and before the next ones.

@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-import dst_cases
 from scheduling.deployment import DAY, HOUR, MINUTE, Deployment, utc
+from support import dst_cases
 
 NOON = utc("2026-06-01 12:00")
 YEAR = 365 * DAY

@@ -8,9 +8,9 @@ import pytest
 
 import coord
 from coord.wire.shard_layout import plan_key
-from how_many import seeds
 from shards.deployment import Deployment
 from shards.faults import run_seed
+from support.sample_sizes import seeds
 
 #: The default session TTL plus the default lock-delay.
 EXPIRY_SECONDS = 20

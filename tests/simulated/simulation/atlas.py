@@ -1,8 +1,7 @@
 """The fault atlas: which disks may be harmed, so that every committed entry keeps a good copy and a majority remains.
 
 Of every membership that is in force anywhere, or may come to be by what was asked for: so whatever is lost all the
-same, and whoever stands still, is a bug and no bad luck. What must not live here: how a disk is harmed
-(`coord.testing.disk`), or when (`faults`, `steward`).
+same, and whoever stands still, is a bug and no bad luck.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from simulation.configs import every_half, halves
 
 if TYPE_CHECKING:
     from simulation.orders import Order
-    from simulation.world import World
+    from simulation.simulator import World
 
 #: So many memberships may follow from those there are before nobody looks further.
 _FOLLOWING_MAX = 200

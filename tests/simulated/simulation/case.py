@@ -1,6 +1,6 @@
 """One world to run, written down in few words: a seed, and what is changed in what it draws.
 
-So a failure can be named in one command, and made smaller. What must not live here: how it is made smaller (`shrink`).
+So a failure can be named in one command, and made smaller.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dataclasses import dataclass, fields, replace
 from typing import Any
 
 from simulation.knobs import Knobs, draw
-from simulation.world import Blow, World
+from simulation.simulator import Blow, World
 
 #: Knobs of parts of a world are named with the part.
 _PARTS = ("conditions", "hardware")

@@ -1,6 +1,6 @@
 """Where each mistake was last caught: there it is tried first, so that every run of the tests can catch them all.
 
-`python tests mutants --record` writes the file. What must not live here: how a mistake is hunted (`mutants`).
+`python tests mutants --record` writes the file.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """What callers want of the group, what they are told, and what they see: the histories that are checked at the end.
 
 Each client has one wish at a time, at a member that lives; a write whose fate is unknown stays open for ever, and the
-client goes on under a new name. What must not live here: what the answers must be (`replies`, the checkers).
+client goes on under a new name.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from simulation.knobs import NEVER
 from simulation.rules import FlooredRead
 
 if TYPE_CHECKING:
-    from simulation.world import World
+    from simulation.simulator import World
 
 _OK, _CONFLICT = 0, 4
 _NANOSECONDS = 1_000_000_000

@@ -1,7 +1,6 @@
 """Memberships as the oracles see them: read from logs and disks, never from what a member believes to be in force.
 
-Who decides is counted here by disks, each known by its incarnation, and shares no code with what it judges. What must
-not live here: which change may follow on which (`member_rules`).
+Who decides is counted here by disks, each known by its incarnation, and shares no code with what it judges.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from coord.raft.membership import MemberRecord, Membership, membership_in
 if TYPE_CHECKING:
     from coord.raft.log import Log
     from coord.testing.process import Process
-    from simulation.world import World
+    from simulation.simulator import World
 
 #: The index that set a membership, and the membership.
 Config = tuple[int, Membership]

@@ -1,7 +1,6 @@
 """What goes wrong during the chaos, and when. Every trouble has its own stream of chance.
 
 Each blow is numbered and may be left out (`World.kept`), without moving any other: so a failure is made smaller.
-What must not live here: troubles of single frames (`coord.testing.network`), or what a crash does to a disk.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from coord.testing.process import Process
 from simulation.knobs import NEVER
 
 if TYPE_CHECKING:
-    from simulation.world import World
+    from simulation.simulator import World
 
 _DOWN_SECONDS = (0.05, 5.0)
 _PAUSE_SECONDS = (0.1, 8.0)

@@ -1,7 +1,4 @@
-"""What clients wished for and were told, in real time: kept until the end, then given to the checkers.
-
-What must not live here: how a history is judged (`coord.testing.linearizability`, `coord.testing.revisions`).
-"""
+"""What clients wished for and were told, in real time: kept until the end, then given to the checkers."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ from coord.testing.process import Process
 from coord.testing.revisions import check_revisions
 
 if TYPE_CHECKING:
-    from simulation.world import World
+    from simulation.simulator import World
 
 #: What is given to the search: operations, and writes of unknown outcome among them.
 _PART_MAX, _UNKNOWN_MAX = 100, 3

@@ -1,7 +1,7 @@
 """What one simulated world is like: drawn anew for each seed, most troubles switched off in any one of them.
 
 Swarm testing: a world in which everything goes wrong at once hides the mistakes that need one trouble and peace
-otherwise. What must not live here: how a trouble is made (`faults`, `coord.testing`).
+otherwise.
 """
 
 from __future__ import annotations

@@ -2,8 +2,7 @@
 
 A belief is what a caller would be told by `Hold.held`: it was told that its request is granted, it has not given that
 back, it was not told that it is lost, and the lease of its session stands by its own clock; whether its process runs or
-stands still. What must not live here: what the log itself may say of locks (`lock_rules`); who asks for what
-(`lock_clients`).
+stands still.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from coord.testing.process import Process
 from simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.world import World
+    from simulation.simulator import World
 
 #: What watchers of one session may be told after what. VALID to SUSPENDED is for processes that stood still.
 _AFTER = {

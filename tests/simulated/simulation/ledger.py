@@ -1,15 +1,12 @@
-"""The ledger: what every long run came to, by commit; the totals stand at its end. Only added to.
-
-What must not live here: how seeds are run (`run`).
-"""
+"""The ledger: what every long run came to, by commit; the totals stand at its end. Only added to."""
 
 from __future__ import annotations
 
 import subprocess
 from pathlib import Path
 
-from checkout import ROOT
 from simulation.run import Totals
+from support.checkout import ROOT
 
 LEDGER = Path(__file__).with_name("LEDGER.md")
 _HEAD = """# Ledger of simulated runs

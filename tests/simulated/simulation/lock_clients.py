@@ -1,8 +1,7 @@
 """What callers want of locks: to hold them a while, to give up waiting, to hand on, to write under their protection.
 
 Each client has one request at a time, at a member that lives; what users do in several threads, several clients do.
-Locks named l0, l1, ... are few, so that there is always somebody in the way; every third is a semaphore. What must not
-live here: what the answers must be (`leases`, `lock_rules`, `replies`).
+Locks named l0, l1, ... are few, so that there is always somebody in the way; every third is a semaphore.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from coord.testing.process import Process
 from simulation.leases import Asked
 
 if TYPE_CHECKING:
-    from simulation.world import World
+    from simulation.simulator import World
 
 _NANOSECONDS = 1_000_000_000
 _PERMITS = 2

@@ -1,7 +1,7 @@
 """Locks by the one true log: what each entry may grant, to whom, in which order, with which token, and when.
 
 A second opinion that shares no code with the table it judges, and looks only at what the table shows: before and after
-each entry. What must not live here: what members believe (`leases`), what commands are answered with (`replies`).
+each entry.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from coord.raft.batch import Batch
 from simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.world import World
+    from simulation.simulator import World
 
 _OPEN, _TICK, _EPOCH, _TRANSACTION = 1, 3, 6, 34
 _ACQUIRE, _RELEASE, _CANCEL, _SET_VALUE, _DOWNGRADE = 48, 49, 50, 51, 52

@@ -1,7 +1,6 @@
 """Members: which membership may follow on which, what asks for it, and who may be taken for a member.
 
 A second opinion on every entry that changes the members, and on what each member takes for the membership in force.
-What must not live here: counting votes and copies (`rules`, by `configs`); what is asked for, and when (`steward`).
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from simulation.truth import Truth
 
 if TYPE_CHECKING:
     from simulation.orders import Order
-    from simulation.world import World
+    from simulation.simulator import World
 
 #: How many lengths of a leader's log are remembered.
 _LENGTHS_KEPT = 400

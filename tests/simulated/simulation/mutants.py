@@ -2,7 +2,7 @@
 
 ``python tests mutants`` prints the table, and writes it to `MUTANTS.md` once all mistakes were hunted; ``--tries``
 starts from several seeds and gives the median. ``--record`` writes down where each is caught, for every run of the
-tests to begin there. What must not live here: which mistakes (`mistakes`), or what catches them (`rules` and its like).
+tests to begin there.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class Hunt(NamedTuple):
 
 def hunt(name: str, start: int = 1, budget: int = BUDGET, peace: float = math.inf) -> Hunt:
     """Try seed after seed until an oracle, or an invariant stated in the code itself, sees the mistake."""
-    from simulation.mistakes import MUTANTS, applied
+    from simulation.mutant import MUTANTS, applied
 
     (mutant,) = (mutant for mutant in MUTANTS if mutant.name == name)
     began, number, oracle, said = time.perf_counter(), 0, MISSED, ""
@@ -101,8 +101,8 @@ def hunt(name: str, start: int = 1, budget: int = BUDGET, peace: float = math.in
 def oracle_of(error: AssertionError) -> str:
     """The kind of oracle that raised it."""
     from coord.testing.anomalies import HistoryViolation
+    from simulation.simulator import Stuck
     from simulation.truth import Violation
-    from simulation.world import Stuck
 
     said = str(error).partition("\n")[0]
     if isinstance(error, Stuck):
@@ -121,7 +121,7 @@ def cheapest(name: str, tries: int, budget: int) -> Catch | None:
     """Of the first `tries` worlds that catch it, the one that takes least time with the mistake and without it, where
     nothing may be wrong. Where it was last caught comes first, then what is likely to end soon. None: not caught."""
     from simulation import caught
-    from simulation.mistakes import MUTANTS, applied
+    from simulation.mutant import MUTANTS, applied
 
     (mutant,) = (mutant for mutant in MUTANTS if mutant.name == name)
     known = caught.read().get(name)
@@ -143,7 +143,7 @@ def cheapest(name: str, tries: int, budget: int) -> Catch | None:
 def record(mutants: list[Mutant], tries: int, budget: int, jobs: int) -> list[str]:
     """Write down where these are caught; the names of those that are not."""
     from simulation import caught
-    from simulation.mistakes import MUTANTS
+    from simulation.mutant import MUTANTS
 
     names = [mutant.name for mutant in mutants]
     with ProcessPoolExecutor(jobs) as pool:
@@ -161,7 +161,7 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--record", action="store_true", help="write down the quickest of so many tries, no table")
     options = parser.parse_args()
-    from simulation.mistakes import MUTANTS
+    from simulation.mutant import MUTANTS
 
     mutants = [mutant for mutant in MUTANTS if options.only in f"{mutant.name} {mutant.origin}"]
     if not mutants:

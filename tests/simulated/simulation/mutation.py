@@ -1,7 +1,4 @@
-"""A mistake that can be put back in, and the kinds of worlds in which mistakes show sooner.
-
-What must not live here: which mistakes there are (`mistakes` and its tables), how they are hunted (`mutants`).
-"""
+"""A mistake that can be put back in, and the kinds of worlds in which mistakes show sooner."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ from coord.testing.network import Conditions
 from coord.wire import peer_codec
 from simulation.knobs import NEVER, Knobs, draw
 from simulation.rewrite import Edit, rewritten
-from simulation.world import RECOVERY_TIMEOUTS, World
+from simulation.simulator import RECOVERY_TIMEOUTS, World
 
 
 def as_drawn(knobs: Knobs) -> None:

@@ -1,7 +1,4 @@
-"""A change of the members that somebody has asked for, and what became of it.
-
-What must not live here: who asks for what (`steward`).
-"""
+"""A change of the members that somebody has asked for, and what became of it."""
 
 from __future__ import annotations
 

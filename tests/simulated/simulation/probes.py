@@ -1,7 +1,7 @@
 """Rare situations, by name, and how often the simulation comes to them: what is never met is not tested.
 
 Each probe stands before a statement of the product, which stays as it is on disk: the mark is put in while a simulation
-runs (`rewrite`). If the statement is no longer there, that is an error. What must not live here: what may happen there.
+runs (`rewrite`). If the statement is no longer there, that is an error.
 """
 
 from __future__ import annotations

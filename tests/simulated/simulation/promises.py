@@ -1,7 +1,6 @@
 """Promises: what a message says must be on its sender's disk at the moment it leaves.
 
-Held against the simulated disk, not against what the sender believes of it. What must not live here: what may change
-inside a member (`rules`).
+Held against the simulated disk, not against what the sender believes of it.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ from coord.wire.peer_messages import (
 from simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.world import World
+    from simulation.simulator import World
 
 #: A wish, an answer to one, bytes, or word to a stranger: they promise nothing.
 _HARMLESS = (Propose, Keepalive, SnapshotChunk, Unknown, Introduction, ChangeRequest, ChangeResponse)

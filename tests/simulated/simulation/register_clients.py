@@ -9,7 +9,7 @@ from coord.machine.roster import Roster, is_majority
 from coord.machine.values import pack
 from coord.paxos.operations import ANY, COLLECT, GET, INCREMENT, OK, SET, Call
 from coord.testing.chance import stream
-from paxos.judge import Noted, check
+from paxos.checker import Noted, check
 
 #: So few calls on each key that all their orders can be searched.
 _CALLS_PER_KEY = 10

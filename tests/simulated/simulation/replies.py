@@ -1,7 +1,6 @@
 """Replies: whatever a caller is told is what an independent model of the replicated state says, entry by entry.
 
-The model (`machine.reference`) shares no code with what it judges; neither does the reading of commands here. What must
-not live here: the order of events in real time (`clients`, and the checkers they go through).
+The model (`machine.reference`) shares no code with what it judges; neither does the reading of commands here.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from machine.reference import Reference
 from simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.world import World
+    from simulation.simulator import World
 
 _LIMITS = ("value_bytes", "transaction_bytes", "state_bytes", "keys", "sessions", "lock_requests", "waiters")
 #: The commands of locks, by number.

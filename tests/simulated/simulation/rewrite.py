@@ -2,7 +2,6 @@
 
 If the words are no longer there, that is an error, so what is built on this cannot silently come to do nothing. The
 code object is exchanged, not the function: so tables of handlers and names imported elsewhere all see the change.
-What must not live here: which changes (`mutants`, `probes`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Rules: what may change inside a member, and when; and what all members together may never come to.
 
-Looked at after every step, from outside and with knowledge no member has; each check looks only at what changed. What
-must not live here: what messages promise (`promises`), what clients are told (`replies`).
+Looked at after every step, from outside and with knowledge no member has; each check looks only at what changed.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ from simulation.promises import snapshot_of
 from simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.world import World
+    from simulation.simulator import World
 
 #: So many of a member's streams a leader must know apart; a later one may push out the oldest.
 _STREAMS_REMEMBERED = 4

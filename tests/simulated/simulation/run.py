@@ -1,7 +1,4 @@
-"""Running seeds one after the other, in several processes, and what they add up to.
-
-What must not live here: what happens in one world (`world`), or how a failure is named (`case`).
-"""
+"""Running seeds one after the other, in several processes, and what they add up to."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ from dataclasses import dataclass, field
 
 from simulation.case import Case
 from simulation.probes import PROBES, watched
-from simulation.world import World
+from simulation.simulator import World
 
 #: The worlds of every run of the tests, and when peace begins in them, if not sooner: new ones, and all of their chaos,
 #: are for `python tests simulation`.

@@ -1,7 +1,6 @@
 """Making a failing case smaller: fewer blows, less of everything, and it still fails in the same way.
 
-Every part has its own stream of chance, so what is taken away moves nothing else. What must not live here: what a case
-is (`case`).
+Every part has its own stream of chance, so what is taken away moves nothing else.
 """
 
 from __future__ import annotations
@@ -10,7 +9,7 @@ from dataclasses import replace
 
 from simulation.case import Case, kind_of
 from simulation.knobs import NEVER
-from simulation.world import Blow
+from simulation.simulator import Blow
 
 #: (knob, what would be simpler).
 _SIMPLER: list[tuple[str, float | int | bool]] = [

@@ -12,7 +12,7 @@ from coord.machine import commands, replies
 from coord.testing.process import Process
 
 if TYPE_CHECKING:
-    from simulation.world import World
+    from simulation.simulator import World
 
 #: The load starts this many seconds before the faults end, so that they hit some of its writes.
 _LEAD_SECONDS = 1.0

@@ -2,7 +2,6 @@
 
 Never more at a time than the group can stand, so in the end everything asked for must have come to something. Disks
 are really lost, or live on under the old name; the removed come back; mistakes are made, and put right in the end.
-What must not live here: what must hold meanwhile (`member_rules`), how much may be lost (`atlas`).
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from simulation.orders import Order
 from simulation.register_clients import has_lost_acceptors
 
 if TYPE_CHECKING:
-    from simulation.world import World
+    from simulation.simulator import World
 
 #: Orders at a time.
 _OPEN_MAX = 2

@@ -17,12 +17,12 @@ from coord.raft import follower
 from simulation import caught, mutants
 from simulation.caught import Catch
 from simulation.knobs import draw
-from simulation.mistakes import MUTANTS, applied
+from simulation.mutant import MUTANTS, applied
 from simulation.mutants import BROKEN, MISSED, Hunt, hunt, oracle_of, summary
 from simulation.mutation import Mutant, as_drawn
 from simulation.run import PEACE, SEEDS
+from simulation.simulator import Stuck
 from simulation.truth import Violation
-from simulation.world import Stuck
 
 #: How many mistakes there are at least: none may get lost.
 _MISTAKES = 225

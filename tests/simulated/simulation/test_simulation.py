@@ -11,7 +11,7 @@ import pytest
 
 from simulation.case import Case, kind_of, read_case
 from simulation.knobs import draw
-from simulation.mistakes import MUTANTS, applied
+from simulation.mutant import MUTANTS, applied
 from simulation.probes import PROBES, watched
 from simulation.run import PEACE, SEEDS, Totals, run_chunk
 from simulation.shrink import shrink

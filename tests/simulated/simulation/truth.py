@@ -1,7 +1,6 @@
 """What nobody inside knows: who led which term, who voted for whom, what was committed, and what all states must be.
 
-The oracles write here what they see and look up what others saw. What must not live here: what may be (`promises`,
-`rules`, `replies`).
+The oracles write here what they see and look up what others saw.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from simulation.configs import Configs
 if TYPE_CHECKING:
     from coord.raft.core import Core
     from coord.testing.process import Process
-    from simulation.world import World
+    from simulation.simulator import World
 
 #: Seconds by which two floating-point computations of one duration may differ.
 _ROUNDING = 1e-6

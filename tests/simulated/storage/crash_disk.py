@@ -2,7 +2,7 @@
 
 What a crash leaves differs mostly in unfinished files, which a start removes unread. A start is deterministic: where
 the names are the same, and the bytes of every file it looked into, it does the same again, so it need not be made
-again. What must not live here: which files those are. That is observed at each start.
+again.
 """
 
 from __future__ import annotations

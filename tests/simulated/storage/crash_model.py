@@ -1,7 +1,4 @@
-"""What a member has promised about its disk, and the verdict on what a recovery found there.
-
-What must not live here: how disks come about (`crash_workload`, `crash_runner`), or file formats.
-"""
+"""What a member has promised about its disk, and the verdict on what a recovery found there."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 The storage is the real one, over a `CrashDisk`, which says what a power cut may leave. Each disk so left must start by
 itself, hold all that was promised and nothing else, keep what it reports, go on, and survive a stop inside its start.
 Disks that a start cannot tell apart (`crash_disk`) are started once; each verdict is by what was promised when it came
-about. What must not live here: the verdict itself (`crash_model`), or what the member does (`crash_workload`).
+about.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Everything a member does to its disk, drawn from a seed: a few hundred steps over a `MemoryDisk`, crashes among them.
 
-Every step keeps `Promises` beside what it asks of the storage. What must not live here: what is looked at between two
-file operations (`crash_runner`), or the verdict on it (`crash_model`).
+Every step keeps `Promises` beside what it asks of the storage.
 """
 
 from __future__ import annotations

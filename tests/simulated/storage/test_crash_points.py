@@ -19,7 +19,7 @@ from storage.builders import PATH
 from storage.crash_model import Found, Lost, look
 from storage.crash_runner import Counts, CrashRunner, Thoroughness
 from storage.crash_workload import mint_from
-from storage.mistakes import MISTAKES, Mistake, made
+from storage.mutants import MISTAKES, Mistake, made
 
 ALL = os.environ.get("COORD_CRASH_POINTS") == "all"
 #: The workload that notices every mistake of `storage.mistakes`: its seed, and the size of its segments.

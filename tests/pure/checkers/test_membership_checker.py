@@ -1,0 +1,170 @@
+"""The judge itself: what it must let pass, and one change to it for each thing it must not."""
+
+from __future__ import annotations
+
+import copy
+import json
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from campaigns.membership.checker import check_counter, check_guests
+from campaigns.membership.harness import Deed
+from campaigns.membership.service import Failure, check_failures, check_kept, longest_gap, read_failures
+
+DEEDS = [
+    Deed("add d", 0.0, False, ended=5.0),
+    Deed("kill -9 of a", 10.0, True, "a", ended=12.0),
+    Deed("remove b", 20.0, True, ended=21.0),
+]
+
+
+def failure(where: str, error: str, began: float, at: float) -> Failure:
+    return Failure(where, error, "why", began, at)
+
+
+def test_failures_that_may_be() -> None:
+    failures = [
+        failure("c", "OutcomeUnknown", 9.0, 10.5),
+        failure("w.1", "OutcomeUnknown", 20.5, 30.0),
+        failure("b", "IdentityError", 22.0, 22.0),
+        failure("a", "ClosedError", 11.0, 11.0),
+    ]
+    assert check_failures(failures, DEEDS, gone="b") == {"OutcomeUnknown": 2, "IdentityError": 1, "ClosedError": 1}
+
+
+@pytest.mark.parametrize(
+    "bad",
+    [
+        failure("c", "Unavailable", 10.5, 11.0),
+        failure("c", "OutcomeUnknown", 2.0, 4.0),
+        failure("c", "OutcomeUnknown", 13.0, 19.0),
+        failure("c", "IdentityError", 20.5, 20.6),
+        failure("a", "ClosedError", 13.0, 13.0),
+        failure("b", "StorageError", 22.0, 22.0),
+    ],
+    ids=lambda one: f"{one.error} of {one.where} at {one.began}",
+)
+def test_failures_that_may_not_be(bad: Failure) -> None:
+    with pytest.raises(AssertionError, match=r"a write failed|nothing was done"):
+        check_failures([bad], DEEDS, gone="b")
+
+
+def test_what_is_unknown_as_another_leader_was_elected() -> None:
+    """On a busy machine that may be without anybody's doing."""
+    unknown = failure("c", "OutcomeUnknown", 2.0, 4.0)
+    assert check_failures([unknown], DEEDS, "b", elected=[1.0, 3.0]) == {"OutcomeUnknown": 1}
+    with pytest.raises(AssertionError, match="nothing was done"):
+        check_failures([unknown], DEEDS, "b", elected=[1.0, 4.5])
+
+
+def test_the_longest_gap_and_what_was_done_in_it() -> None:
+    gap = longest_gap([1.0, 9.5, 2.0, 12.5, 3.0], DEEDS)
+    assert (gap.seconds, gap.began, gap.meanwhile) == (6.5, 3.0, ("add d",))
+    assert longest_gap([9.0, 10.5, 19.5, 20.5], DEEDS).meanwhile == ("kill -9 of a",)
+    assert longest_gap([1.0], DEEDS).seconds == 0.0
+    assert str(longest_gap([13.0, 14.0], DEEDS)) == "1000 ms, during: nothing"
+
+
+def test_failures_are_read_but_for_a_line_cut_short(tmp_path: Path) -> None:
+    line = {"error": "Unavailable", "text": "no", "began": 1.0, "at": 2.0}
+    (tmp_path / "w.0-001.history.errors").write_text(json.dumps(line) + "\n" + json.dumps(line)[:9])
+    assert read_failures(tmp_path.glob("*.errors")) == [Failure("w.0", "Unavailable", "no", 1.0, 2.0)]
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Crowds.
+
+
+def guest(number: int) -> dict[str, Any]:
+    return {
+        "name": f"guest-{number}",
+        "lock": f"crowd/{number}",
+        "token": 100 + number,
+        "held": True,
+        "lost": [],
+        "same session": True,
+        "states": {"JEOPARDY": 1, "VALID": 1},
+        "newest": 7,
+        "events": 7,
+        "gaps": [],
+        "watching": True,
+    }
+
+
+REPORTS = [guest(0), guest(1)]
+HOLDERS = {"crowd/0": [["guest-0", 100]], "crowd/1": [["guest-1", 101]]}
+
+
+def test_a_crowd_that_may_be() -> None:
+    check_kept(REPORTS, HOLDERS, 7)
+    seen = check_guests(REPORTS, HOLDERS, repeats=0)
+    assert (seen["guests"], seen["events"], seen["JEOPARDY"]) == (2, 14, 2)
+    reports = copy.deepcopy(REPORTS)
+    reports[0]["gaps"] = [[3, 3]]
+    assert check_guests(reports, HOLDERS, repeats=1)["guests"] == 2
+
+
+def put(name: str, value: Any) -> Callable[[list[dict[str, Any]], dict[str, Any]], None]:
+    def do(reports: list[dict[str, Any]], holders: dict[str, Any]) -> None:
+        reports[1][name] = value
+
+    return do
+
+
+def another_holds(reports: list[dict[str, Any]], holders: dict[str, Any]) -> None:
+    holders["crowd/1"] = [["guest-0", 101]]
+
+
+def nobody_holds(reports: list[dict[str, Any]], holders: dict[str, Any]) -> None:
+    holders["crowd/1"] = []
+
+
+def a_newer_token(reports: list[dict[str, Any]], holders: dict[str, Any]) -> None:
+    holders["crowd/1"] = [["guest-1", 200]]
+
+
+@pytest.mark.parametrize(
+    ("harm", "says"),
+    [
+        (put("token", 100), "same token"),
+        (put("gaps", [[3, 5]]), "left out"),
+        (put("gaps", [[3, 3]]), "told values again"),
+        (another_holds, "is held by"),
+        (a_newer_token, "is held by"),
+    ],
+)
+def test_a_crowd_that_may_not_be(harm: Callable[[list[dict[str, Any]], dict[str, Any]], None], says: str) -> None:
+    reports, holders = copy.deepcopy(REPORTS), copy.deepcopy(HOLDERS)
+    harm(reports, holders)
+    with pytest.raises(AssertionError, match=says):
+        check_guests(reports, holders, repeats=0)
+
+
+@pytest.mark.parametrize(
+    ("harm", "says"),
+    [
+        (put("same session", False), "lost its session"),
+        (put("states", {"EXPIRED": 1}), "lost its session"),
+        (put("held", False), "lost their locks"),
+        (put("lost", ["expired"]), "lost their locks"),
+        (put("newest", 6), "is at 6 of 7"),
+        (put("watching", False), "has ended"),
+        (nobody_holds, "lost their locks"),
+    ],
+)
+def test_a_crowd_that_lost_something(harm: Callable[[list[dict[str, Any]], dict[str, Any]], None], says: str) -> None:
+    reports, holders = copy.deepcopy(REPORTS), copy.deepcopy(HOLDERS)
+    harm(reports, holders)
+    with pytest.raises(AssertionError, match=says):
+        check_kept(reports, holders, 7)
+
+
+def test_a_counter_has_what_was_acknowledged_and_perhaps_what_is_unknown() -> None:
+    added = [{"ok": 3, "OutcomeUnknown": 1}, {"ok": 2, "Unavailable": 4}]
+    assert [check_counter(value, added) for value in (5, 6)] == [5, 6]
+    for wrong in (4, 7):
+        with pytest.raises(AssertionError, match="the counter is"):
+            check_counter(wrong, added)

@@ -1,0 +1,110 @@
+"""Who is told of a commit, and when: by the next append if there is one, and in any case soon."""
+
+from __future__ import annotations
+
+from coord.machine.commands import WINDOW
+from coord.raft.batch import encode_entry
+from coord.raft.messages import (
+    Append,
+    AppendResponse,
+    Heartbeat,
+    Propose,
+    ProposeResponse,
+    ReadRequest,
+    ReadResponse,
+    Send,
+)
+from coord.raft.settings import Settings
+from support.raft_cluster import Member, batch, messages
+
+PAUSE = 0.001
+
+
+def leader(settings: Settings | None = None) -> Member:
+    """One whose last commit was soon followed by another write, which has not committed yet."""
+    member = Member("a", "abc", settings).lead()
+    member.propose("one")
+    member.acknowledged_by("b", "c")
+    member.propose("two")
+    member.outbox.clear()
+    return member
+
+
+def acknowledge(member: Member, peer: str = "b") -> list[Send]:
+    core = member.core
+    return member.receive(peer, AppendResponse(core.term, True, core.log.last_index, core.leading.rounds.newest))
+
+
+def test_a_commit_that_concerns_another_member_is_made_known_at_once() -> None:
+    member = leader()
+    assert acknowledge(member) == []
+    member.core.tell_commit(member.now)
+    assert [heartbeat.commit for heartbeat in messages(member.core.take(), Heartbeat)] == [member.core.commit]
+
+
+def test_the_next_append_tells_of_the_commit() -> None:
+    member = leader()
+    assert acknowledge(member) == []
+    commit = member.core.commit
+    member.propose("three")
+    assert [append.commit for append in messages(member.outbox, Append)] == [commit, commit]
+    assert messages(member.outbox, Heartbeat) == []
+
+
+def test_without_one_they_are_told_when_the_pause_is_over() -> None:
+    member = leader()
+    assert acknowledge(member) == []
+    assert member.core.deadline() <= member.now + PAUSE
+    told = messages(member.wait(PAUSE), Heartbeat)
+    assert [heartbeat.commit for heartbeat in told] == [member.core.commit]
+    # The other one holds the entry only now.
+    assert len(messages(acknowledge(member, "c"), Heartbeat)) == 1
+    assert member.core.deadline() > member.now + PAUSE
+
+
+def test_nobody_elsewhere_waits_for_the_pause() -> None:
+    member = leader()
+    term = member.core.term
+    member.receive("b", Propose(term, 7, 0, [encode_entry(b"theirs")]))
+    assert len(messages(acknowledge(member), Heartbeat)) == 1
+
+    member = leader(Settings(lease_reads=True))
+    assert acknowledge(member) == []
+    sent = member.receive("b", ReadRequest(term, 1))
+    assert [response.index for response in messages(sent, ReadResponse)] == [member.core.commit]
+    assert len(messages(sent, Heartbeat)) == 1
+
+
+def test_only_the_follower_with_a_waiting_caller_is_notified_immediately() -> None:
+    member = leader(Settings(append_pause=0.0))
+    member.receive("b", Propose(1, 7, 0, [encode_entry(b"theirs")]))
+    assert acknowledge(member, "c") == []
+    assert [send.to for send in acknowledge(member, "b")] == ["b"]
+    assert [send.to for send in member.wait(PAUSE)] == ["c"]
+
+    member.propose("three")
+    member.acknowledged_by("b", "c")
+    member.core.tell_commit(member.now, "c")
+    assert [send.to for send in member.work()] == ["c"]
+
+
+def test_one_response_with_the_next_heartbeat_covers_all_proposals() -> None:
+    member = leader()
+    for number in range(3):
+        assert messages(member.receive("b", Propose(1, 7, number, [encode_entry(b"x")])), ProposeResponse) == []
+    heartbeat = member.core.settings.heartbeat
+    assert messages(member.wait(heartbeat), ProposeResponse, "b") == [ProposeResponse(1, 7, 3, True)]
+    assert messages(member.wait(heartbeat), ProposeResponse) == []
+
+
+def test_a_busy_stream_is_acknowledged_before_its_window_fills() -> None:
+    member = leader()
+    for number in range(WINDOW // 2):
+        member.receive("b", Propose(1, 7, number, [encode_entry(b"x")]))
+    assert messages(member.outbox, ProposeResponse)[-1].expected > WINDOW // 4
+
+
+def test_appends_that_share_a_disk_write_share_one_response() -> None:
+    follower = Member("b", "abc")
+    first, second = Append(1, 0, 0, 0, 1, [batch(1, 1, "x")]), Append(1, 1, 1, 0, 2, [batch(1, 2, "y")])
+    assert messages(follower.receive("a", first, second, first), AppendResponse) == [AppendResponse(1, True, 2, 2)]

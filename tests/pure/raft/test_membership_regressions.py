@@ -1,0 +1,511 @@
+"""Counter-examples to the changes of members, each a story with the end that it ought to have.
+
+Those marked as expected to fail show what is known and not mended, with the reason; the marks are strict.
+"""
+
+from __future__ import annotations
+
+import errno
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+import coord
+from coord.errors import CoordError
+from coord.machine import commands
+from coord.member.membership_requests import Wish
+from coord.raft.membership import ADD, REMOVE, REPLACE, Change, MemberRecord, Membership
+from coord.raft.membership_changes import changed_by, objection
+from coord.raft.messages import Append, AppendResponse, Heartbeat, Introduce, Unknown
+from coord.raft.roles import LEADER
+from coord.raft.sender_check import incarnation_of as incarnation_to
+from coord.testing.hardware import Start, address_of
+from coord.testing.process import Process
+from coord.testing.simulation import Simulation
+from coord.wire.frame import Identity
+from coord.wire.peer_codec import MEMBERSHIP_BYTES_MAX, decode, encode
+from coord.wire.peer_messages import ChangeRequest
+from coord.wire.version import NEWEST
+from raft.test_membership_changes import ask, group, start_joiner, voters
+from support.raft_cluster import Cluster, Member, incarnation_of, membership_batch
+
+PINNED = Membership(
+    {name: MemberRecord(f"ipc://{name}", incarnation_of(name), voter=True) for name in "abc"}, group_number=7
+)
+OPTIONS = replace(coord.Options(), heartbeat=0.05, election_timeout=(0.3, 0.6), snapshot_entries=200)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# The core.
+
+
+def test_the_end_of_a_change_that_only_the_leaving_leader_has_does_not_stop_the_group() -> None:
+    """ "a" leads "a" and "b", and is to go. Its last entry is on its own disk only as it crashes. It comes back with a
+    longer log than "b", which needs its vote; so it must campaign itself (dissertation 4.2.2)."""
+    cluster = group("a", "b")
+    leader = cluster["a"]
+    assert ask(leader, REMOVE, "a", cluster=cluster).index
+    joint = leader.core.history.latest_index
+    cluster.collect()
+    cluster.network.clear()
+    # "b" takes the joint membership; nothing that follows reaches it.
+    follower = cluster["b"]
+    for batch in leader.core.log.between(follower.core.log.last_index + 1, joint):
+        follower.core.append(batch)
+    follower.work()
+    follower.outbox.clear()
+    leader.receive("b", AppendResponse(leader.core.term, True, joint, leader.core.leading.rounds.newest))
+    assert leader.core.commit == joint and leader.core.quorums == (("b",),), "the last step is not on its way"
+    cluster.collect()
+    cluster.network.clear()
+    for name in "ab":
+        cluster.crash(name)
+    for name in "ab":
+        cluster.restart(name)
+    cluster.run(60.0)
+    assert any(member.core.leads_surely for member in cluster.members.values()), "nobody ever leads again"
+
+
+def test_the_end_of_a_change_that_only_a_leaving_follower_has_does_not_stop_the_group() -> None:
+    """Three of four live, which is a majority of the old voters, and two of them one of the new."""
+    cluster = group("a", "b", "c", "d")
+    leader = cluster["a"]
+    cluster.cut |= {("b", "a")}
+    assert ask(leader, REMOVE, "b", cluster=cluster).index
+    assert leader.core.membership.outgoing, "it is complete already"
+    # Only "b" hears of the last step.
+    heard = dict.fromkeys("cd", 0)
+
+    def watch(sender: str, send: object, arrives: bool) -> None:
+        if sender == "a" and leader.core.membership.outgoing == ():
+            cluster.cut.update({("a", "c"), ("a", "d")})
+        heard.update({name: cluster[name].core.log.last_index for name in "cd"})
+
+    cluster.on_message = watch
+    cluster.run(0.5)
+    assert cluster["b"].core.log.last_index > max(heard.values()), "they have it too"
+    cluster.crash("a")
+    cluster.heal()
+    cluster.run(60.0)
+    assert any(cluster[name].core.leads_surely for name in "bcd"), "nobody ever leads again"
+
+
+@pytest.mark.xfail(strict=True, reason="the price of founding by a majority; `expect` of all rules it out")
+def test_a_disk_lost_before_all_know_it_does_not_vote_an_entry_away() -> None:
+    """ "c" came after the founding, and "b" has not heard that. What "a" and "c" committed is lost with its disk:
+    one of three, and nobody was replaced."""
+    cluster = Cluster("a", "b", "c")
+    cluster.crash("c")
+    cluster.run(10.0)
+    first = cluster.leader().name
+    other = "b" if first == "a" else "a"
+    cluster.restart("c")
+    cluster.cut |= {(first, other), (other, first), ("c", other), (other, "c")}
+    cluster.run(0.5)
+    index = cluster[first].propose("x")
+    cluster.run(0.5)
+    assert cluster[first].core.commit >= index > 0
+    cluster.heal()
+    for name in "abc":
+        cluster.crash(name)
+    cluster.members["c"] = Member("c", "abc", cluster.settings, incarnation=1099, now=cluster.now)
+    cluster.down.discard("c")
+    cluster.restart(other)
+    cluster.run(20.0)
+    assert cluster[other].core.role != LEADER, "it leads without a committed entry"
+
+
+def test_who_answered_an_hour_ago_is_asked_again() -> None:
+    cluster = group("a", "b", "c")
+    leader = cluster["a"]
+    assert ask(leader, REMOVE, "b").again, "decided without asking"
+    cluster.run(60.0)
+    cluster.crash("c")
+    cluster.run(10.0)
+    verdict = ask(leader, REMOVE, "b", cluster=cluster)
+    assert verdict.index == 0, "only a dead member is left to decide with"
+
+
+def test_who_has_died_since_it_answered_is_asked_again() -> None:
+    cluster = group("a", "b", "c")
+    leader = cluster["a"]
+    assert ask(leader, REMOVE, "b").again, "decided without asking"
+    cluster.run(0.5)
+    cluster.crash("c")
+    cluster.run(5.0)
+    verdict = ask(leader, REMOVE, "b", cluster=cluster)
+    assert verdict.index == 0, "only a dead member is left to decide with"
+
+
+def test_changes_that_were_given_up_are_not_remembered_without_bound() -> None:
+    cluster = group("a", "b", "c")
+    leader = cluster["a"]
+    for number in range(2000):
+        change = Change(REMOVE, "b", leader.core.history.latest_index, f"ipc://{number}")
+        assert leader.core.change_members(leader.now, change).again
+    assert len(leader.core.leading.asked_for) < 1000
+
+
+def test_two_that_want_a_change_do_not_keep_each_other_from_it() -> None:
+    cluster = group("a", "b", "c", "d", "e")
+    leader = cluster["a"]
+    made = []
+    for _ in range(100):
+        for name in "de":
+            change = Change(REMOVE, name, leader.core.history.latest_index, f"ipc://{name}")
+            if leader.core.change_members(leader.now, change).index:
+                made.append(name)
+            cluster.run(leader.core.settings.heartbeat / 2)
+    assert made, "with all members there, nothing was decided in a hundred heartbeats"
+
+
+def test_a_name_added_again_at_once_is_introduced_to() -> None:
+    cluster = group("a", "b", "c")
+    leader = cluster["a"]
+    cluster.crash("c")
+    assert ask(leader, REMOVE, "c", cluster=cluster).index
+    cluster.run(0.3)
+    assert voters(leader) == ("a", "b")
+    leader.done.clear()
+    assert ask(leader, ADD, "c", cluster=cluster).index
+    assert leader.core.leading.progress["c"].match == 0, "a fresh disk is believed to hold what another held"
+    cluster.run(10.0)
+    assert any(command.to == "c" for command in leader.all(Introduce)), "a fresh member is never told its group"
+
+
+def test_a_leader_that_is_replaced_is_not_its_own_successor() -> None:
+    cluster = group("a", "b", "c")
+    for _ in range(3):
+        # Asked itself, it hands leadership over first.
+        assert ask(cluster["a"], REPLACE, "a").again
+        cluster.run(1.0)
+    assert ask(cluster.leader(), REPLACE, "a", cluster=cluster).index
+    cluster.run(2.0)
+    cluster.crash("a")
+    start_joiner(cluster, "a", incarnation=77)
+    cluster.run(6.0)
+    assert cluster.leader().core.membership.members["a"].incarnation == 77
+
+
+def test_a_learner_that_is_replaced_is_not_its_own_successor() -> None:
+    cluster = group("a", "b", "c")
+    leader = cluster["a"]
+    ask(leader, ADD, "d", learner=True, cluster=cluster)
+    start_joiner(cluster, "d")
+    cluster.run(3.0)
+    assert ask(leader, REPLACE, "d", cluster=cluster).index
+    cluster.run(3.0)
+    assert leader.core.membership.members["d"].incarnation != incarnation_of("d")
+
+
+def test_no_membership_is_too_large_for_an_offer_of_a_snapshot() -> None:
+    membership = Membership({"a": MemberRecord("tcp://a:1", 1)}, 7)
+    for number in range(200):
+        name = f"member-{number:03}.rack-17.zone-b.region-eu.example.internal"
+        change = Change(ADD, name, 0, f"tcp://{name}.{'cluster-of-a-company.' * 5}example.com:7000")
+        if not objection(membership, change):
+            membership = changed_by(membership, change)
+    assert len(membership.encode()) <= MEMBERSHIP_BYTES_MAX
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Whole members.
+
+
+def test_refusals_count_only_while_they_are_repeated() -> None:
+    """One was refused by a member that lagged, and long after that by another one."""
+    core = group("a", "b", "c")["b"].core
+    assert core.belonged
+    for name in "ac":
+        core.refused_by(core.now, name, incarnation_of(name), "no")
+    assert not core.removed, "it follows a leader"
+    core.peer_gone(core.now, "a")
+    assert core.leader is None
+    long_after = core.now + 10 * core.settings.election_timeout[1]
+    for now, name in ((core.now, "a"), (long_after, "c"), (long_after, "stranger")):
+        core.refused_by(now, name, incarnation_of(name), "no")
+        assert not core.removed
+    core.refused_by(long_after, "a", incarnation_of("a"), "no such member")
+    assert "a majority of its group refuses 'b': no such member" in core.removed
+
+
+class World(Simulation):
+    """Members in virtual time, on a network where nothing goes wrong by itself."""
+
+    def __init__(self, names: str) -> None:
+        super().__init__(1, tuple(names), dict.fromkeys(names, OPTIONS))
+        for name in names:
+            self.start(name)
+        assert self.run_until(lambda: self.leading(), self.timeline.now + 10)
+        self.wait(2.0)
+
+    def wait(self, seconds: float) -> None:
+        self.run_until(lambda: False, self.timeline.now + seconds)
+
+    def leading(self) -> list[Process]:
+        return [process for process in self.alive() if process.replica.core.leads_surely]
+
+    def leader(self) -> Process:
+        return max(self.leading(), key=lambda process: process.replica.core.term)
+
+    def follower(self) -> Process:
+        leader = self.leader()
+        return max((process for process in self.alive() if process is not leader), key=lambda process: process.name)
+
+    def want(self, process: Process, kind: str, name: str, address: str) -> list[CoordError | None]:
+        """Ask `process` for a change; what will have been said to whoever wanted it."""
+        told: list[CoordError | None] = []
+        wish = Wish(kind, name, address, False, False, told.append)
+        process.calls.append(lambda: process.replica.membership_requests.begin(wish))
+        self.want_turn(process, self.timeline.now)
+        return told
+
+    def made(self, kind: str, name: str, address: str = "") -> None:
+        told = self.want(self.leader(), kind, name, address)
+        assert self.run_until(lambda: told, self.timeline.now + 5) and told == [None], f"{kind} {name}: {told}"
+
+    def start_elsewhere(self, member: str) -> None:
+        """A fresh disk, at another place than the member of that name had."""
+        peers = {**self.addresses, member: address_of("elsewhere")}
+        self.add_place("elsewhere", member, OPTIONS, Start(peers, join=True))
+        self.start("elsewhere")
+
+    def votes(self, member: str) -> bool:
+        record = self.leader().replica.core.membership.members.get(member)
+        return record is not None and record.voter
+
+
+def test_members_started_before_they_are_added_found_no_group_of_their_own() -> None:
+    """`Cluster.add`: "Then, or before, start it", with the present members and itself for peers."""
+    world = World("a")
+    peers = {name: address_of(name) for name in "abc"}
+    for name in "bc":
+        world.add_place(name, name, OPTIONS, Start(peers))
+        world.start(name)
+    world.wait(3.0)
+    assert [process.name for process in world.leading()] == ["a"]
+
+
+def test_who_was_refused_by_a_group_founds_no_other() -> None:
+    """Two of three disks are lost at once. The third has all there was, and says so before it goes."""
+    world = World("abc")
+    peers = {"a": address_of("a"), "b": address_of("b2"), "c": address_of("c2")}
+    for name in "bc":
+        world.kill(name, power=False)
+        world.add_place(f"{name}2", name, OPTIONS, Start(peers))
+        world.start(f"{name}2")
+    world.wait(0.5)
+    world.kill("a", power=False)
+    world.wait(30.0)
+    assert not world.leading()
+    world.start("a")
+    world.wait(5.0)
+    assert not world.leading(), "one of three decides"
+
+
+def test_a_name_added_again_is_found_where_it_was_said_to_be() -> None:
+    world = World("abc")
+    gone = world.follower().name
+    world.kill(gone, power=False)
+    world.wait(1.0)
+    world.start(gone)
+    world.wait(1.0)
+    world.kill(gone, power=False)
+    world.made(REMOVE, gone)
+    world.wait(3.0)
+    world.made(ADD, gone, address_of("elsewhere"))
+    world.start_elsewhere(gone)
+    world.wait(20.0)
+    assert world.votes(gone), f"they look for it at {world.leader().replica.joining.peers()[gone]}"
+
+
+def test_an_address_that_was_added_later_wins_over_the_peers_of_an_older_start() -> None:
+    world = World("abc")
+    gone = world.follower().name
+    world.kill(gone, power=False)
+    world.made(REMOVE, gone)
+    world.wait(3.0)
+    for name in sorted({*"abc"} - {gone}):
+        world.kill(name, power=False)
+        world.start(name)
+        world.wait(2.0)
+    world.made(ADD, gone, address_of("elsewhere"))
+    world.start_elsewhere(gone)
+    world.wait(20.0)
+    assert world.votes(gone), f"they look for it at {world.leader().replica.joining.peers()[gone]}"
+
+
+def test_a_leader_may_be_replaced_at_another_address() -> None:
+    world = World("abc")
+    gone = world.leader().name
+    told = world.want(world.follower(), REPLACE, gone, address_of("elsewhere"))
+    assert world.run_until(lambda: told, world.timeline.now + 10)
+    assert told == [None]
+    world.kill(gone, power=False)
+    world.wait(3.0)
+    world.start_elsewhere(gone)
+    world.wait(15.0)
+    assert world.votes(gone), f"they look for it at {world.leader().replica.joining.peers()[gone]}"
+
+
+def test_a_replacement_that_never_reached_a_leader_is_not_said_to_be_done() -> None:
+    world = World("abc")
+    world.made(ADD, "d", address_of("d"))
+    leader, asked = world.leader(), world.follower()
+    world.cut([(asked.name, leader.name)])
+    told = world.want(asked, REPLACE, "d", address_of("elsewhere"))
+    world.wait(0.3)
+    world.made(ADD, "e", address_of("e"))
+    world.wait(1.0)
+    assert leader.replica.core.membership.members["d"].address == address_of("d")
+    assert told != [None], "it was said to be done, and was not"
+
+
+def test_what_was_made_and_undone_while_its_asker_slept_is_not_made_again() -> None:
+    world = World("abc")
+    asked = world.follower()
+    told = world.want(asked, ADD, "d", address_of("d"))
+    assert world.run_until(lambda: "d" in world.leader().replica.core.membership.members, world.timeline.now + 5)
+    world.cut([(other.name, asked.name) for other in world.alive() if other is not asked])
+    world.wait(1.0)
+    world.made(REMOVE, "d")
+    for number in range(2 * OPTIONS.snapshot_entries):
+        leader = world.leader()
+        leader.propose(commands.put, (f"k{number}", b"\xc0"), lambda reply: None)
+        if number % 100 == 0:
+            world.wait(0.1)
+    world.wait(2.0)
+    assert not told, "it has heard of it already"
+    world.heal()
+    assert world.run_until(lambda: told, world.timeline.now + 20)
+    world.wait(2.0)
+    assert isinstance(told[0], coord.OutcomeUnknown)
+    assert "d" not in world.leader().replica.core.membership.members
+
+
+def test_what_was_refused_is_not_made_when_the_request_comes_again() -> None:
+    """Its caller was told that nothing was changed."""
+    world = World("abc")
+    leader, asked = world.leader().replica, world.follower().replica
+    answers: list[Any] = []
+    leader.send = lambda to, message: answers.append(message)
+    first = ChangeRequest(leader.core.term, 7, Change(REMOVE, "nobody", leader.core.history.latest_index))
+    leader.inbox._step(asked.identity, first)
+    before = leader.core.history.latest_index
+    # An earlier one of the same process, that took longer.
+    leader.inbox._step(asked.identity, ChangeRequest(leader.core.term, 6, Change(ADD, "e", before, address_of("e"))))
+    assert [(answer.index, answer.again) for answer in answers] == [(0, False), (0, True)]
+    leader.inbox._step(asked.identity, ChangeRequest(leader.core.term, 8, Change(ADD, "e", before, address_of("e"))))
+    assert answers[-1].index > before
+
+
+def test_a_leader_whose_replacement_did_not_commit_is_answered() -> None:
+    member = Member("c", "abc")
+    member.receive("a", Append(1, 0, 0, 0, 1, [membership_batch(1, 1, PINNED)]))
+    member.receive("a", Append(1, 1, 1, 1, 2, []))
+    change = Change(REPLACE, "b", 1, "ipc://elsewhere")
+    member.receive("a", Append(1, 1, 1, 1, 3, [membership_batch(1, 2, changed_by(PINNED, change))]))
+    assert member.core.membership.ghosts
+    member.receive("b", Heartbeat(2, 1, 1))
+    assert member.core.leader == "b"
+    assert incarnation_to(member.core, "b") == incarnation_of("b")
+
+
+def test_what_another_disk_of_the_name_speaks_is_not_the_members() -> None:
+    world = World("abc")
+    leader, name = world.leader().replica, world.follower().name
+    stranger = leader.identity._replace(name=name, incarnation=12345, speaks=9)
+    leader.inbox._step(stranger, Heartbeat(leader.core.term, 0, 0))
+    assert leader.core.speaks[name] == NEWEST
+
+
+def test_a_disk_without_room_for_the_groups_number_stops_nobody() -> None:
+    process = World("abc").follower()
+    replica, kept, room = process.replica, list[tuple[int, int]](), list[bool]()
+
+    def keep(number: int, fingerprint: int) -> None:
+        if not room:
+            raise OSError(errno.ENOSPC, "no room")
+        kept.append((number, fingerprint))
+
+    replica._full_disk._keep_group_number = keep
+    replica.keep_group(77, 78)
+    replica._housekeep()
+    assert replica.failure is None and not kept
+    room.append(True)
+    for _ in range(2):
+        replica._housekeep()
+    assert kept == [(77, 78)]
+
+
+def test_who_is_no_member_changes_no_members() -> None:
+    world = World("abc")
+    leader = world.leader().replica
+    before = leader.core.history.latest_index
+    stranger = Identity("zz", 5, leader.identity.fingerprint, leader.identity.group_number)
+    leader.inbox._step(stranger, ChangeRequest(leader.core.term, 1, Change(ADD, "zz", before, "ipc://zz")))
+    assert leader.core.history.latest_index == before
+
+
+def test_who_takes_this_group_for_another_is_told_but_not_each_time() -> None:
+    world = World("abc")
+    replica = world.leader().replica
+    told: list[tuple[bytes, bytes]] = []
+    stranger = Identity("zz", 5, 1, 2)
+
+    def reply(route: bytes, frame: bytes) -> bool:
+        told.append((route, frame))
+        return True
+
+    replica.service.reply = reply
+
+    def say(number: int, incarnation: int) -> None:
+        sender = stranger._replace(incarnation=incarnation)
+        replica.inbox._receive(b"%d" % number, encode(sender, "x", Heartbeat(9, 0, 0)))
+
+    for number in range(100):
+        say(number, 5)
+    ((route, frame),) = told
+    assert route == b"0"
+    answer = decode(frame, stranger).message
+    assert isinstance(answer, Unknown) and "knows no member 'zz'; members are a, b, c" in answer.reason
+    for number in range(1000):
+        say(number, 6 + number)
+    assert len(told) < 100
+    world.wait(1.0)
+    told.clear()
+    # An answer is not answered, whether it was meant for this member or not.
+    for incarnation in (replica.identity.incarnation, 77):
+        replica.inbox._receive(b"", encode(stranger, replica.identity.name, answer, recipient_incarnation=incarnation))
+    assert told == []
+    say(0, 5)
+    assert len(told) == 1
+
+
+def test_one_address_that_is_another_groups_is_not_held_against_a_member() -> None:
+    """Without a leader it names what it was told; it is refused once the others are too few to have one."""
+    world = World("abc")
+    process = world.follower()
+    replica, others = process.replica, sorted({*"abc"} - {process.name})
+
+    def told_by(name: str) -> None:
+        identity = replica.identity
+        answer = encode(Identity(name, 5, 1, 2), identity.name, Unknown(9, "no"), recipient_incarnation=identity[1])
+        replica.inbox._receive(b"", answer)
+
+    for name in others:
+        told_by(name)
+    assert (replica.refusals.reason, replica.refusals.elsewhere) == ("", {}), "it follows a leader"
+    for name in others:
+        world.kill(name, power=False)
+    assert world.run_until(lambda: replica.core.leader is None, world.timeline.now + 10)
+    for _ in range(10):
+        told_by(others[0])
+    assert (replica.refusals.reason, replica.refusals.elsewhere) == ("", {others[0]: "no"})
+    told_by(others[1])
+    assert replica.refusals.reason == "refused by no"
+    for name in others:
+        world.start(name)
+    assert world.run_until(lambda: replica.core.leader is not None, world.timeline.now + 10)
+    assert (replica.refusals.reason, replica.refusals.elsewhere) == ("", {}), "it is over"

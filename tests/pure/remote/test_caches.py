@@ -1,0 +1,73 @@
+"""What a client's cache has to include before it may be read."""
+
+import itertools
+from functools import partial
+
+import pytest
+
+from coord.errors import ClosedError
+from coord.remote.caches import Caches
+from coord.wire.client_messages import DENIED, OK, Answer, Ask, Changes, Watch
+from remote.test_engine import Lab
+from support.interruptions import at_line
+
+
+def test_it_never_falls_though_another_thread_raises_it_in_between():
+    for line in itertools.count():
+        caches = Caches(["k"], None)
+        if not at_line(line, partial(caches.saw, 7), partial(caches.saw, 5), Caches.saw):
+            break
+        assert caches._floor.value == 7
+    assert line > 3
+
+
+@pytest.fixture
+def lab():
+    """A client whose copy of "k" is at revision 5."""
+    made = Lab()
+    made.open()
+    made.caches = Caches(["k"], lambda function: function())
+    made.caches.begin(made.remote)
+    made.turn()
+    (watch,) = made.heard(Watch)
+    made.hear(Changes(watch.number, (5, "", True), (5, "", False), []))
+    assert made.caches.copy_of("k", 0) is not None
+    return made
+
+
+def absent_at(lab, index):
+    """Returns the questions that follow from such an answer."""
+    lab.remote.seen.raise_to(index)
+    lab.caches.doubt()
+    lab.turn()
+    return questions(lab)
+
+
+def questions(lab):
+    """But for pings, which are no `Query`."""
+    return [ask for ask in lab.heard(Ask) if ask.number in lab.remote.queries._asked]
+
+
+def test_one_question_at_a_time_until_the_newest_answer_has_its_revision(lab):
+    (first,) = absent_at(lab, 10)
+    assert absent_at(lab, 20) == []
+    lab.hear(Answer(first.number, 10, OK, (5, 0)))
+    assert lab.caches.copy_of("k", 0) is None
+    lab.turn()
+    (second,) = questions(lab)
+    assert (first.min_index, second.min_index) == (10, 20)
+    lab.hear(Answer(second.number, 20, OK, (5, 0)))
+    assert lab.caches.copy_of("k", 0) is not None
+
+
+def test_a_refused_question_leaves_the_doubt_and_is_asked_after_the_next_answer(lab):
+    (asked,) = absent_at(lab, 10)
+    lab.hear(Answer(asked.number, 10, DENIED, "read"))
+    assert lab.caches.copy_of("k", 0) is None
+    assert len(absent_at(lab, 10)) == 1
+
+
+def test_the_client_may_stop_while_it_asks(lab):
+    absent_at(lab, 10)
+    lab.remote.end(ClosedError("stopped"))
+    assert lab.caches.copy_of("k", 0) is None

@@ -1,0 +1,204 @@
+"""Side calls, message by message: which calls may go that way, and what becomes of one that is not answered there."""
+
+from types import SimpleNamespace
+
+import pytest
+
+import coord
+from coord.machine import commands, replies
+from coord.remote import side_calls
+from coord.remote.queries import Query
+from coord.remote.subscriptions import BEGINNING, WatchSink
+from coord.wire.client_codec import decode_from_client, encode
+from coord.wire.client_messages import (
+    FRAME,
+    HELLO,
+    LATE,
+    OK,
+    OVER,
+    SIDE_ENTRY_BYTES_MAX,
+    Answer,
+    Attach,
+    Attached,
+    Busy,
+    Replies,
+    SideAsk,
+    SideSubmit,
+    Submit,
+)
+from coord.wire.frame import HEADER_BYTES
+from remote.test_engine import A, Lab, command, member
+
+DONE = (replies.OK, 9, 1)
+
+
+def from_home(message):
+    return encode(member("a"), "me~00000001", message, recipient_incarnation=77, version=2)
+
+
+def begin(lab, maker=commands.put, arguments=("k", b"v")):
+    limits = {"most": 100, "max_bytes": 1 << 20, "patience": 0.0, "expires_at": float("inf")}
+    return lab.remote.numbering.begin(maker, arguments, lab.told.append, **limits)
+
+
+def send(lab, call):
+    assert side_calls.home_for(lab.remote, call) == A
+    return decode_from_client(side_calls.frame_of(lab.remote, call, lab.now), member("a")).message
+
+
+@pytest.fixture
+def lab():
+    made = Lab(version=2)
+    made.open()
+    return made
+
+
+def test_a_write_is_over_without_a_turn(lab):
+    replied = []
+    lab.remote.replied = lambda *told: replied.append(told)
+    put = begin(lab)
+    assert send(lab, put) == SideSubmit(put.session, put.entry)
+    answer = from_home(Replies(put.session, 12, [(put.sequence + 1, (replies.OK, 8, 1)), (put.sequence, DONE)]))
+    assert side_calls.answer_in(lab.remote, put, answer) == DONE
+    assert (lab.remote.unanswered, lab.remote.seen.value, replied) == (0, 12, [(put, DONE)])
+    assert command(send(lab, begin(lab)).entry)[3] == put.sequence, "the next one acknowledges the reply"
+
+
+def test_a_question_is_over_without_a_turn(lab):
+    question = Query("get", ("k",), None, linearizable=True, min_index=5, expires_at=lab.now + 2)
+    asked = send(lab, question)
+    assert asked == SideAsk(asked.number, "get", ("k",), True, 5, 2000, lab.remote.numbering.session)
+    for other in (Answer(asked.number + 1, 20, OK, None), Answer(asked.number, 20, LATE, None)):
+        assert side_calls.answer_in(lab.remote, question, from_home(other)) is None
+    answer = Answer(asked.number, 12, OK, None)
+    assert side_calls.answer_in(lab.remote, question, from_home(answer)) == answer
+    assert lab.remote.seen.value == 12
+
+
+def test_a_write_overtakes_no_other(lab):
+    lab.put()
+    assert side_calls.home_for(lab.remote, begin(lab)) is None
+
+
+@pytest.mark.parametrize(
+    ("maker", "arguments"), [(commands.close_session, ()), (commands.put, ("k", b"v" * SIDE_ENTRY_BYTES_MAX))]
+)
+def test_other_commands_go_the_general_way(lab, maker, arguments):
+    assert side_calls.home_for(lab.remote, begin(lab, maker, arguments)) is None
+
+
+@pytest.mark.parametrize(
+    ("call", "is_watched"),
+    [
+        ((commands.put, ("db/a", b"v")), True),
+        ((commands.put, ("db", b"v")), False),
+        ((commands.delete_prefix, ("d",)), True),
+        ((commands.delete_prefix, ("e",)), False),
+        ((commands.transaction, ((), ((0, "a"), (0, "db/a")))), True),
+        (("get", ("db/a",)), True),
+        (("get", ("e",)), False),
+        (("count", ("d",)), True),
+        (("revision", ()), True),
+    ],
+)
+def test_no_call_runs_ahead_of_a_watch(lab, call, is_watched):
+    call = Query(*call, None) if isinstance(call[0], str) else begin(lab, *call)
+    subscriptions = lab.remote.subscriptions
+    watch = subscriptions.watch("db/", BEGINNING, WatchSink(SimpleNamespace(has_callback=True), True, True, id, id))
+    assert side_calls.home_for(lab.remote, call) == (None if is_watched else A)
+    subscriptions.drop(watch.number)
+    assert side_calls.home_for(lab.remote, call) == A
+
+
+def test_the_longest_write_of_a_side_call_is_read_by_the_home(lab):
+    around = len(commands.put(lab.remote.numbering.session, 1, 0, "k", b"v" * 1000)) - 1000
+    put = begin(lab, arguments=("k", b"v" * (SIDE_ENTRY_BYTES_MAX - around - 4)))
+    assert len(send(lab, put).entry) == SIDE_ENTRY_BYTES_MAX
+
+
+def test_none_before_the_version_is_in_force():
+    lab = Lab(version=1)
+    lab.open()
+    question = Query("get", ("k",), None)
+    assert side_calls.home_for(lab.remote, question) is None
+    lab.version = 2
+    lab.hear(Answer(1 << 40, 5, OK, None))
+    assert side_calls.home_for(lab.remote, question) == A
+
+
+@pytest.mark.parametrize(
+    "frame",
+    [
+        lambda put: from_home(Busy(FRAME, 0, HELLO)),
+        lambda put: from_home(Replies(put.session, 9, [(put.sequence, DONE)]))[:HEADER_BYTES],
+        lambda put: from_home(Replies(put.session ^ 1, 9, [(put.sequence, DONE)])),
+        lambda put: from_home(Replies(put.session, 9, [(put.sequence + 1, DONE)])),
+        lambda put: from_home(Replies(put.session, 9, [(put.sequence, replies.ENDED_REPLY)])),
+        lambda put: from_home(
+            Replies(put.session, 9, [(put.sequence, (replies.CONFLICT, "k", (None, 1, 1, 1, 0, 0)))])
+        ),
+    ],
+    ids=["busy", "damaged", "other session", "other command", "session ended", "value to fetch"],
+)
+def test_after_anything_unusual_the_same_command_is_sent_again(lab, frame):
+    put = begin(lab)
+    sent = send(lab, put)
+    assert side_calls.answer_in(lab.remote, put, frame(put)) is None
+    assert side_calls.needs_sending(lab.remote, put)
+    lab.turn(proposals=[put])
+    assert [submit.entries for submit in lab.heard(Submit)] == [[sent.entry]]
+    lab.hear(Replies(put.session, 9, [(put.sequence, DONE)]))
+    assert lab.told == [DONE]
+
+
+def test_the_loop_leaves_a_side_call_to_its_caller(lab):
+    put = begin(lab)
+    send(lab, put)
+    both = Replies(put.session, 9, [(put.sequence, DONE)])
+    lab.hear(both)
+    assert side_calls.answer_in(lab.remote, put, from_home(both)) == DONE
+    assert (lab.told, lab.remote.unanswered) == ([], 0)
+
+
+def test_that_of_a_caller_who_stands_still_is_taken_over(lab):
+    put = begin(lab)
+    sent = send(lab, put)
+    lab.turn(0.3)
+    assert [submit.entries for submit in lab.heard(Submit)] == [[sent.entry]]
+    answer = Replies(put.session, 9, [(put.sequence, DONE)])
+    lab.hear(answer)
+    assert (lab.told, lab.remote.unanswered) == ([DONE], 0)
+    assert not side_calls.needs_sending(lab.remote, put)
+    assert side_calls.answer_in(lab.remote, put, from_home(answer)) == DONE
+
+
+def test_one_whose_session_has_ended_is_not_done_again_in_the_next(lab):
+    put = begin(lab)
+    send(lab, put)
+    lab.hear(Attached(put.session, 20, OVER, [], []))
+    lab.hear(Attached(lab.heard(Attach)[-1].session, 20, OVER, [], []))
+    lab.turn(proposals=[put])
+    assert [command(entry)[0] for submit in lab.heard(Submit) for entry in submit.entries] == [commands.OPEN_SESSION]
+    assert [type(told) for told in lab.told] == [coord.OutcomeUnknown]
+
+
+def test_one_that_the_stop_overtakes_is_not_said_to_have_had_no_effect(lab):
+    put = begin(lab)
+    send(lab, put)
+    lab.remote.close_session()
+    lab.turn(proposals=[put])
+    lab.hear(Replies(put.session, 10, [(put.sequence + 1, (replies.OK, 10, 0))]))
+    lab.turn()
+    assert [type(told) for told in lab.told] == [coord.OutcomeUnknown]
+
+
+def test_writes_that_end_meanwhile_are_acknowledged_after_it(lab):
+    put = begin(lab)
+    send(lab, put)
+    later, numbering = lab.put(), lab.remote.numbering
+    lab.hear(Replies(put.session, 10, [(later.sequence, DONE)]))
+    assert not numbering.lags
+    side_calls.answer_in(lab.remote, put, from_home(Replies(put.session, 9, [(put.sequence, DONE)])))
+    assert numbering.lags
+    numbering.advance()
+    assert numbering.is_oldest(begin(lab))

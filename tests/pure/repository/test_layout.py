@@ -1,0 +1,437 @@
+"""The shape of the sources: who may import whom, what never appears, how long things may get."""
+
+from __future__ import annotations
+
+import ast
+import configparser
+import gc
+import io
+import re
+import tokenize
+from collections.abc import Iterator
+from functools import cache
+from graphlib import TopologicalSorter
+from pathlib import Path
+
+import pytest
+
+from support.checkout import ROOT
+
+#: Every module by its importable name. The links coord/transports and coord/metrics are not followed.
+SOURCES: dict[str, Path] = {}
+for _folder, _package in (("coord", "coord"), ("transports", "coord.transports"), ("metrics", "coord.metrics")):
+    for _path in sorted((ROOT / _folder).rglob("*.py")):
+        _inside = _path.relative_to(ROOT / _folder)
+        if not any((ROOT / _folder / parent).is_symlink() for parent in _inside.parents):
+            _parts = [part for part in _inside.with_suffix("").parts if part != "__init__"]
+            SOURCES[".".join([_package, *_parts])] = _path
+TESTS = {str(path.relative_to(ROOT)): path for path in sorted((ROOT / "tests").rglob("*.py"))}
+EXAMPLES = {str(path.relative_to(ROOT)): path for path in sorted((ROOT / "examples").rglob("*.py"))}
+EVERY_FILE = [*SOURCES.values(), *TESTS.values(), *EXAMPLES.values()]
+
+
+def relative(path: Path) -> str:
+    return path.relative_to(ROOT).as_posix()
+
+
+#: What the modules of each package may import of `coord`; the longest fitting name counts. The modules not named here
+#: are what a host app uses, and they may import anything but the command line and the package itself.
+ARROWS: dict[str, tuple[str, ...]] = {
+    "coord": ("coord",),
+    "coord.errors": (),
+    "coord.system.logs": (
+        "coord.system.forks",
+        "coord.system.texts",
+    ),
+    "coord.options": ("coord.errors",),
+    "coord.raft": ("coord.raft",),
+    "coord.machine": ("coord.machine", "coord.errors"),
+    "coord.paxos": ("coord.paxos", "coord.machine"),
+    "coord.wire.version": ("coord.errors",),
+    "coord.wire.frame": ("coord.wire.version",),
+    "coord.wire.peer_messages": ("coord.raft",),
+    "coord.wire.peer_codec": (
+        "coord.raft",
+        "coord.wire.peer_messages",
+        "coord.wire.frame",
+        "coord.wire.ways",
+        "coord.wire.version",
+    ),
+    "coord.engine.counters": ("coord.wire.frame", "coord.raft.roles"),
+    "coord.storage": (
+        *("coord.storage", "coord.raft", "coord.errors"),
+        *("coord.system.threads", "coord.system.ownership", "coord.system.descriptors"),
+    ),
+    "coord.transports": (
+        *("coord.transports", "coord.errors"),
+        *("coord.system.logs", "coord.system.green_threads", "coord.system.paths", "coord.system.ownership"),
+        *("coord.system.descriptors", "coord.system.forks"),
+    ),
+    "coord.metrics": ("coord.metrics", "coord.engine.counters", "coord.system"),
+    "coord.metrics.by_name": (
+        *("coord.metrics", "coord.engine.counters", "coord.system"),
+        *("coord.wire.job_summary", "coord.wire.schedule_summary", "coord.security.permissions"),
+        *("coord.wire.shard_layout", "coord.wire.shard_summary"),
+    ),
+    "coord.metrics.files": ("coord.metrics", "coord.system", "coord.storage.directory"),
+    "coord.metrics.register": ("coord.metrics", "coord.errors", "coord.system", "coord.transports.address"),
+    "coord.transactions.participants": ("coord.transactions.participants", "coord.errors", "coord.system"),
+    "coord.control.listener": ("coord.errors", "coord.transports"),
+    "coord.cli": ("coord",),
+    "coord.__main__": ("coord.cli",),
+    "coord.testing": ("coord",),
+    "coord.contrib": ("coord",),
+}
+#: Packages that need no other part of `coord` to be understood, and nothing of the world: all they may import.
+PURE = (
+    "coord.raft",
+    "coord.machine",
+    "coord.paxos",
+    "coord.wire.version",
+    "coord.wire.frame",
+    "coord.wire.peer_messages",
+    "coord.wire.peer_codec",
+    "coord.engine.counters",
+    "coord.errors",
+    "coord.options",
+)
+PURE_LIBRARY = {
+    *(
+        "__future__",
+        "abc",
+        "bisect",
+        "collections",
+        "contextlib",
+        "copy",
+        "dataclasses",
+        "enum",
+        "functools",
+        "hashlib",
+    ),
+    *("heapq", "itertools", "json", "math", "operator", "re", "string", "struct", "types", "typing", "zlib"),
+    "msgpack",
+}
+#: A wall clock jumps, so rates and durations come from the loop's clock, and no two hosts' times are compared.
+WALL_CLOCKS = {"time.time", "time.time_ns", "datetime.now", "datetime.datetime.now", "datetime.utcnow"}
+#: Who may look at it all the same, and for what.
+WALL_CLOCK_USERS = {
+    "coord/engine/loop.py": "when the node was started, shown to people",
+    "coord/member/epoch.py": "the epoch of a new group",
+    "coord/member/figures.py": "when things happened, as Prometheus wants to know it",
+    "coord/member/report.py": "how long a schedule is overdue, shown to people",
+    "coord/cli/once_ls.py": "the same",
+    "metrics/multiprocess.py": "which process wrote last, as prometheus_client compares it",
+    "coord/api/job_records.py": "when a job began and ended, shown to people",
+    "coord/api/cluster.py": "when somebody began to lead, shown to people",
+    "coord/etcd/locks.py": "when a lock was asked for and granted, shown to people",
+    "coord/etcd/view.py": "the same",
+}
+#: The only doors to these libraries.
+DOORS = {
+    "zmq": ("coord.transports",),
+    "cronsim": ("coord.wire.timetable",),
+    "prometheus_client": ("coord.metrics",),
+    "urllib3": ("coord.etcd.gateway", "coord.runtime.extras"),
+}
+FORBIDDEN_IMPORTS = {"pickle", "cPickle", "marshal", "shelve", "dill", "yaml", "imp"}
+FORBIDDEN_CALLS = {"eval", "exec", "compile", "__import__"}
+
+#: The longest function body in lines, without the signature and the docstring.
+FUNCTION_LINES = 60
+#: Constructors that state, field by field, what binds it.
+LONGER_FUNCTIONS: dict[str, int] = {}
+
+
+@pytest.fixture(scope="module", autouse=True)
+def trees() -> Iterator[None]:
+    """They are many objects, and hold no cycles: to look for garbage among them takes longer than to make them."""
+    gc.disable()
+    yield
+    tree.cache_clear()
+    nodes.cache_clear()
+    gc.enable()
+
+
+@cache
+def text(path: Path) -> str:
+    return path.read_text(encoding="utf-8")
+
+
+@cache
+def tree(path: Path) -> ast.Module:
+    return ast.parse(text(path), str(path))
+
+
+@cache
+def nodes(path: Path) -> list[ast.AST]:
+    return list(ast.walk(tree(path)))
+
+
+@cache
+def imports(path: Path, *, types_too: bool = True) -> frozenset[str]:
+    """Every module `path` imports, anywhere in it. `from x import y` gives x.y when that is a module of ours.
+
+    Without `types_too`, those that only a type checker sees are left out.
+    """
+    found = set()
+    for node in nodes(path) if types_too else walk_what_runs(tree(path)):
+        if isinstance(node, ast.Import):
+            found.update(alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            assert node.level == 0, f"{path}:{node.lineno}: a relative import"
+            assert node.module
+            for alias in node.names:
+                deeper = f"{node.module}.{alias.name}"
+                found.add(deeper if deeper in SOURCES else node.module)
+    return frozenset(found)
+
+
+def walk_what_runs(node: ast.AST) -> Iterator[ast.AST]:
+    if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING":
+        return
+    yield node
+    for child in ast.iter_child_nodes(node):
+        yield from walk_what_runs(child)
+
+
+def calls(path: Path) -> Iterator[tuple[int, str]]:
+    """Line and name of everything that is called by a plain name, as `open` or `time.time`."""
+    for node in nodes(path):
+        if isinstance(node, ast.Call) and (name := dotted(node.func)):
+            yield node.lineno, name
+
+
+def dotted(node: ast.expr) -> str:
+    """`a.b.c` as it is written; "" for what is no plain name."""
+    if isinstance(node, ast.Name):
+        return node.id
+    if isinstance(node, ast.Attribute) and (before := dotted(node.value)):
+        return f"{before}.{node.attr}"
+    return ""
+
+
+def within(name: str, package: str) -> bool:
+    return name == package or name.startswith(f"{package}.")
+
+
+def allowed(name: str) -> tuple[str, ...] | None:
+    """What `name` may import of `coord`; None for the modules of the host's side."""
+    fitting = [package for package in ARROWS if within(name, package) and (package != "coord" or name == "coord")]
+    return ARROWS[max(fitting, key=len)] if fitting else None
+
+
+def offenders(found: dict[str, set[str]]) -> dict[str, set[str]]:
+    """Where something was found, and what: all at once."""
+    return {name: wrong for name, wrong in found.items() if wrong}
+
+
+def test_all_parts_are_looked_at() -> None:
+    assert {"coord", "coord.raft.core", "coord.transports.base", "coord.metrics.collector"} <= SOURCES.keys()
+    assert "tests/pure/repository/test_layout.py" in TESTS
+
+
+def test_the_mapped_folders_are_reached_through_coord() -> None:
+    """`import transports` works in the repository by accident, and gives a second copy of every class."""
+    # Only what has a line that looks like it is parsed: the tests are long.
+    statement = re.compile(r"^\s*(import|from)\s+([\w. ]+,\s*)*(transports|metrics)\b", re.MULTILINE)
+    assert statement.search("    import os, metrics.collector\n")
+    suspects = [path for path in EVERY_FILE if statement.search(text(path))]
+    mapped = {"transports", "metrics"}
+    assert not offenders({relative(path): {name.split(".")[0] for name in imports(path)} & mapped for path in suspects})
+
+
+def test_the_arrows() -> None:
+    found = {}
+    for name, path in SOURCES.items():
+        ours, may = {target for target in imports(path) if within(target, "coord")}, allowed(name)
+        if may is None:
+            found[name] = {target for target in ours if target == "coord" or within(target, "coord.cli")}
+        else:
+            found[name] = {target for target in ours if not any(within(target, package) for package in may)}
+    assert not offenders(found)
+
+
+def test_imports_make_no_circle() -> None:
+    """What only a type checker sees is included: a part that needs the whole for its type cannot be read without it."""
+    ours = {name: {target for target in imports(path) if target in SOURCES} for name, path in SOURCES.items()}
+    assert len(list(TopologicalSorter(ours).static_order())) == len(SOURCES)
+
+
+#: Ways to import without a statement, or to change a module or an object's class at run time.
+HIDDEN = {"import_module", "__import__", "__builtins__", "__class__", "globals"}
+
+
+def hidden(source: ast.AST) -> set[str]:
+    used = {getattr(node, "id", None) or getattr(node, "attr", None) for node in ast.walk(source)}
+    used |= {node.name for node in ast.walk(source) if isinstance(node, ast.alias)}
+    from_modules = {
+        node.slice.value
+        for node in ast.walk(source)
+        if isinstance(node, ast.Subscript)
+        and dotted(node.value) == "sys.modules"
+        and isinstance(node.slice, ast.Constant)
+    }
+    return used & HIDDEN | {name for name in from_modules if within(name, "coord")}
+
+
+def test_every_import_is_a_statement() -> None:
+    """Otherwise the tests of arrows and cycles would miss it."""
+    for line in ("from importlib import import_module as load", "globals().update(x)", "sys.modules['coord.node']"):
+        assert hidden(ast.parse(line))
+    assert not offenders({name: hidden(tree(path)) for name, path in SOURCES.items()})
+
+
+def test_there_are_few_top_level_modules() -> None:
+    assert len(list((ROOT / "coord").glob("*.py"))) <= 12
+
+
+def test_no_module_reaches_into_another() -> None:
+    """A name that begins with an underscore is its module's own: for others there are functions, or public names."""
+    found = {}
+    for name, path in SOURCES.items():
+        own = own_names(path)
+        reached = {
+            f"line {node.lineno}: {node.value.id if isinstance(node.value, ast.Name) else '...'}.{node.attr}"
+            for node in nodes(path)
+            if isinstance(node, ast.Attribute)
+            and is_private(node.attr)
+            and node.attr not in own
+            and node.attr in PRIVATE_NAMES
+            and ast.unparse(node.value) not in {"self", "cls", "super()", "os", "sys"}
+        }
+        taken = {
+            f"line {node.lineno}: {node.module}.{alias.name}"
+            for node in nodes(path)
+            if isinstance(node, ast.ImportFrom) and within(node.module or "", "coord")
+            for alias in node.names
+            if is_private(alias.name) and alias.name != "_version"
+        }
+        found[name] = reached | taken
+    assert not offenders(found)
+
+
+def is_private(name: str) -> bool:
+    return name.startswith("_") and not name.startswith("__")
+
+
+def own_names(path: Path) -> set[str]:
+    """What a module defines, or gives its own objects."""
+    found = set()
+    for node in nodes(path):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+            found.add(node.name)
+        elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+            found.add(node.id)
+        elif isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store) and dotted(node.value) == "self":
+            found.add(node.attr)
+    return found
+
+
+#: Those of this project: what libraries call so is another matter.
+PRIVATE_NAMES = {name for path in SOURCES.values() for name in own_names(path) if is_private(name)}
+
+
+def test_what_is_pure_has_no_way_to_the_world() -> None:
+    found = {}
+    pure = {name: path for name, path in SOURCES.items() if any(within(name, package) for package in PURE)}
+    assert "coord.raft.core" in pure
+    for name, path in pure.items():
+        used = {target.split(".")[0] for target in imports(path, types_too=False)}
+        called = {call for _, call in calls(path)} & {"open", "print", "input", "hash", "id"}
+        called -= {"hash"} if name in HASHES_FOR_DICTS_ONLY else set()
+        found[name] = used - PURE_LIBRARY - {"coord"} | called
+    assert not offenders(found)
+
+
+#: `hash()` of a str differs from process to process, so nothing replicated may depend on it. These define `__hash__`.
+HASHES_FOR_DICTS_ONLY = {"coord.raft.batch", "coord.raft.membership"}
+
+
+@pytest.mark.parametrize("library", DOORS)
+def test_a_library_has_one_door(library: str) -> None:
+    users = {name for name, path in SOURCES.items() if library in {target.split(".")[0] for target in imports(path)}}
+    assert users
+    assert not {name for name in users if not any(within(name, door) for door in DOORS[library])}
+
+
+def test_what_never_appears() -> None:
+    found = {}
+    for path in [*SOURCES.values(), *EXAMPLES.values()]:
+        wrong = {name for name in imports(path) if name.split(".")[0] in FORBIDDEN_IMPORTS}
+        for line, name in calls(path):
+            if name in FORBIDDEN_CALLS or (name in WALL_CLOCKS and relative(path) not in WALL_CLOCK_USERS):
+                wrong.add(f"line {line}: {name}")
+        for node in nodes(path):
+            if not isinstance(node, ast.ExceptHandler):
+                continue
+            if node.type is None:
+                wrong.add(f"line {node.lineno}: a bare except")
+            elif all(isinstance(child, ast.Pass) for child in node.body):
+                caught = ast.unparse(node.type)
+                wrong |= (
+                    {f"line {node.lineno}: swallows {caught}"} if caught in {"Exception", "BaseException"} else set()
+                )
+        found[relative(path)] = wrong
+    assert not offenders(found)
+
+
+def test_every_module_says_what_it_is() -> None:
+    assert not [relative(path) for path in EVERY_FILE if not begins_with_a_docstring(path)]
+
+
+def begins_with_a_docstring(path: Path) -> bool:
+    """The first thing that is neither a comment nor an empty line is a string that says something."""
+    for token in tokenize.generate_tokens(io.StringIO(text(path)).readline):
+        if token.type not in (tokenize.COMMENT, tokenize.NL):
+            return token.type == tokenize.STRING and bool(ast.literal_eval(token.string).strip())
+    return False
+
+
+def test_no_function_grows_too_long() -> None:
+    long = {}
+    for name, path in SOURCES.items():
+        for node in nodes(path):
+            if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
+                assert node.end_lineno is not None
+                statements = node.body[1:] if ast.get_docstring(node) else node.body
+                length = node.end_lineno - statements[0].lineno + 1 if statements else 0
+                if length > FUNCTION_LINES:
+                    long[f"{name}.{node.name}"] = length
+    check_ratchet(long, LONGER_FUNCTIONS)
+
+
+def check_ratchet(found: dict[str, int], tolerated: dict[str, int]) -> None:
+    assert not {name: length for name, length in found.items() if length > tolerated.get(name, 0)}, "too long: split"
+    assert not tolerated.keys() - found.keys(), "no longer too long: strike it from the table"
+
+
+def test_the_packages_are_those_on_the_disk() -> None:
+    config = configparser.ConfigParser()
+    config.read(ROOT / "setup.cfg")
+    listed = config["options"]["packages"].split()
+    mapped = dict(line.replace(" ", "").split("=") for line in config["options"]["package_dir"].split("\n") if line)
+    on_disk = {name if path.name == "__init__.py" else name.rpartition(".")[0] for name, path in SOURCES.items()}
+    assert listed == sorted(listed)
+    assert set(listed) == on_disk
+    assert all(name in SOURCES and SOURCES[name].name == "__init__.py" for name in listed)
+    assert mapped == {"coord.metrics": "metrics", "coord.transports": "transports"}
+
+
+@pytest.mark.parametrize("name", ["transports", "metrics"])
+def test_the_links_show_every_tool_the_installed_shape(name: str) -> None:
+    link = ROOT / "coord" / name
+    if not link.is_symlink():
+        pytest.skip("this checkout carries no links; installing works without them")
+    assert link.resolve() == ROOT / name
+
+
+def test_the_public_names_are_listed_in_order() -> None:
+    exported = [
+        ast.literal_eval(node.value)
+        for node in tree(ROOT / "coord" / "public.py").body
+        if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__all__"
+    ]
+    assert len(exported) == 1
+    # Constants, then classes, then functions: the order ruff keeps them in.
+    kinds = [(not name.isupper(), not name[0].isupper(), name) for name in exported[0]]
+    assert kinds == sorted(kinds)

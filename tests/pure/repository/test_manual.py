@@ -1,0 +1,116 @@
+"""The internals pages, CONTRIBUTING.md, the table of formats and the generated API reference match the source."""
+
+from __future__ import annotations
+
+import re
+import runpy
+from pkgutil import resolve_name
+
+import pytest
+
+import coord
+import coord.aio
+from coord.control import protocol, state_export
+from coord.machine import state_snapshot
+from coord.storage import acceptor, directory, records, snapshots
+from coord.wire import version
+from repository.test_layout import SOURCES, imports, within
+from support.checkout import ROOT, TESTS
+from support.pages import DOCS, functions, read
+
+PITFALLS = 55
+#: As docs/operations/upgrade.md names them.
+FORMATS = {
+    "frames between members and with clients": version.NEWEST,
+    "log segments": records.FORMAT_VERSION,
+    "identity of a data directory": directory.FORMAT_VERSION,
+    "the acceptor's snapshot": acceptor.FORMAT_VERSION,
+    "snapshot files": snapshots.FORMAT_VERSION,
+    "the state in a snapshot": state_snapshot.FORMAT_VERSION,
+    "saved snapshots (`coord snapshot save`)": state_export.FORMAT_VERSION,
+    "the control socket": protocol.VERSION,
+}
+CONTRIBUTING = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
+
+
+def section(page: str, title: str) -> str:
+    return read(page).partition(f"\n## {title}\n")[2].partition("\n## ")[0]
+
+
+@pytest.mark.parametrize("text", [read("architecture"), CONTRIBUTING], ids=["inside", "contributing"])
+def test_every_function_that_is_named_exists(text: str) -> None:
+    named = list(functions(text))
+    assert named
+    for module, name in named:
+        assert callable(resolve_name(f"{module}:{name}")), f"{module} {name}"
+
+
+def test_links_of_contributing_lead_somewhere() -> None:
+    """Sphinx does not read that page."""
+    assert [path for path in re.findall(r"\]\(([^)#]+)", CONTRIBUTING) if not (ROOT / path).exists()] == []
+
+
+def test_packages_import_in_the_order_of_the_page() -> None:
+    rows = {}
+    for number, cell in re.findall(r"^\| (\d+) \| (.*?) \|", section("architecture", "Packages"), re.MULTILINE):
+        for path in re.findall(r"`(coord/\w+)(?:\.py)?`", cell):
+            rows[path.replace("/", ".")] = int(number)
+
+    def row(module: str) -> int:
+        (found,) = (number for package, number in rows.items() if within(module, package))
+        return found
+
+    found = {
+        (name, target)
+        for name, path in SOURCES.items()
+        if name != "coord"
+        for target in imports(path)
+        if within(target, "coord") and target != "coord" and row(target) > row(name)
+    }
+    assert not found
+
+
+def test_every_pitfall_has_a_rule_and_a_test() -> None:
+    row = r"^\| (\d+) \| [^|]+\. \| `(test_trap_(\d\d)_\w+)` \|$"
+    told = re.findall(row, section("design", "Known pitfalls"), re.MULTILINE)
+    assert [int(number) for number, _, _ in told] == list(range(1, PITFALLS + 1))
+    assert [int(number) for number, _, named in told if int(number) != int(named)] == []
+    there = "\n".join(path.read_text(encoding="utf-8") for path in TESTS.rglob("test_*.py"))
+    assert [test for _, test, _ in told if f"def {test}(" not in there] == []
+
+
+def test_every_decision_that_a_comment_cites_is_explained() -> None:
+    sources = [path.read_text(encoding="utf-8") for path in SOURCES.values()]
+    cited = {
+        title for source in sources for title in re.findall(r'"([^"\n]+)" in (?:docs/internals/)?design\.md', source)
+    }
+    assert cited
+    assert cited <= set(re.findall(r"^### (.+)", section("design", "Decisions"), re.MULTILINE))
+
+
+def test_the_versions_of_the_formats_are_those_that_are_written() -> None:
+    told = re.findall(r"^\| ([^|]+) \| (\d+) \|", section("upgrade", "Formats"), re.MULTILINE)
+    assert {name: int(number) for name, number in told} == FORMATS
+
+
+def test_the_api_reference_is_current() -> None:
+    pages = runpy.run_path(str(DOCS / "generate_api.py"))["pages"]()
+    stale = [path.name for path, text in pages.items() if path.read_text(encoding="utf-8") != text]
+    assert pages and not stale, "Run `python docs/generate_api.py` and commit the result."
+
+
+def test_the_api_reference_has_every_public_name() -> None:
+    assert sorted(re.findall(r"^### `coord\.(\w+)`$", read("api"), re.MULTILINE)) == sorted(coord.__all__)
+    # The exceptions are on the main page, and `T` is a type variable.
+    expected = [name for name in coord.aio.__all__ if name != "T" and not hasattr(coord.errors, name)]
+    assert sorted(re.findall(r"^### `coord\.aio\.(\w+)`$", read("api-asyncio"), re.MULTILINE)) == sorted(expected)
+
+
+def test_docstrings_are_converted_to_markdown() -> None:
+    markdown = runpy.run_path(str(DOCS / "generate_api.py"))["markdown"]
+    docstring = "Find <a> or `<b>`.\n\n    if x:\n        y()\n\nkey, ttl: one\n    two.\nRaises KeyError."
+    assert list(markdown(docstring)) == [
+        "Find \\<a> or `<b>`.",
+        "```python\nif x:\n    y()\n```",
+        "- `key`, `ttl`: one\n  two.\n\nRaises KeyError.",
+    ]

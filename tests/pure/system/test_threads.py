@@ -1,0 +1,136 @@
+"""`LoopFuture` is a `concurrent.futures.Future` in all but its cost, whoever waits and from whatever moment on."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from concurrent.futures import FIRST_EXCEPTION, Future, TimeoutError, as_completed, wait
+
+import pytest
+
+from coord.errors import ForkedError
+from coord.system.threads import Dispatcher, LoopFuture
+from support.waiting import MAX_WAIT
+
+
+@pytest.fixture
+def dispatcher() -> Iterator[Dispatcher]:
+    made = Dispatcher("answers")
+    yield made
+    made.close()
+    made.join(MAX_WAIT)
+
+
+def test_it_has_the_fields_of_every_future(dispatcher: Dispatcher) -> None:
+    """A Python whose futures have others needs another `LoopFuture`."""
+    future, usual = LoopFuture(dispatcher), Future()
+    assert vars(future).keys() - {"_dispatcher", "_in_use"} < vars(usual).keys()
+    for name, value in vars(usual).items():
+        assert type(getattr(future, name)) is type(value), name
+    with pytest.raises(AttributeError):
+        future._unknown  # noqa: B018
+
+
+def test_done_before_anybody_looks(dispatcher: Dispatcher) -> None:
+    answer = LoopFuture(dispatcher)
+    assert not answer.done() and answer.running() and not answer.cancel()
+    answer.set_result(7)
+    assert answer.done() and answer.result() == answer.result(timeout=0) == 7
+    assert answer.exception() is None and not answer.cancelled()
+
+
+def test_an_error_is_raised_to_each_who_asks(dispatcher: Dispatcher) -> None:
+    answer, error = LoopFuture(dispatcher), KeyError("x")
+    answer.set_exception(error)
+    for _ in range(2):
+        with pytest.raises(KeyError):
+            answer.result()
+    assert answer.done() and answer.exception() is error
+
+
+def test_not_in_time(dispatcher: Dispatcher) -> None:
+    answer = LoopFuture(dispatcher)
+    with pytest.raises(TimeoutError):
+        answer.result(timeout=0.001)
+    answer.set_result(None)
+    assert answer.result() is None
+
+
+def test_whoever_waits_is_woken_from_whatever_moment_on(dispatcher: Dispatcher) -> None:
+    """The waiting and the end of it at the same time, again and again: nobody is left behind."""
+    for number in range(2000):
+        answer, heard = LoopFuture(dispatcher), threading.Event()
+        together = threading.Barrier(3)
+
+        def finish(answer: LoopFuture = answer, together: threading.Barrier = together, number: int = number) -> None:
+            together.wait()
+            answer.set_result(number)
+
+        def listen(
+            answer: LoopFuture = answer, together: threading.Barrier = together, heard: threading.Event = heard
+        ) -> None:
+            together.wait()
+            answer.add_done_callback(lambda future: heard.set())
+
+        threads = [threading.Thread(target=finish), threading.Thread(target=listen)]
+        for thread in threads:
+            thread.start()
+        together.wait()
+        assert answer.result(MAX_WAIT) == number
+        assert heard.wait(MAX_WAIT)
+        for thread in threads:
+            thread.join()
+
+
+def test_the_functions_of_concurrent_futures(dispatcher: Dispatcher) -> None:
+    answers = [LoopFuture(dispatcher) for _ in range(4)]
+    answers[0].set_result(0)
+
+    def finish() -> None:
+        answers[1].set_result(1)
+        answers[2].set_exception(KeyError("x"))
+
+    thread = threading.Thread(target=finish)
+    thread.start()
+    done, rest = wait(answers, MAX_WAIT, FIRST_EXCEPTION)
+    thread.join()
+    assert {answers[0], answers[2]} <= done and answers[3] in rest
+    answers[3].set_result(3)
+    assert set(as_completed(answers, MAX_WAIT)) == set(answers)
+
+
+def test_awaited(dispatcher: Dispatcher) -> None:
+    answer = LoopFuture(dispatcher)
+
+    async def waits() -> object:
+        asyncio.get_running_loop().call_soon(answer.set_result, "there")
+        return await asyncio.wait_for(asyncio.wrap_future(answer), MAX_WAIT)
+
+    assert asyncio.run(waits()) == "there"
+
+
+def test_callbacks_run_once_elsewhere_and_in_order(dispatcher: Dispatcher) -> None:
+    answer, calls, last = LoopFuture(dispatcher), list[tuple[int, str]](), threading.Event()
+
+    def call(number: int) -> None:
+        calls.append((number, threading.current_thread().name))
+        if number == 2:
+            last.set()
+
+    answer.add_done_callback(lambda future: call(0))
+    answer.add_done_callback(lambda future: call(1))
+    answer.set_result(None)
+    answer.add_done_callback(lambda future: call(2))
+    assert last.wait(MAX_WAIT)
+    assert calls == [(number, "answers") for number in range(3)]
+
+
+def test_future_that_was_pending_at_a_fork_raises_in_the_child(dispatcher: Dispatcher) -> None:
+    pending, finished = LoopFuture(dispatcher), LoopFuture(dispatcher)
+    finished.set_result(1)
+    dispatcher.pid += 1
+    for outcome in (pending.result, pending.exception):
+        with pytest.raises(ForkedError):
+            outcome(0)
+    assert (finished.result(), finished.exception()) == (1, None)

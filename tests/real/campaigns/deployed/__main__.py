@@ -1,0 +1,46 @@
+"""Run coord as it is deployed, under faults: ``python tests deployed [--minutes N] [--seed N] [WORD ...]``."""
+
+from __future__ import annotations
+
+import argparse
+import random
+import shutil
+import sys
+import tempfile
+import traceback
+from functools import partial
+from pathlib import Path
+
+from campaigns.deployed.campaign import run
+from campaigns.deployed.injection import FAULTS
+from campaigns.faults.network import namespaces_allowed
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python tests deployed", description=__doc__)
+    parser.add_argument("words", nargs="*", help="inject only faults with one of these words in their names")
+    parser.add_argument("--minutes", type=float, default=5.0, help="how long to inject faults (default: 5)")
+    parser.add_argument("--seed", type=int, default=random.randrange(1_000_000), help="default: a random one")
+    parser.add_argument("--keep", action="store_true", help="keep the logs and histories of a clean run too")
+    options = parser.parse_args()
+    faults = [fault for fault in FAULTS if not options.words or any(word in fault.name for word in options.words)]
+    if not faults:
+        parser.error(f"no fault matches. The faults are: {', '.join(fault.name for fault in FAULTS)}")
+    if not namespaces_allowed():
+        parser.error("cannot create network namespaces. Run as root, with iproute2 and util-linux installed.")
+    directory = Path(tempfile.mkdtemp(prefix="coord-deployed-"))
+    print(f"seed {options.seed}, {options.minutes:g} minutes, in {directory}", flush=True)
+    try:
+        summary = run(directory, options.seed, 60 * options.minutes, faults, partial(print, flush=True))
+    except AssertionError:
+        traceback.print_exc()
+        print(f"FAILED with seed {options.seed}. Logs and histories are in {directory}.")
+        return 1
+    if not options.keep:
+        shutil.rmtree(directory)
+    print(f"{summary}\nclean: seed {options.seed}, {options.minutes:g} minutes")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,48 @@
+"""Several faults, one after the other, on one group: what runs every time, in place of a group for each."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from campaigns.faults.disk_faults import UNCUT, leader_eio, rot, slow_leader
+from campaigns.faults.harness import SMALL, Lab
+from campaigns.faults.identity_faults import two_on_one, wiped
+from campaigns.faults.network_faults import (
+    FIVE,
+    chain,
+    deaf_leader,
+    delay_beyond,
+    halves,
+    isolate_the_leader,
+    quorum_loss,
+)
+from campaigns.faults.process_faults import kill_all, kill_the_leader, pause_the_leader, pause_until_snapshot, power_cut
+from campaigns.faults.scenarios import scenario
+
+
+def _one_after_the_other(lab: Lab, *acts: Callable[[Lab], None]) -> None:
+    for act in acts:
+        act(lab)
+        lab.network.mend()
+        lab.progress("".join(member.name for member in lab.alive), 3)
+
+
+@scenario("series: processes and disks", quick=True, options={**SMALL, "fsync": "thread"})
+def processes_and_disks(lab: Lab) -> None:
+    # Who was wiped stays away.
+    _one_after_the_other(lab, pause_until_snapshot, kill_the_leader, leader_eio, kill_all, power_cut, wiped)
+
+
+@scenario("series: slow, damaged, taken", quick=True, options=UNCUT, readers=4)
+def slow_damaged_taken(lab: Lab) -> None:
+    _one_after_the_other(lab, slow_leader, pause_the_leader, two_on_one, rot)
+
+
+@scenario("series: bad networks, through proxies", quick=True, network="proxies", readers=4)
+def bad_networks(lab: Lab) -> None:
+    _one_after_the_other(lab, isolate_the_leader, deaf_leader, chain, delay_beyond)
+
+
+@scenario("series: halves and less", quick=True, network="cut", **FIVE)
+def halves_and_less(lab: Lab) -> None:
+    _one_after_the_other(lab, halves, quorum_loss)

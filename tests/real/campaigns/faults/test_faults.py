@@ -1,0 +1,48 @@
+"""Real processes under real faults: those that run every time, or all with COORD_FAULTS=all.
+
+`python tests faults` runs them all and prints a table. COORD_FAULTS_NETWORK=proxies does without network
+namespaces even where they are permitted.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from campaigns.faults import checker, second_opinion
+from campaigns.faults.harness import QUICK, Lab
+from campaigns.faults.scenarios import HEAD, Scenario, network_for, run, scenarios
+
+ALL = os.environ.get("COORD_FAULTS") == "all"
+
+
+@pytest.mark.parametrize("one", scenarios(quick=not ALL), ids=lambda one: one.name)
+def test_fault(one: Scenario, tmp_path: Path) -> None:
+    if not network_for(one.network):
+        pytest.skip("network namespaces are not permitted here")
+    row = run(one, tmp_path)
+    print(", ".join(f"{name}: {cell}" for name, cell in zip(HEAD, row.cells(), strict=True)))
+
+
+def test_a_member_that_lies_is_found_out(tmp_path: Path) -> None:
+    """Members that answer linearizable reads from their own copies: so the judge and the clients do bite."""
+    with Lab(tmp_path, network_for("cut"), **QUICK) as lab:
+        for member in lab.members.values():
+            member.settings.update(lies=True)
+        lab.begin(*lab.names)
+        lab.progress(lab.names)
+        leader = lab.leads()
+        with lab.fault():
+            lab.network.isolate(leader)
+            lab.progress(lab.others(leader))
+        lab.progress(lab.names)
+        recorded, everything = lab.finish()
+    # What it does not lie about is as it should be.
+    assert checker.check_end(recorded, everything)
+    assert checker.check_local_reads(recorded, checker.build_log(recorded))
+    with pytest.raises(AssertionError, match=r"after .* was acknowledged"):
+        checker.check_all(recorded)
+    with pytest.raises(AssertionError, match="not linearizable"):
+        second_opinion.check_shared(recorded)

@@ -1,0 +1,41 @@
+"""Attack a group in all ways there are, or those with all WORDs in their names, and print the table.
+
+``python tests hostile [--seconds N] [WORD ...]``
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+import tempfile
+from pathlib import Path
+
+from campaigns.hostile.attacks import ATTACKS
+from campaigns.hostile.campaign import HEAD, Besieged
+from campaigns.locks.measurements import table
+
+#: In memory, where there is such a place: how long a disk takes is no part of what is measured.
+PLACE = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python tests hostile", description=__doc__)
+    parser.add_argument("words", nargs="*", help="only what has all of these in its name")
+    parser.add_argument("--seconds", type=float, default=10.0, help="of each attack, and of the peace before it; 10")
+    options = parser.parse_args()
+    outcomes = []
+    with tempfile.TemporaryDirectory(prefix="coord-hostile-", dir=PLACE) as place, Besieged(Path(place)) as group:
+        for attack in ATTACKS:
+            if all(word in attack for word in options.words):
+                print(f"... {attack}", flush=True)
+                outcomes.append(group.attacked([attack], options.seconds, options.seconds))
+                print("    " + "; ".join(outcomes[-1].cells()[1:]), *outcomes[-1].errors[:3], sep="\n    ", flush=True)
+    print(table(HEAD, [outcome.cells() for outcome in outcomes]))
+    failed = [outcome.attack for outcome in outcomes if not outcome.well]
+    print(f"{len(outcomes)} attacks; beyond what is allowed: {', '.join(failed) or 'none'}")
+    return int(bool(failed))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

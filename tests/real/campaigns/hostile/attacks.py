@@ -1,0 +1,312 @@
+"""What is done to a member by who can reach its port, or has a valid key too.
+
+``python attacks.py JSON`` runs one, in a process of its own, until its input ends or its time is over, and prints what
+was sent.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections import Counter, deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+import msgpack
+import zmq
+
+import coord
+from coord.machine import commands
+from coord.raft.batch import encode_entry
+from coord.raft.messages import TimeoutNow
+from coord.system.clock import clock
+from coord.transports.curve import new_secret, public_of
+from coord.wire.client_codec import encode
+from coord.wire.client_messages import Ask
+from coord.wire.peer_codec import encode as encode_between_members
+from support.raw_client import RawClient, summed_again
+from support.transport_harness import GREETING
+
+#: Connections that one attacker has at a time, where that is what the attack is about.
+CONNECTIONS = 2000
+#: Frames sent between two looks at the clock.
+RUN = 100
+
+
+@dataclass(slots=True)
+class Target:
+    """The member to attack, and what the attacker has."""
+
+    address: str
+    #: The member's public key: no secret, every client has it.
+    public: bytes
+    #: Of a client that the members know.
+    keys: coord.Keys
+    until: float
+    #: Set when it is told to end before.
+    ended: threading.Event = field(default_factory=threading.Event)
+    #: Messages in a second, of a client that sends many.
+    rate: int = 10_000
+
+    @property
+    def goes_on(self) -> bool:
+        return clock() < self.until and not self.ended.is_set()
+
+    def dial(self) -> socket.socket:
+        host, port = self.address.removeprefix("tcp://").split(":")
+        return socket.create_connection((host, int(port)), timeout=5.0)
+
+
+Sent = Counter[str]
+
+
+def connection_flood(target: Target) -> Sent:
+    """Connect, and say nothing, as often as one can."""
+    sent: Sent = Counter()
+    held: deque[socket.socket] = deque()
+    while target.goes_on:
+        try:
+            held.append(target.dial())
+            sent["connections"] += 1
+        except OSError:
+            sent["connections refused"] += 1
+            time.sleep(0.01)
+        if len(held) > CONNECTIONS:
+            held.popleft().close()
+    return sent
+
+
+def slow_handshake(target: Target) -> Sent:
+    """Many who say the first words letter by letter."""
+    sent: Sent = Counter()
+    held: list[socket.socket] = []
+    letter = 0
+    while target.goes_on:
+        for connection in held[:]:
+            try:
+                connection.send(GREETING[letter % 11 : letter % 11 + 1])
+                sent["bytes"] += 1
+            except OSError:
+                held.remove(connection)
+        while len(held) < 200 and target.goes_on:
+            held.append(target.dial())
+            sent["connections"] += 1
+        letter += 1
+        time.sleep(0.1)
+    return sent
+
+
+def garbage(target: Target) -> Sent:
+    """Random bytes at every point of the conversation, from many who hang up at once or wait."""
+    sent: Sent = Counter()
+    chance = random.Random(7)
+    held: deque[socket.socket] = deque()
+    while target.goes_on:
+        opening = (b"", GREETING[:11], GREETING, b"GET / HTTP/1.1\r\n\r\n")[sent["connections"] % 4]
+        noise = opening + chance.randbytes(chance.randrange(1, 60_000))
+        held.append(target.dial())
+        try:
+            held[-1].sendall(noise)
+        except OSError:
+            sent["hung up on"] += 1
+        sent["connections"] += 1
+        sent["bytes"] += len(noise)
+        if len(held) > 50:
+            held.popleft().close()
+    return sent
+
+
+def wrong_keys(target: Target) -> Sent:
+    """Keys that no member knows, one for each connection; and connections without any."""
+    sent: Sent = Counter()
+    with zmq.Context() as context:
+        while target.goes_on:
+            dealers = []
+            for number in range(20):
+                dealer = context.socket(zmq.DEALER)
+                dealer.setsockopt(zmq.LINGER, 0)
+                if number:
+                    secret = new_secret()
+                    _unlock(dealer, target.public, public_of(secret), secret)
+                dealer.connect(target.address)
+                dealers.append(dealer)
+                sent["connections"] += 1
+            time.sleep(0.05)
+            for dealer in dealers:
+                dealer.close()
+    return sent
+
+
+def forged_name(target: Target) -> Sent:
+    """A client's key, and frames that say they are a member's, or another client's."""
+    sent: Sent = Counter()
+    client = _client(target)
+    identity = client.identity
+    frames = [
+        encode_between_members(identity._replace(name="b"), "a", TimeoutNow(1000, 0)),
+        encode(identity._replace(name="honest-a~00000001"), "", Ask(1, "status")),
+    ]
+    return _flood(target, client, frames, sent, 2000)
+
+
+def oversized(target: Target) -> Sent:
+    """Questions longer than any question is, up to what a frame may have; and now and then one beyond that."""
+    sent: Sent = Counter()
+    client = _client(target)
+    question = encode(client.identity, "", Ask(1, "get", ("k",)))
+    frames = [question + bytes(size) for size in (64 << 10, 1 << 20, 3 << 20)]
+    with zmq.Context() as context:
+        while target.goes_on:
+            sent += _flood(target, client, frames, Counter(), 100, 0.5)
+            dealer = context.socket(zmq.DEALER)
+            dealer.setsockopt(zmq.LINGER, 0)
+            _unlock(dealer, target.public, target.keys.public, target.keys.secret)
+            dealer.connect(target.address)
+            dealer.send(bytes(5 << 20))
+            sent["connections with a frame beyond the limit"] += 1
+            time.sleep(0.1)
+            dealer.close()
+    return sent
+
+
+def nested(target: Target) -> Sent:
+    """Arrays in arrays in arrays: in questions, and in commands, which every member would read."""
+    sent: Sent = Counter()
+    client = _client(target)
+    deep = (b"\x91" * 900 + b"\x90") * 60
+    question = encode(client.identity, "", Ask(1, "get", ("k",)))
+    size = len(msgpack.packb((1, "get", ("k",), False, 0, 0)))
+    body = b"\x96\x01\xa3get" + deep
+    frames = [summed_again(question[:-size] + body)]
+    for _ in range(20):
+        start = b"\x96" + b"".join(map(msgpack.packb, (commands.TRANSACTION, client.session, 5, 4)))
+        client.unanswered[5] = encode_entry(start + b"\xdc\x00\x80" + (b"\x91" * 900 + b"\x90") * 1000)
+        client.start_over("a")
+        sent["commands"] += 1
+    return _flood(target, client, frames, sent, 1000)
+
+
+def many_messages(target: Target) -> Sent:
+    """A valid client that asks far more than it waits for."""
+    client = _client(target)
+    frames = [encode(client.identity, "", Ask(number, "get", ("honest-a",), True)) for number in range(1, 1000)]
+    return _flood(target, client, frames, Counter(), target.rate)
+
+
+def endless(target: Target) -> Sent:
+    """Messages of so many parts that none ever ends, over connections with a valid key. libzmq sends none before it is
+    whole; but one piece of memory can be all of its parts."""
+    sent: Sent = Counter()
+    for _ in range(3):
+        if not target.goes_on:
+            break
+        with zmq.Context() as context:
+            dealers = []
+            for size in (250_000, 4000):
+                dealer = context.socket(zmq.DEALER)
+                dealer.setsockopt(zmq.LINGER, 0)
+                _unlock(dealer, target.public, target.keys.public, target.keys.secret)
+                dealer.connect(target.address)
+                dealers.append(dealer)
+                part = zmq.Frame(bytes(size), copy=False)
+                dealer.send_multipart([part] * 100_000, copy=False)
+                sent["messages without end"] += 1
+            target.ended.wait(max(0.0, target.until - clock()) / 3)
+            for dealer in dealers:
+                dealer.close()
+    return sent
+
+
+def half_open(target: Target) -> Sent:
+    """Connections with a valid key whose other end is gone without a word: this process stops, and nothing answers."""
+    with zmq.Context() as context:
+        dealers = []
+        for _ in range(200):
+            dealer = context.socket(zmq.DEALER)
+            dealer.setsockopt(zmq.LINGER, 0)
+            _unlock(dealer, target.public, target.keys.public, target.keys.secret)
+            dealer.connect(target.address)
+            dealers.append(dealer)
+            time.sleep(0.01)
+        time.sleep(0.5)
+        if target.goes_on:
+            _stand_still(target.until - clock())
+        for dealer in dealers:
+            dealer.close()
+    return Counter({"connections": 200})
+
+
+def _stand_still(seconds: float) -> None:
+    """At most so long: whoever tells this process to end wakes it up, too, if there is still anybody to do so."""
+    wake = f"import os, time; time.sleep({max(0.1, seconds)}); os.kill({os.getpid()}, {int(signal.SIGCONT)})"
+    with subprocess.Popen([sys.executable, "-c", wake], stdin=subprocess.DEVNULL) as waker:
+        os.kill(os.getpid(), signal.SIGSTOP)
+        waker.kill()
+
+
+ATTACKS: dict[str, Callable[[Target], Sent]] = {
+    "connection flood": connection_flood,
+    "slow handshake": slow_handshake,
+    "garbage on the port": garbage,
+    "wrong keys": wrong_keys,
+    "another's name": forged_name,
+    "oversized messages": oversized,
+    "nested messages": nested,
+    "10,000 messages a second": many_messages,
+    "endless messages": endless,
+    "half-open connections": half_open,
+}
+
+
+def _client(target: Target) -> RawClient:
+    """Welcomed, with a session."""
+    return RawClient({"a": target.address}, "evil", keys=target.keys).open("a")
+
+
+def _unlock(dealer: zmq.Socket[bytes], server: bytes, public: bytes, secret: bytes) -> None:
+    dealer.setsockopt(zmq.CURVE_SERVERKEY, server)
+    dealer.setsockopt(zmq.CURVE_PUBLICKEY, public)
+    dealer.setsockopt(zmq.CURVE_SECRETKEY, secret)
+
+
+def _flood(
+    target: Target, client: RawClient, frames: list[bytes], sent: Sent, rate: int, seconds: float = float("inf")
+) -> Sent:
+    """Send them over and over, so many in a second, and read what comes back."""
+    began, number = clock(), 0
+    while target.goes_on and clock() < began + seconds:
+        client.dialer.poll(0.0)
+        client.dialer.receive(1000)
+        due = min(int((clock() - began) * rate) - number, RUN)
+        if due <= 0:
+            time.sleep(0.001)
+        for _ in range(due):
+            number += 1
+            sent["messages" if client.dialer.send("a", frames[number % len(frames)]) else "not taken"] += 1
+    return sent
+
+
+def main() -> None:
+    settings = json.loads(sys.argv[1])
+    keys = coord.Keys.load(*settings["keys"])
+    public = bytes.fromhex(settings["public"])
+    target = Target(settings["address"], public, keys, clock() + settings["seconds"])
+
+    def listen() -> None:
+        sys.stdin.read()
+        target.ended.set()
+
+    threading.Thread(target=listen, daemon=True).start()
+    print("begun", flush=True)
+    print(json.dumps(ATTACKS[settings["attack"]](target)))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,212 @@
+"""A group of three under attack, its honest clients writing all the while, and what came of it."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import math
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from coord.security.keys import generate
+from processes.harness import Group, MemberProcess
+from support.waiting import MAX_WAIT
+
+PROCESS = Path(__file__).with_name("process.py")
+ATTACKS = Path(__file__).with_name("attacks.py")
+#: Threads of an honest client, and seconds from one write of each to the next.
+THREADS, EVERY = 4, 0.1
+#: What is counted when a connection ends, so perhaps not before the attack does.
+AT_THE_END = "T ended"
+#: What the memory of a member may grow by, and how much longer than in peace one in a hundred writes may take.
+GROWTH_MAX = 64 << 20
+RATIO_MAX = 3.0
+
+HEAD = ["attack on the leader", "sent", "leader changes", "memory, MiB", "p99, ms (in peace)", "ratio", "counted as"]
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What an attack sent, and what it did."""
+
+    attack: str
+    sent: Counter[str]
+    leader_changes: int
+    #: Bytes by which the memory of a member grew, at most.
+    growth: int
+    #: Milliseconds in which 99 of 100 writes were done.
+    p99: float
+    p99_in_peace: float
+    #: What the members refused, by reason.
+    refused: Counter[str]
+    errors: list[str] = field(default_factory=list)
+
+    @property
+    def ratio(self) -> float:
+        return self.p99 / self.p99_in_peace
+
+    @property
+    def well(self) -> bool:
+        return not (self.leader_changes or self.errors or self.growth >= GROWTH_MAX or self.ratio > RATIO_MAX)
+
+    def cells(self) -> list[str]:
+        return [
+            self.attack,
+            ", ".join(f"{count:,} {what}" for what, count in self.sent.items()),
+            str(self.leader_changes),
+            f"{self.growth / (1 << 20):.0f}",
+            f"{self.p99:.1f} ({self.p99_in_peace:.1f})",
+            f"{self.ratio:.1f}",
+            ", ".join(f"{reason} {count:,}" for reason, count in self.refused.most_common()),
+        ]
+
+
+class Besieged(Group):
+    """Members a, b and c with keys, and a client at each that writes. Use it in a `with` statement."""
+
+    def __init__(self, directory: Path, **options: Any) -> None:
+        super().__init__(directory, **options)
+        self._directory = directory
+        self._public = {name: generate(str(directory / f"{name}.key")) for name in (*self.members, "honest", "evil")}
+        lines = [f"member {name} {self._public[name]}" for name in self.members]
+        lines += [f"client {name}* {self._public[name]}" for name in ("honest", "evil")]
+        (directory / "allowed").write_text("\n".join(lines) + "\n", encoding="ascii")
+        for name, member in self.members.items():
+            member.script = PROCESS
+            member.settings["keys"] = self._keys(name)
+        self.clients: list[MemberProcess] = []
+
+    def _keys(self, name: str) -> list[str]:
+        return [str(self._directory / f"{name}.key"), str(self._directory / "allowed")]
+
+    def __enter__(self) -> Besieged:
+        try:
+            super().__enter__()
+            self.leader()
+            for name, address in self.peers.items():
+                client = MemberProcess(f"honest-{name}", {f"honest-{name}": ""}, self._directory, {})
+                client.script = PROCESS
+                client.settings = {
+                    "name": client.name,
+                    "address": address,
+                    "keys": self._keys("honest"),
+                    "options": {},
+                }
+                self.clients.append(client)
+                client.start()
+                client.call("begin", threads=THREADS, every=EVERY)
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        for client in self.clients:
+            client.close()
+        super().__exit__(*error)
+
+    def attacked(
+        self, attacks: Iterable[str], seconds: float, peace_seconds: float, reasons: Iterable[str] = ()
+    ) -> Outcome:
+        """Peace for so long, and then these attacks on the leader, all at once. If `reasons` are given, they end as
+        soon as something has been refused for each."""
+        leader = self.leader()
+        self._writes()
+        time.sleep(peace_seconds)
+        peace, errors = self._writes()
+        assert not errors, f"writes failed before anything was done: {errors}"
+        for member in self.alive:
+            member.call("begin")
+        before = {member.name: member.call("figures") for member in self.alive}
+
+        def refused() -> Counter[str]:
+            found: Counter[str] = Counter()
+            for member in self.alive:
+                found.update(member.call("figures")["refused"])
+                found.subtract(before[member.name]["refused"])
+            return +found
+
+        wanted = set(reasons)
+        sent = self._attack(attacks, leader, seconds, (lambda: wanted <= {*refused(), AT_THE_END}) if wanted else None)
+        deadline = time.monotonic() + MAX_WAIT
+        while not wanted <= refused().keys() and time.monotonic() < deadline:
+            time.sleep(0.05)
+        took, errors = self._writes()
+        after = {member.name: member.call("figures") for member in self.alive}
+        return Outcome(
+            ", ".join(attacks),
+            sent,
+            max(after[name]["term"] - before[name]["term"] for name in after),
+            max(after[name]["peak"] - before[name]["now"] for name in after),
+            _p99(took),
+            _p99(peace),
+            refused(),
+            errors,
+        )
+
+    def _attack(
+        self, attacks: Iterable[str], leader: MemberProcess, seconds: float, enough: Callable[[], bool] | None
+    ) -> Counter[str]:
+        """What was sent in so many seconds, or until there was enough."""
+        settings = {
+            "address": self.peers[leader.name],
+            "public": self._public[leader.name],
+            "keys": self._keys("evil"),
+            "seconds": seconds,
+        }
+        sent: Counter[str] = Counter()
+        with contextlib.ExitStack() as running:
+            # They have less of the processors than the members: real ones bring their own. But those that go on until
+            # they are refused must get there.
+            command = ["nice", "-n", "5" if enough else "15", sys.executable, str(ATTACKS)]
+            environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
+            processes = []
+            for attack in attacks:
+                process = subprocess.Popen(
+                    [*command, json.dumps({**settings, "attack": attack})],
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    env=environment,
+                )
+                processes.append(running.enter_context(process))
+                running.callback(process.kill)
+            for process in processes:
+                assert process.stdout is not None
+                assert process.stdout.readline() == b"begun\n"
+            end = time.monotonic() + seconds
+            while time.monotonic() < end and not (enough and enough()):
+                time.sleep(0.05)
+            for process in processes:
+                sent.update(json.loads(_end(process)))
+        return sent
+
+    def _writes(self) -> tuple[list[float], list[str]]:
+        """Seconds that each write took since this was last asked, and what went wrong."""
+        found = [client.call("taken") for client in self.clients]
+        return [took for each in found for took in each["took"]], [error for each in found for error in each["errors"]]
+
+
+def _end(process: subprocess.Popen[bytes]) -> bytes:
+    """End an attack by ending its input; what it said."""
+    assert process.stdin is not None
+    assert process.stdout is not None
+    process.stdin.close()
+    deadline = time.monotonic() + MAX_WAIT
+    while process.poll() is None:
+        assert time.monotonic() < deadline, "an attack does not end"
+        # One of them stops itself.
+        process.send_signal(signal.SIGCONT)
+        time.sleep(0.05)
+    return process.stdout.read()
+
+
+def _p99(took: list[float]) -> float:
+    return sorted(took)[int(len(took) * 0.99)] * 1000 if took else math.nan

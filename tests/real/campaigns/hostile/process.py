@@ -1,0 +1,100 @@
+"""A member, or an honest client, in a process of its own, with keys; asked over pipes like `processes.member`."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import resource
+import sys
+import threading
+from pathlib import Path
+from typing import Any
+
+import coord
+from coord.system.clock import clock
+from processes.member import Served, say, serve
+
+#: What most systems allow a process.
+DESCRIPTORS = 1024
+#: Writing it to this file makes the system forget the most memory that the process ever had.
+_FORGET_PEAK = "5"
+
+
+class HostileServed(Served):
+    """A member under attack."""
+
+    def begin(self) -> None:
+        """From now on `figures` tells the most memory there was."""
+        Path("/proc/self/clear_refs").write_text(_FORGET_PEAK, encoding="ascii")
+
+    def figures(self) -> dict[str, Any]:
+        status = Path("/proc/self/status").read_text(encoding="ascii")
+        sizes = dict(line.split(":", 1) for line in status.splitlines())
+        counters = self._node._caller.running_loop().engine.counters
+        return {
+            "peak": int(sizes["VmHWM"].split()[0]) << 10,
+            "now": int(sizes["VmRSS"].split()[0]) << 10,
+            "descriptors": len(os.listdir("/proc/self/fd")),
+            "leader_changes": counters.leader_changes,
+            "term": self._node.status().term,
+            "lag": counters.loop_lag_max,
+            # As docs/operations/security.md calls the metrics that these are.
+            "refused": {
+                **{f"T {reason}": count for reason, count in counters.transport_dropped.items()},
+                **{f"M {reason}": count for reason, count in counters.frames_dropped.items()},
+                **{f"C {reason}": count for reason, count in counters.clients_shed.items()},
+            },
+        }
+
+
+class Honest:
+    """A client that writes all the while, at a steady pace, from several threads."""
+
+    def __init__(self, client: coord.Client) -> None:
+        self._client = client
+        self._took: list[float] = []
+        self._errors: list[str] = []
+        self._rest = threading.Event()
+
+    def begin(self, threads: int, every: float) -> None:
+        for number in range(threads):
+            threading.Thread(target=self._write, args=(number / threads * every, every), daemon=True).start()
+
+    def _write(self, after: float, every: float) -> None:
+        due, number = clock() + after, 0
+        while not self._rest.wait(max(0.0, due - clock())):
+            number += 1
+            try:
+                self._client.config.put(self._client.name, number, timeout=120.0)
+            except coord.CoordError as error:
+                self._errors.append(f"{type(error).__name__}: {error}")
+            # From when it was due, so that one that is late does not hide those behind it.
+            self._took.append(clock() - due)
+            due += every
+
+    def taken(self) -> dict[str, Any]:
+        """Seconds that each write took since this was last asked, and what went wrong."""
+        took, self._took = self._took, []
+        errors, self._errors = self._errors, []
+        return {"took": took, "errors": errors}
+
+
+def main() -> None:
+    settings = json.loads(sys.argv[1])
+    logging.basicConfig(level=logging.INFO, format="%(created).4f %(name)s %(message)s")
+    keys = coord.Keys.load(*settings.pop("keys"))
+    options = coord.Options(**settings.pop("options"))
+    served: Any
+    if "address" in settings:
+        client = coord.connect([settings["address"]], name=settings["name"], keys=keys, options=options)
+        served = Honest(client)
+    else:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (DESCRIPTORS, DESCRIPTORS))
+        served = HostileServed(coord.Node(**settings, keys=keys, options=options, registry=None).start())
+    say(started=os.getpid())
+    serve(served)
+
+
+if __name__ == "__main__":
+    main()

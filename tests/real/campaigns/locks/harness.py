@@ -1,0 +1,160 @@
+"""A group of member processes that contend for one lock, and what may be done to them."""
+
+from __future__ import annotations
+
+import sqlite3
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import coord
+from campaigns.faults.harness import HANGS_SECONDS, Lab
+from campaigns.locks.contenders import LOCK, RESOURCE, create
+from coord.raft.batch import Batch, read_batch
+from coord.system.clock import clock
+from support.safety import check_states
+from support.waiting import MAX_WAIT
+
+#: No snapshot, so that the log of the whole run is there to be read.
+WHOLE_LOG = {"snapshot_entries": 1 << 30, "snapshot_bytes": 1 << 40}
+#: Of a hold's work there must be so many seconds left for it to be worth asking for more.
+WORTH_SECONDS = 0.1
+#: For which a hold that is to be hit works on, if it is not told to end: longer than any fault takes.
+AT_WORK_SECONDS = 600.0
+
+
+@dataclass(slots=True)
+class Fault:
+    """What was done to one member, from when to when. A killed process is gone until another is started."""
+
+    kind: str
+    member: str
+    began: float
+    ended: float = float("inf")
+    #: The token of a hold that was known to be at work when it was done; 0: none was looked for.
+    token: int = 0
+    #: Holds of others were seen, and had read the file, before it ended.
+    outlived: bool = False
+    led: bool = False
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What is left to be judged when all is over."""
+
+    batches: list[Batch]
+    state_hash: str
+    faults: list[Fault] = field(default_factory=list)
+
+
+class LockLab(Lab):
+    """`threads`: contenders by member; those not named only take part."""
+
+    def __init__(
+        self,
+        directory: Path,
+        network: str,
+        names: str,
+        threads: dict[str, int],
+        *,
+        lock_delay: float | None = None,
+        volatile: bool = False,
+        guarded: bool = True,
+        **options: Any,
+    ) -> None:
+        super().__init__(directory, network, names, **{**WHOLE_LOG, **options})
+        self.threads = threads
+        self.database = str(directory / "shared.sqlite")
+        create(self.database)
+        self.clients = {"path": self.database, "threads": threads, "lock_delay": lock_delay, "guarded": guarded}
+        self.faults: list[Fault] = []
+        self._file = sqlite3.connect(self.database, timeout=MAX_WAIT)
+        self.cleanup.callback(self._file.close)
+        for member in self.members.values():
+            member.script = Path(__file__).with_name("member.py")
+            if volatile:
+                member.settings["data_dir"] = None
+
+    def __enter__(self) -> LockLab:
+        return self
+
+    # -- Who does what
+
+    def worker(self) -> tuple[str, int]:
+        """A member one of whose contenders is in the middle of its work, and stays there; the token."""
+
+        def found() -> tuple[str, int] | None:
+            asked = [(member.name, member.ask("busy")) for member in self.alive]
+            for name, answer in asked:
+                token, left = answer.result(MAX_WAIT)
+                if left >= WORTH_SECONDS and self[name].call("linger", token=token, seconds=AT_WORK_SECONDS):
+                    return name, token
+            return None
+
+        worker: tuple[str, int] = self.until(found, "a hold with work left")
+        return worker
+
+    def waiter(self) -> str:
+        """A member that waits for the lock, and does not hold it."""
+
+        def found() -> str:
+            lock = self.alive[0].call("lock")
+            holders = {owner for owner, _ in lock["holders"]}
+            waiting = [name for name in lock["waiting"] if name not in holders and self[name] in self.alive]
+            return waiting[-1] if waiting else ""
+
+        name: str = self.until(found, "a member that waits")
+        return name
+
+    # -- What is done
+
+    def begin_fault(self, kind: str, member: str, token: int = 0) -> Fault:
+        """Note it before it is done."""
+        fault = Fault(kind, member, clock(), token=token)
+        self.faults.append(fault)
+        return fault
+
+    def end_fault(self, fault: Fault) -> None:
+        """Note it after it is over."""
+        fault.ended = clock()
+
+    def end_work(self, fault: Fault) -> None:
+        """The holder that was hit goes on with what it was about to do; until it has done that, and knows."""
+        member = self[fault.member]
+        member.call("linger", token=fault.token, seconds=0.0)
+        self.until(lambda: member.call("over", token=fault.token), f"an end of {fault}")
+
+    def until_outlived(self, fault: Fault) -> None:
+        """Until somebody has got the lock after it and read the file with that, or too much time is over: whoever
+        stands still in the middle of a transaction keeps the file to itself."""
+        deadline = clock() + MAX_WAIT
+        while clock() < deadline:
+            if self._newest() > fault.token:
+                fault.outlived = True
+                return
+            self.hold(0.02)
+
+    def _newest(self) -> int:
+        """The newest token that the file has seen."""
+        guard = coord.FenceGuard.sqlite(self._file)
+        (written,) = self._file.execute("SELECT coalesce(max(token), 0) FROM writes").fetchone()
+        return max(int(written), guard.newest(RESOURCE))
+
+    def judged(self, name: str = LOCK) -> Outcome:
+        """End the contenders, let all members come to one index, and collect the log."""
+        asked = [member.ask("end_clients", timeout=3 * HANGS_SECONDS) for member in self.alive]
+        for answer in asked:
+            answer.result(MAX_WAIT)
+        # Who gave up may yet be granted it, and hand it back.
+        self.until(lambda: not any(self.alive[0].call("lock", name=name).values()), "nobody has the lock or waits")
+        settled = self.settled()
+        check_states(settled)
+        path, applied = self.directory / "log", settled[0]["applied_index"]
+        self.alive[0].call("dump_log", path=str(path))
+        batches, data, offset = [], path.read_bytes(), 0
+        while offset < len(data):
+            batch = read_batch(data, offset)
+            offset += len(batch.data)
+            if batch.last <= applied:
+                batches.append(batch)
+        return Outcome(batches, settled[0]["state_hash"], self.faults)

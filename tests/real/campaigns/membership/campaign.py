@@ -1,0 +1,99 @@
+"""What a campaign is, how one is run and judged, and the row it makes in the table."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from campaigns.faults.harness import HANGS_SECONDS
+from campaigns.faults.record import OK, UNKNOWN
+from campaigns.faults.scenarios import check
+from campaigns.locks.campaign import CROWDED
+from campaigns.membership import service
+from campaigns.membership.harness import CALM, CampaignLab
+from campaigns.membership.service import Gap
+from support.waiting import MAX_WAIT
+
+#: Many processes on few processors; and a log that is cut short often, so that who joins needs a snapshot.
+OPTIONS: dict[str, Any] = {**CROWDED, "wal_segment_bytes": 256 << 10, "snapshot_entries": 400}
+#: Clients that write, beside those in the members.
+CLIENTS = 3
+
+HEAD = ["campaign", "ok / unknown / refused by who was removed", "checks", "longest gap between writes", "s", "notes"]
+
+
+@dataclass(slots=True, frozen=True)
+class Campaign:
+    name: str
+    act: Callable[[CampaignLab], None]
+    members: str = "abc"
+    options: dict[str, Any] = field(default_factory=lambda: OPTIONS)
+    clients: int = CLIENTS
+    #: Among those that run every time.
+    quick: bool = False
+
+
+@dataclass(slots=True)
+class Row:
+    """What came of one campaign."""
+
+    name: str
+    seconds: float
+    outcomes: Counter[str]
+    checked: dict[str, int]
+    gap: Gap
+    notes: list[str]
+
+    def cells(self) -> list[str]:
+        outcomes = self.outcomes
+        return [
+            self.name,
+            f"{outcomes[OK]} / {outcomes[UNKNOWN]} / {sum(outcomes[error] for error in service.REFUSALS)}",
+            str(sum(self.checked.values())),
+            str(self.gap),
+            f"{self.seconds:.0f}",
+            "; ".join(self.notes),
+        ]
+
+
+def run(one: Campaign, directory: Path) -> Row:
+    """Run it. Raises AssertionError at the first thing that must not be."""
+    began = time.monotonic()
+    with CampaignLab(directory, one.members, **one.options) as lab:
+        lab.begin(*one.members)
+        lab.leads()
+        if one.clients:
+            lab.worker("w").call("begin_loads", count=one.clients, **CALM)
+        lab.progress(one.members)
+        one.act(lab)
+        lab.leads()
+        lab.progress("".join(member.name for member in lab.alive))
+        row = finish(one, lab, began)
+    return row
+
+
+def finish(one: Campaign, lab: CampaignLab, began: float) -> Row:
+    """End the load, and hold everything against everything."""
+    ending = [worker.ask("end_loads", timeout=HANGS_SECONDS) for worker in lab.workers.values()]
+    for answer in ending:
+        answer.result(MAX_WAIT)
+    recorded, everything = lab.finish()
+    everything += [worker.call("everything", timeout=MAX_WAIT) for worker in lab.workers.values()]
+    hashes = lab.hashes()
+    checked = check(recorded, everything)
+    outcomes = Counter(call.outcome for call in recorded.of("put", "cas", "delete", "transaction"))
+    failures = service.read_failures(lab.directory.glob("*.errors"))
+    elected = [role.at for role in recorded.roles if role.role == "leader"]
+    outcomes.update(service.check_failures(failures, lab.deeds, lab.gone, elected))
+    gap = service.longest_gap((call.returned for call in recorded.acknowledged()), lab.deeds)
+    notes = [*lab.notes, f"state {next(iter(hashes.values()))} on {', '.join(sorted(hashes))}"]
+    return Row(one.name, time.monotonic() - began, outcomes, checked, gap, notes)
+
+
+def table(head: list[str], rows: Iterable[list[str]]) -> str:
+    """The rows as Markdown."""
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in [head, ["---"] * len(head), *rows])

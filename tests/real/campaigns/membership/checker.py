@@ -1,0 +1,42 @@
+"""What may never be of a crowd of clients: a lock that another holds, changes left out of a watch, lost additions.
+
+Histories go to the judge of the fault runs (`faults.judge`). Each `check_*` raises AssertionError at what may not be,
+and returns how much it looked at.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+
+def check_guests(
+    reports: Sequence[Mapping[str, Any]], holders: Mapping[str, Sequence[Sequence[Any]]], repeats: int
+) -> Counter[str]:
+    """Nobody but its guest has a lock, with the token it had, and no watch left out a value of the feed. `repeats`: as
+    often it may be that a value came twice, since its write was repeated."""
+    seen: Counter[str] = Counter()
+    tokens = [report["token"] for report in reports]
+    assert len(set(tokens)) == len(tokens), "two hold with the same token"
+    for report in reports:
+        name = report["name"]
+        others = [list(holder) for holder in holders[report["lock"]] if list(holder) != [name, report["token"]]]
+        assert not others, f"{report['lock']} is held by {others}, not by {name}: {report}"
+        missed = [gap for gap in report["gaps"] if gap[1] > gap[0]]
+        assert not missed, f"the watch of {name} left out values: {report['gaps']}"
+        assert len(report["gaps"]) <= repeats, f"the watch of {name} told values again: {report['gaps']}"
+        seen["events"] += report["events"]
+        seen.update(report["states"])
+    seen["guests"] = len(reports)
+    return seen
+
+
+def check_counter(value: int, added: Iterable[Mapping[str, int]]) -> int:
+    """Every acknowledged addition counts once; one of unknown outcome once, or not at all; the others never."""
+    tally: Counter[str] = Counter()
+    for one in added:
+        tally.update(one)
+    least, most = tally["ok"], tally["ok"] + tally["OutcomeUnknown"]
+    assert least <= value <= most, f"the counter is {value} after {dict(tally)}"
+    return value

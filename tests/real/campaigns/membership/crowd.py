@@ -1,0 +1,225 @@
+"""Hundreds of clients of one group, each with a session, a lock and a watch, while leaders are killed."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from campaigns.membership import checker, service
+from campaigns.membership.harness import CampaignLab, ClientProcess, Deed, usage
+from coord.system.clock import clock
+
+HEAD = [
+    *("until, s", "leader", "members: % of a processor", "members: MiB", "clients: % of a processor", "clients: MiB"),
+    *("renewals/s at the leader (messages)", "frames in / out of the leader, per s", "worst lag of a member, ms"),
+    *("watch events/s", "meanwhile"),
+]
+#: All clients of a process are there, or have told what they have, within so many seconds.
+LONG = 300.0
+#: Keys of the feed; fewer than what is kept for watches that come late.
+FEED_KEYS = 20
+#: Seconds after a fault for which jeopardy is put down to it.
+AFTER = 30.0
+
+
+@dataclass(slots=True, frozen=True)
+class Crowd:
+    name: str
+    clients: int
+    processes: int
+    seconds: float
+    kills: int
+    #: From one row of the table to the next.
+    row_seconds: float
+    #: Of the group and of the clients.
+    options: dict[str, Any] = field(default_factory=dict)
+    feed_every: float = 0.5
+    #: In each process, and from one addition to the next.
+    counters: int = 5
+    count_every: float = 1.0
+    quick: bool = False
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What came of it: rows of the table, and what is told beside them."""
+
+    rows: list[list[str]]
+    notes: list[str]
+
+
+@dataclass(slots=True)
+class _Sample:
+    """Where all the numbers that rise are."""
+
+    at: float
+    members: dict[str, tuple[int, float, float, dict[str, Any]]]
+    workers: dict[str, tuple[float, float]]
+    events: int
+
+
+class _Meter:
+    """Makes a row of the table of each stretch of time."""
+
+    def __init__(self, lab: CampaignLab) -> None:
+        self._lab = lab
+        self._before = self._sample()
+
+    def _sample(self) -> _Sample:
+        lab = self._lab
+        members = {
+            member.name: (member.pid, *usage(member.pid), member.call("figures"))
+            for member in lab.members.values()
+            if member.alive
+        }
+        workers = {name: usage(worker.pid) for name, worker in lab.workers.items()}
+        events = sum(worker.call("events") for worker in lab.workers.values())
+        return _Sample(clock(), members, workers, events)
+
+    def row(self, since: float, meanwhile: list[str]) -> list[str]:
+        lab, before, now = self._lab, self._before, self._sample()
+        self._before = now
+        seconds = now.at - before.at
+        leader = lab.leads()
+        shares, memory, rates = [], [], {}
+        for name, (pid, used, size, figures) in sorted(now.members.items()):
+            known = before.members.get(name)
+            # A process that was started meanwhile has counted from nothing.
+            same = known is not None and known[0] == pid
+            shares.append(f"{name} {100 * (used - (known[1] if same and known else 0.0)) / seconds:.0f}")
+            memory.append(f"{name} {size:.0f}")
+            counted = known[3] if same and known else {}
+            rates[name] = {key: (figures[key] - counted.get(key, 0)) / seconds for key in _RISING}
+        lag = max(figures["lag_max"] for _, _, _, figures in now.members.values())
+        workers = [100 * (now.workers[name][0] - before.workers[name][0]) / seconds for name in sorted(now.workers)]
+        rate = rates[leader]
+        return [
+            f"{now.at - since:.0f}",
+            leader,
+            ", ".join(shares),
+            ", ".join(memory),
+            ", ".join(f"{share:.0f}" for share in workers),
+            ", ".join(f"{now.workers[name][1]:.0f}" for name in sorted(now.workers)),
+            f"{rate['renewals']:.0f} ({rate['renewal_messages']:.0f})",
+            f"{rate['frames_received']:.0f} / {rate['frames_sent']:.0f}",
+            f"{1000 * lag:.0f}",
+            f"{(now.events - before.events) / seconds:.0f}",
+            "; ".join(meanwhile),
+        ]
+
+
+_STATES = ("VALID", "JEOPARDY", "SUSPENDED", "EXPIRED")
+_RISING = ("renewals", "renewal_messages", "frames_received", "frames_sent")
+
+
+def _shares(count: int, parts: int) -> Iterator[tuple[int, int]]:
+    """(first, how many) of each part."""
+    first = 0
+    for part in range(parts):
+        size = count // parts + (part < count % parts)
+        yield first, size
+        first += size
+
+
+def _all(workers: list[ClientProcess], do: str, **arguments: Any) -> list[Any]:
+    asked = [worker.ask(do, **arguments) for worker in workers]
+    return [answer.result(LONG) for answer in asked]
+
+
+def run(crowd: Crowd, directory: Path) -> Outcome:
+    """Raises AssertionError at the first thing that must not be."""
+    with CampaignLab(directory, "abc", **crowd.options) as lab:
+        lab.start("a", "b", "c")
+        lab.leads()
+        began = time.monotonic()
+        workers = [lab.worker(f"w{number}") for number in range(crowd.processes)]
+        asked = [
+            worker.ask("begin_crowd", first=first, count=count)
+            for worker, (first, count) in zip(workers, _shares(crowd.clients, crowd.processes), strict=True)
+        ]
+        for answer in asked:
+            answer.result(LONG)
+        notes = [f"{crowd.clients} clients were there after {time.monotonic() - began:.1f} s"]
+        workers[0].call("begin_feed", every=crowd.feed_every, size=FEED_KEYS)
+        for worker in workers:
+            worker.call("begin_counting", clients=crowd.counters, every=crowd.count_every)
+        rows = _be(crowd, lab)
+        return Outcome(rows, [*notes, *_judged(crowd, lab, workers)])
+
+
+def _be(crowd: Crowd, lab: CampaignLab) -> list[list[str]]:
+    """Let them be for the time given, and kill leaders meanwhile; rows of the table."""
+    rows, meter, since = [], _Meter(lab), clock()
+    kills = [crowd.seconds * (number + 1) / (crowd.kills + 1) for number in range(crowd.kills)]
+    meanwhile: list[str] = []
+    row_due = crowd.row_seconds
+    while (at := clock() - since) < crowd.seconds:
+        if kills and at >= kills[0]:
+            kills.pop(0)
+            leader = lab.leads()
+            meanwhile.append(f"kill -9 of {leader}, the leader, and its restart")
+            with lab.deed(meanwhile[-1], disturbs=True):
+                lab.kill(leader)
+                lab.leads()
+                lab.hold(1.0)
+                lab.start(leader)
+        elif at >= row_due:
+            row_due += crowd.row_seconds
+            rows.append(meter.row(since, meanwhile))
+            told = (f"{title}: {cell}" for title, cell in zip(HEAD, rows[-1], strict=True))
+            print("    " + ", ".join(told), flush=True)
+            meanwhile = []
+        lab.hold(0.1)
+    rows.append(meter.row(since, meanwhile))
+    return rows
+
+
+def _judged(crowd: Crowd, lab: CampaignLab, workers: list[ClientProcess]) -> list[str]:
+    """End what writes, wait until all have been told everything, and look what they have."""
+    _all(workers, "end_crowd", timeout=60.0)
+    fed = workers[0].call("fed")
+    last = fed["last"]
+    lab.until(lambda: min(_all(workers, "newest")) >= last, f"all watches at {last}")
+    reports = [report for reports in _all(workers, "reports") for report in reports]
+    hashes = lab.hashes()
+    holders: dict[str, Any] = lab[lab.others(lab.leads())[0]].call("holders", prefix="crowd/", count=crowd.clients)
+    outcomes = fed["outcomes"]
+    seen = checker.check_guests(reports, holders, repeats=outcomes.get("unknown", 0))
+    service.check_kept(reports, holders, last)
+    assert seen["guests"] == crowd.clients, f"{seen['guests']} of {crowd.clients} have told what they have"
+    counted = checker.check_counter(workers[0].call("counter"), [report["added"] for report in reports])
+    gap = service.longest_gap(fed["times"], lab.deeds)
+    jeopardy = [at for report in reports for state, at in report["changes"] if state == "JEOPARDY"]
+    homes: dict[str, int] = {}
+    for report in reports:
+        homes[report["home"]] = homes.get(report["home"], 0) + 1
+    _all(workers, "close", timeout=5.0)
+    return [
+        f"{last} values written, outcomes {outcomes}, {seen['events']} events told, none left out",
+        f"counter {counted}",
+        "changes of sessions' states: " + ", ".join(f"{state} {seen[state]}" for state in _STATES),
+        f"clients by their homes at the end: {dict(sorted(homes.items()))}",
+        f"longest gap between writes of the feed: {gap}",
+        *_after(jeopardy, lab.deeds),
+        f"state {next(iter(hashes.values()))} on {', '.join(sorted(hashes))}",
+    ]
+
+
+def _after(jeopardy: list[float], deeds: list[Deed]) -> list[str]:
+    """How many sessions were in jeopardy after each deed, and how soon."""
+    told = []
+    for deed in deeds:
+        late = [at - deed.began for at in jeopardy if deed.began <= at <= deed.began + AFTER]
+        if late:
+            told.append(f"{deed.what}: {len(late)} in jeopardy, {min(late):.1f} to {max(late):.1f} s after it")
+    return told
+
+
+CROWDS = [
+    Crowd("clients: 40 for 4 s", 40, 2, 4.0, 1, 4.0, quick=True),
+    Crowd("clients: 200 for 60 s", 200, 4, 60.0, 1, 20.0),
+    Crowd("clients: 500 for 5 minutes", 500, 10, 300.0, 2, 60.0, feed_every=1.0, counters=2),
+]

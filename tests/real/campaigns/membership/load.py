@@ -1,0 +1,62 @@
+"""The load of a campaign: the clients of the fault runs, on a member or on a client of a group, with time to wait.
+
+A call waits so long that only a group that does not serve makes it fail; what it raised all the same is noted with its
+text, beside the history.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable
+from typing import Any
+
+import coord
+from campaigns.faults import clients
+from campaigns.faults.record import Recorder
+from coord.system.clock import clock
+
+#: Seconds a call may take. Nothing that a campaign does keeps a group from serving for so long.
+PATIENT = (40.0, 40.0)
+
+
+class Load(clients.Clients):
+    """Writers, readers, a looker and a watch on one coordinator."""
+
+    def __init__(self, coordinator: coord.Coordinator, recorder: Recorder, errors: str, **settings: Any) -> None:
+        clients.TIMEOUTS = PATIENT
+        self._errors = os.open(errors, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
+        super().__init__(coordinator, recorder, **settings)
+
+    def _do_put(self, key: str, value: str, timeout: float) -> int:
+        return self._noted(lambda: super(Load, self)._do_put(key, value, timeout))
+
+    def _do_cas(self, key: str, value: str, expected: int, timeout: float) -> int:
+        return self._noted(lambda: super(Load, self)._do_cas(key, value, expected, timeout))
+
+    def _do_transaction(self, puts: dict[str, str], requires: dict[str, int], timeout: float) -> int:
+        return self._noted(lambda: super(Load, self)._do_transaction(puts, requires, timeout))
+
+    def _do_delete(self, key: str, timeout: float) -> int:
+        return self._noted(lambda: super(Load, self)._do_delete(key, timeout))
+
+    def _noted(self, do: Callable[[], int]) -> int:
+        began = clock()
+        try:
+            return do()
+        except coord.Conflict:
+            raise
+        except coord.CoordError as error:
+            line = {"error": type(error).__name__, "text": str(error), "began": began, "at": clock()}
+            os.write(self._errors, json.dumps(line).encode() + b"\n")
+            raise
+
+
+class ClientLoad(Load):
+    """The same on a `coord.Client`: it has no role, and no snapshot that replaces anything."""
+
+    def _note_resyncs(self) -> None:
+        """A watch that its home cannot go on with ends, and says so."""
+
+    def _tell_roles(self) -> None:
+        """None."""

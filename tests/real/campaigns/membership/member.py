@@ -1,0 +1,130 @@
+"""A member process like `campaigns.faults.member`, which can also change the membership and report its costs."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import sys
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import coord
+from campaigns.faults.disk import FaultyDisk
+from campaigns.faults.member import FaultyNode, FaultyServed
+from campaigns.faults.record import Recorder
+from campaigns.membership.load import Load
+from coord.member.leader_tasks import LeaderTasks
+from processes.member import say, serve
+
+
+class CampaignServed(FaultyServed):
+    """What a campaign may ask of a member."""
+
+    def __init__(self, node: coord.Node, disk: FaultyDisk, record: str, process: str) -> None:
+        super().__init__(node, disk, record, process)
+        self._load: Load | None = None
+        self._renewals = Renewals()
+
+    def begin_clients(self, **settings: Any) -> None:
+        recorder = Recorder(self._record, self._process)
+        self._recorder = recorder
+        self._load = Load(self._node, recorder, self._record + ".errors", seed=self._process, **settings)
+
+    def end_clients(self, timeout: float) -> None:
+        if self._load is not None:
+            self._load.stop(timeout)
+
+    def mark(self) -> int:
+        assert self._load is not None
+        return self._load.mark()
+
+    def told(self) -> int:
+        assert self._load is not None
+        return self._load.told
+
+    def status(self) -> dict[str, Any]:
+        status = self._node.status()
+        return {**super().status(), "cluster_id": status.cluster_id, "members": [m.name for m in status.members]}
+
+    def members(self) -> dict[str, dict[str, Any]]:
+        """By name, as this member knows them."""
+        return {
+            member.name: {"voter": member.voter, "alive": member.alive, "incarnation": member.incarnation}
+            for member in self._node.cluster.members()
+        }
+
+    def change(self, kind: str, name: str, timeout: float | None = None, **more: Any) -> None:
+        """`cluster.add`, `promote`, `remove` or `replace`."""
+        getattr(self._node.cluster, kind)(name, timeout=timeout, **more)
+
+    def removed(self) -> bool:
+        """Whether this member has stopped because it was removed."""
+        failure = self._node._caller.running_loop().engine.failure
+        return isinstance(failure, coord.IdentityError)
+
+    def figures(self) -> dict[str, Any]:
+        replica = self._node._caller.running_loop().engine
+        return {
+            **super().figures(),
+            "turns": replica.counters.turns,
+            "frames_received": replica.counters.frames_received,
+            "frames_sent": replica.counters.frames_sent,
+            "lag_max": replica.counters.loop_lag_max,
+            "clients": len(replica.service.clients),
+            "shed": dict(replica.service.shed),
+            "renewal_messages": self._renewals.messages,
+            "renewals": self._renewals.sessions,
+        }
+
+    def holders(self, prefix: str, count: int) -> dict[str, list[Any]]:
+        """Owner and token of each of the locks `prefix`0 and so on, as this member's copy has them."""
+        found = {}
+        for number in range(count):
+            name = f"{prefix}{number}"
+            found[name] = [[one.owner, one.token] for one in self._node.lock(name).describe().holders]
+        return found
+
+
+class Renewals:
+    """Counts what a leader is asked to renew: messages, and the sessions in them."""
+
+    def __init__(self) -> None:
+        self.messages = self.sessions = 0
+        renew, renew_all = LeaderTasks.renew, LeaderTasks.renew_all
+
+        def count(duties: LeaderTasks, session: int, answer: Callable[[bool], None]) -> None:
+            self.messages += 1
+            self.sessions += 1
+            renew(duties, session, answer)
+
+        def count_all(duties: LeaderTasks, sessions: Sequence[int], answer: Callable[[dict[int, bool]], None]) -> None:
+            self.messages += 1
+            self.sessions += len(sessions)
+            renew_all(duties, sessions, answer)
+
+        LeaderTasks.renew = count
+        LeaderTasks.renew_all = count_all
+
+
+def main() -> None:
+    settings = json.loads(sys.argv[1])
+    logging.basicConfig(level=logging.INFO, format="%(created).4f %(name)s %(message)s")
+    options = coord.Options(**settings.pop("options"))
+    record, process = settings.pop("record"), settings.pop("process")
+    disk = FaultyDisk(settings.pop("journal"))
+    settings.pop("proxied", False)
+    slow = settings.pop("slow", 0.0)
+    if slow:
+        disk.be("slow", slow)
+    try:
+        node = FaultyNode(**settings, disk=disk, options=options, registry=None).start()
+    except coord.CoordError as error:
+        say(error=type(error).__name__, text=str(error))
+        return
+    say(started=os.getpid())
+    serve(CampaignServed(node, disk, record, process))
+
+
+if __name__ == "__main__":
+    main()

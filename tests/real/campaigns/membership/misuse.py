@@ -1,0 +1,398 @@
+"""What people do wrong with the members of a group, on real processes under load: each has its error, with a name and a
+text that says the way back, and the group goes on.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shutil
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import coord
+from campaigns.faults.record import read_records
+from campaigns.membership import service
+from campaigns.membership.campaign import OPTIONS, Campaign, finish
+from campaigns.membership.harness import CALM, CampaignLab, CampaignMember, error_of, named
+from processes.harness import MemberGone
+from support.safety import never
+from support.waiting import MAX_WAIT
+
+HEAD = ["done", "said", "writes of the group meanwhile", "longest gap, ms"]
+#: Writes that the group must get done while it is misused.
+WRITES = 3
+#: Seconds for which who waits in vain waits.
+IN_VAIN = 1.0
+#: Seconds for which who is in a hurry waits; less than it takes a leader that hears nobody to give up.
+HURRY = 0.3
+
+
+@dataclass(slots=True)
+class Case:
+    """One misuse: what was done, what came of it, and when."""
+
+    done: str
+    said: str
+    began: float
+    ended: float
+
+    def cells(self, times: list[float]) -> list[str]:
+        inside = [time for time in times if self.began <= time <= self.ended]
+        gap = service.longest_gap([self.began, *inside, self.ended], [])
+        return [self.done, self.said.replace("|", "/"), str(len(inside)), f"{1000 * gap.seconds:.0f}"]
+
+
+class Misuse:
+    """The cases so far, in one group."""
+
+    def __init__(self, lab: CampaignLab, full: bool) -> None:
+        self.lab = lab
+        #: Of a follower everything is asked, too, not only the first thing: it asks the leader each time.
+        self.full = full
+        self.cases: list[Case] = []
+
+    def case(self, done: str, expected: str, do: Callable[[], str], *, serving: str = "") -> None:
+        """`do` returns what came of it, which is to match. `serving`: members whose writes go on meanwhile; none: who
+        cares."""
+        with self.lab.deed(done, disturbs=True):
+            said = do()
+            if serving:
+                self.lab.progress(serving, WRITES)
+        assert re.match(expected, said), f"{done}: {said or 'nothing was said'}, and not {expected}"
+        deed = self.lab.deeds[-1]
+        self.cases.append(Case(done, said, deed.began, deed.ended))
+
+    def change(self, asked: str, kind: str, name: str, **more: Any) -> str:
+        return error_of(self.lab[asked], "change", kind=kind, name=name, **more)
+
+
+def _stranger(lab: CampaignLab, name: str, directory: str, **settings: Any) -> CampaignMember:
+    """A process that is no member, or claims to be one; not started."""
+    place = lab.directory / directory
+    place.mkdir()
+    if name not in lab.network.addresses:
+        lab.network.admit(name)
+    stranger = CampaignMember(name, lab.network, place, lab.options)
+    stranger.settings["bind"] = stranger.settings["peers"][name] = next(lab.network.free)
+    stranger.settings.update(settings)
+    lab.cleanup.callback(stranger.close)
+    return stranger
+
+
+def _start(member: CampaignMember) -> str:
+    try:
+        member.start()
+    except (coord.CoordError, MemberGone) as error:
+        return named(error)
+    return ""
+
+
+def _write(lab: CampaignLab, member: CampaignMember) -> str:
+    """What it says if it is asked for a write, once the group has refused it."""
+    if said := _start(member):
+        return said
+    lab.until(lambda: member.call("removed") or member.call("figures")["refusal"], f"{member.name} is refused")
+    return error_of(member, "put", key="k/stranger", value=f"by {member.name} of nobody", timeout=IN_VAIN)
+
+
+def names_that_make_no_sense(misuse: Misuse) -> None:
+    lab = misuse.lab
+    leader = lab.leads()
+    follower = lab.others(leader)[0]
+    free = next(lab.network.free)
+    for asked, who in ((leader, "the leader"), (follower, "a follower")):
+        of = f", of {who}"
+        tries: list[tuple[str, str, str, str, dict[str, Any]]] = [
+            (f"add a member twice{of}", r"MembershipError: .*is already a member", "add", "b", {"address": free}),
+            (f"remove an unknown one{of}", r"MembershipError: .*is not a member\. The members", "remove", "x", {}),
+            (f"promote an unknown one{of}", r"MembershipError: .*is not a member\. The members", "promote", "x", {}),
+            (f"promote a voter{of}", r"MembershipError: .*is already a voter", "promote", "b", {}),
+            (f"replace an unknown one{of}", r"MembershipError: .*is not a member", "replace", "x", {"address": free}),
+            (f"add at no address{of}", r"ConfigurationError: .*address", "add", "x", {"address": "nonsense"}),
+        ]
+        for done, expected, kind, name, more in tries if misuse.full or asked == leader else tries[:1]:
+            misuse.case(done, expected, partial(misuse.change, asked, kind, name, **more), serving="abc")
+
+
+def changes_at_once(misuse: Misuse) -> None:
+    """They are made one after the other; who cannot wait is told what stands in the way."""
+    lab = misuse.lab
+
+    def together() -> str:
+        for name in "xyz":
+            lab.network.admit(name)
+        asked: list[Future[Any]] = []
+        for number, name in enumerate("xyz"):
+            more = {"address": lab.address(name), "learner": True, "timeout": MAX_WAIT / 2}
+            asked.append(lab["abc"[number]].ask("change", kind="add", name=name, **more))
+        for answer in asked:
+            answer.result(MAX_WAIT)
+        asked = [
+            lab["abc"[number]].ask("change", kind="remove", name=name, timeout=MAX_WAIT / 2)
+            for number, name in enumerate("xyz")
+        ]
+        for answer in asked:
+            answer.result(MAX_WAIT)
+        members = ", ".join(lab[lab.leads()].call("members"))
+        return f"all made, one after the other; members are {members}"
+
+    misuse.case("three changes at once, twice", "all made.*are a, b, c$", together, serving="abc")
+    _change_behind_another(misuse)
+    for name in "xyz":
+        del lab.network.addresses[name]
+
+
+def _change_behind_another(misuse: Misuse) -> None:
+    """Ask for a second change while the first cannot commit, because both followers are paused."""
+    lab = misuse.lab
+    leader = lab.leads()
+    followers = lab.others(leader)
+
+    def add(name: str, timeout: float) -> str:
+        return misuse.change(leader, "add", name, address=lab.address(name), learner=True, timeout=timeout)
+
+    def hurried() -> str:
+        # The first call times out, and its change stays in the leader's log.
+        add("x", HURRY / 3)
+        said = add("y", HURRY)
+        pending = sorted({"x", "y"} & lab[leader].call("members").keys())
+        never(len(pending) > 1, "the leader started a change while another one had not committed")
+        for follower in followers:
+            lab.resume(follower)
+        lab.leads()
+        return f"{said}; pending: {', '.join(pending)}"
+
+    answers = (
+        "MembershipError: .*another change is in progress.*; pending: x$",
+        # On a busy machine, the first change may not have started. Then the second one is pending instead.
+        "OutcomeUnknown: .*; pending: y$",
+        # Or the leader, without answers from its followers, has stepped down, or its thread did not run in time.
+        "Unavailable: (no leader|.*starved)",
+    )
+    with lab.deed("both followers stand still", disturbs=True):
+        for follower in followers:
+            lab.pause(follower)
+        misuse.case("a change while another one is under way, in a hurry", "|".join(answers), hurried, serving="abc")
+    for name in sorted({"x", "y"} & lab[lab.leads()].call("members").keys()):
+        lab.change(lab.leads(), "remove", name)
+
+
+def majorities(misuse: Misuse) -> None:
+    lab = misuse.lab
+    leader = lab.leads()
+    still, other = list(lab.others(leader))
+
+    def remove_other() -> str:
+        return misuse.change(leader, "remove", other, timeout=MAX_WAIT / 2)
+
+    with lab.deed(f"{still} stands still", disturbs=True, member=still):
+        lab.pause(still)
+        misuse.case(
+            "remove one of two that answer, of three",
+            rf"MembershipError: .*no answer from {still}",
+            remove_other,
+            serving=leader + other,
+        )
+        lab.resume(still)
+    lab.progress("abc", 3)
+
+
+def two_of_a_name(misuse: Misuse) -> None:
+    lab = misuse.lab
+    name = lab.others(lab.leads())[0]
+    twin = _stranger(lab, name, "twin")
+    misuse.case(
+        "a second process with a member's name",
+        r"IdentityError: .*stop this process",
+        partial(_write, lab, twin),
+        serving="abc",
+    )
+    twin.kill()
+    same = _stranger(lab, name, "same", data_dir=lab[name].settings["data_dir"])
+    misuse.case(
+        "a second process on a member's directory", r"IdentityError: .*in use", partial(_start, same), serving="abc"
+    )
+
+
+def wrong_groups(misuse: Misuse) -> None:
+    lab = misuse.lab
+    foreign = _stranger(lab, "d", "foreign", group="another")
+    misuse.case(
+        "a member of another group, at its own address",
+        r"IdentityError: .*refused by group 'faults': . knows no member 'd'",
+        lambda: _write(lab, foreign),
+        serving="abc",
+    )
+    address = foreign.settings["bind"]
+
+    def add_foreign() -> str:
+        said = misuse.change(lab.leads(), "add", "d", address=address, timeout=MAX_WAIT / 2)
+        lab.hold(IN_VAIN)
+        votes = lab[lab.leads()].call("members")["d"]["voter"]
+        heard = error_of(foreign, "put", key="k/foreign", value="by a foreign one", timeout=IN_VAIN)
+        misuse.change(lab.leads(), "remove", "d", timeout=MAX_WAIT / 2)
+        return f"{said or 'added'}, {'and it votes' if votes else 'and never votes'}; it says: {heard}"
+
+    misuse.case("that one is added", "added, and never votes", add_foreign, serving="abc")
+    foreign.kill()
+    name = lab.others(lab.leads())[0]
+    with lab.deed(f"{name} is killed", disturbs=True, member=name):
+        lab.kill(name)
+        lab[name].settings["group"] = "another"
+        lab.out.add(name)
+        others = lab.others(name)
+        misuse.case(
+            "a directory of this group, for another one",
+            r"IdentityError: .*belongs to group",
+            lambda: _start(lab[name]),
+            serving=others,
+        )
+        lab[name].close()
+        lab[name].settings["group"] = "faults"
+        lab.again(name)
+    lab.progress(name, 3)
+    worker = lab.workers["w"]
+    misuse.case(
+        "a client of another group",
+        r"IdentityError: .*another",
+        lambda: error_of(worker, "connect_elsewhere", group="another"),
+        serving="abc",
+    )
+
+
+def lost_disk(misuse: Misuse) -> None:
+    """Wiped, with the old name; then put right. Then one that was removed, on its old directory."""
+    lab = misuse.lab
+    name = lab.others(lab.leads())[0]
+    with lab.deed(f"the disk of {name} is lost", disturbs=True, member=name):
+        lab.kill(name)
+        lab[name].wipe()
+        lab.out.add(name)
+        others = lab.others(name)
+        misuse.case(
+            "a wiped disk, under the old name",
+            r"IdentityError: .*replace the member",
+            lambda: _write(lab, lab[name]),
+            serving=others,
+        )
+    lab.out.discard(name)
+    lab.change(lab.leads(), "replace", name)
+    lab[name].call("begin_clients", **lab.clients)
+    lab.until_votes(name)
+    lab.progress("abc", 3)
+    lab.add("d", asked=lab.leads())
+    goes = lab.others(lab.leads() + "d")[0]
+    lab.remove(goes, asked="d")
+    lab.out.add(goes)
+    misuse.case(
+        "a removed member, on its old directory",
+        # It may still have been told of a leader, and have asked that, before it heard of its removal.
+        r"(IdentityError|OutcomeUnknown): .*(removed|knows no member)",
+        lambda: _write(lab, lab[goes]),
+        serving=lab.names,
+    )
+    lab[goes].close()
+
+
+CASES = (names_that_make_no_sense, changes_at_once, majorities, two_of_a_name, wrong_groups, lost_disk)
+_LOADED = Campaign("misuse", lambda lab: None, options=OPTIONS)
+
+
+def misuse_all(directory: Path, full: bool = True) -> list[list[str]]:
+    """Every misuse of one group under load; rows of the table. Raises AssertionError at the first that is not named as
+    it should be, or disturbs the group."""
+    with CampaignLab(directory, "abc", **OPTIONS) as lab:
+        lab.begin("a", "b", "c")
+        lab.leads()
+        lab.worker("w").call("begin_loads", count=1, **CALM)
+        lab.progress("abc")
+        misuse = Misuse(lab, full)
+        for cases in CASES:
+            cases(misuse)
+        finish(_LOADED, lab, 0.0)
+    recorded = read_records(directory.glob("*.history"))
+    times = [call.returned for call in recorded.acknowledged()]
+    rows = [case.cells(times) for case in misuse.cases]
+    idle = [row[0] for row in rows if row[2] == "0"]
+    assert not idle, f"nothing was written during {idle}"
+    return rows
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# A second foundation.
+
+
+@contextlib.contextmanager
+def _moved(lab: CampaignLab, place: Path) -> Iterator[None]:
+    """The members' directories are elsewhere meanwhile; what was in their place goes."""
+    place.mkdir()
+    for name in lab.names:
+        shutil.move(lab[name].data_dir, place / name)
+    yield
+    for name in lab.names:
+        shutil.rmtree(lab[name].data_dir)
+        shutil.move(place / name, lab[name].data_dir)
+
+
+def found_again(directory: Path) -> list[list[str]]:
+    """All members are started once more on empty directories: they found another group of the same name, at the same
+    addresses. Whoever comes from the first one is told; and with their own directories it is all there again."""
+    rows = []
+    with CampaignLab(directory, "abc", **OPTIONS) as lab:
+        lab.start("a", "b", "c")
+        lab[lab.leads()].call("put", key="kept", value="first", timeout=MAX_WAIT)
+        worker = lab.worker("w")
+        worker.call("begin_crowd", first=0, count=2)
+        first = lab["a"].call("status")["cluster_id"]
+        lab.kill("a", "b", "c")
+        kept = directory / "kept"
+        with _moved(lab, kept):
+            lab.start("a", "b", "c")
+            lab[lab.leads()].call("put", key="kept", value="second", timeout=MAX_WAIT)
+            second = lab["a"].call("status")["cluster_id"]
+            assert first != second, "two groups with one number"
+            rows.append(["three members on empty directories, at the old addresses", "another group", "", ""])
+
+            def refused() -> str:
+                said = error_of(worker, "write", key="kept", value="by a client of the first", timeout=IN_VAIN)
+                # It may have been sent when the answer was due.
+                return "" if said.startswith("OutcomeUnknown") else said or "ok"
+
+            said = lab.until(refused, "a client of the first is told")
+            assert said.startswith(("IdentityError", "Unavailable", "SessionExpired")), said
+            rows.append(["a client of the first group writes", said, "", ""])
+            one = lab.others(lab.leads())[0]
+            lab.kill(one)
+            own = lab[one].settings["data_dir"]
+            lab[one].settings["data_dir"] = str(kept / one)
+            lab.out.add(one)
+            said = _write(lab, lab[one])
+            assert said.startswith("IdentityError"), f"of the first, in the second: {said or 'ok'}"
+            rows.append(["a member of the first group, among those of the second", said, "", ""])
+            lab[lab.leads()].call("put", key="kept", value="second still", timeout=MAX_WAIT)
+            lab[one].kill()
+            lab[one].settings["data_dir"] = own
+            lab.out.discard(one)
+            lab.kill(*lab.others(one))
+        lab.start("a", "b", "c")
+        leader = lab[lab.leads()]
+        assert leader.call("status")["cluster_id"] == first, "it is not the first group that came back"
+        found = leader.call("entry", key="kept", linearizable=True, timeout=MAX_WAIT)
+        assert found[0] == "first", f"the first group had 'first', and has {found}"
+        error = error_of(worker, "write", key="kept", value="by a client", timeout=MAX_WAIT)
+        said = f"all is there; its client writes: {error or 'ok'}"
+        rows.append(["the first group's directories again", said, "", ""])
+        assert not error, f"a client of the first group cannot write to it again: {error}"
+        lab.hashes()
+    return rows
+
+
+ALL: dict[str, Callable[[Path], list[list[str]]]] = {
+    "misuse: each by its name, under load": misuse_all,
+    "misuse: a second foundation": found_again,
+}

@@ -1,0 +1,43 @@
+"""Campaigns: those that are short every time, all of them with COORD_FAULTS=all.
+
+`python tests membership` runs all of them and prints the tables.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from campaigns.membership import crowd, midway, misuse, rolling
+from campaigns.membership.campaign import Campaign, run
+from campaigns.membership.crowd import CROWDS, Crowd
+
+FULL = os.environ.get("COORD_FAULTS") == "all"
+CAMPAIGNS = [one for one in (*rolling.CAMPAIGNS, *midway.CAMPAIGNS) if one.quick or FULL]
+#: A test may take no longer.
+CROWD_SECONDS = 60.0
+
+
+@pytest.mark.parametrize("one", CAMPAIGNS, ids=lambda one: one.name)
+def test_campaign(one: Campaign, tmp_path: Path) -> None:
+    row = run(one, tmp_path)
+    assert row.outcomes["ok"], "nothing was written"
+    assert row.checked["changes"] and row.checked["end"], f"something was not looked at: {row.checked}"
+
+
+def test_misuse(tmp_path: Path) -> None:
+    assert misuse.misuse_all(tmp_path, FULL)
+
+
+def test_a_second_foundation(tmp_path: Path) -> None:
+    assert misuse.found_again(tmp_path)
+
+
+@pytest.mark.parametrize(
+    "one", [one for one in CROWDS if one.quick or (FULL and one.seconds <= CROWD_SECONDS)], ids=lambda one: one.name
+)
+def test_crowd(one: Crowd, tmp_path: Path) -> None:
+    outcome = crowd.run(one, tmp_path)
+    assert outcome.rows

@@ -1,0 +1,87 @@
+"""What a campaign found wrong, told again as small as it can be."""
+
+from __future__ import annotations
+
+import tempfile
+import threading
+
+import pytest
+
+import coord
+from coord.api.local_view import _unanswered
+from coord.member.membership_requests import Wish
+from coord.raft.progress import REPLICATE
+from coord.raft.roles import LEADER
+from coord.system import logs
+from coord.system.clock import clock
+from coord.system.logs import Log
+from support.raft_cluster import Cluster
+from support.waiting import MAX_WAIT
+
+
+def test_a_follower_whose_disk_takes_longer_than_a_heartbeat_is_probed_once_and_then_replicated_to() -> None:
+    """Each heartbeat that it answered while its disk was busy sent another probe, and its answer to the one before no
+    longer counted: never was anything sent ahead, and a learner with such a disk never voted."""
+    cluster = Cluster("a", "b", "c")
+    leader = cluster.elect("a")
+    cluster.crash("c")
+    leader.propose("1")
+    cluster.run(1.0)
+    cluster.restart("c")
+    slow, heartbeat = cluster["c"], leader.core.settings.heartbeat
+    slow.hold_disk = True
+    # Each sync takes two and a half heartbeats, and what is written meanwhile waits for the next.
+    for number in range(20):
+        begun = len(slow.disk.unsynced)
+        for _ in range(5):
+            leader.propose(str(number))
+            cluster.run(heartbeat / 2)
+        slow.sync(begun)
+        cluster.settle()
+    assert leader.core.role == LEADER
+    assert leader.core.leading.progress["c"].state == REPLICATE
+
+
+def test_who_asks_the_leader_itself_hears_what_stood_in_the_way() -> None:
+    """It was told that no leader could be asked."""
+    wish = Wish("add", "d", "ipc://d", False, False, print)
+    assert isinstance(_unanswered(wish, None), coord.Unavailable)
+    wish.reason = "another change is in progress: b leaves"
+    said = _unanswered(wish, "a")
+    assert isinstance(said, coord.MembershipError) and "another change is in progress" in str(said), repr(said)
+
+
+def test_a_lost_probe_is_still_sent_again() -> None:
+    cluster = Cluster("a", "b", "c")
+    leader = cluster.elect("a")
+    cluster.partition("c")
+    leader.propose("1")
+    leader.core.leading.progress["c"].become_probe(leader.core.leading.progress["c"].match + 1)
+    cluster.run(1.0)
+    cluster.heal()
+    cluster.run(1.0)
+    assert leader.core.leading.progress["c"].state == REPLICATE
+    assert cluster["c"].core.log.last_index == leader.core.log.last_index
+
+
+def test_who_logs_does_not_wait_for_the_thread_that_writes_to_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    """In a process of many clients all loops stood still behind the one that began it, and sessions were lost."""
+
+    def never(thread: threading.Thread) -> None:
+        raise AssertionError("a thread was begun, and waited for")
+
+    monkeypatch.setattr(threading.Thread, "start", never)
+    Log("coord.test").warning("said")
+    logs.flush(MAX_WAIT)
+
+
+def test_a_client_among_strangers_is_told_at_once() -> None:
+    """It was told when its whole timeout was over."""
+    # A short path: an ipc address has about a hundred bytes.
+    with tempfile.TemporaryDirectory(prefix="coord") as directory:
+        address = f"ipc://{directory}/a"
+        with coord.Node("a", bind=address, peers={"a": address}, registry=None):
+            began = clock()
+            with pytest.raises(coord.IdentityError, match="another"):
+                coord.connect(address, group="another", timeout=10 * MAX_WAIT)
+            assert clock() - began < 5 * MAX_WAIT, "it waited for its timeout"

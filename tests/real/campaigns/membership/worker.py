@@ -1,0 +1,248 @@
+"""A process with many clients, each with its own session. It takes commands like a member process."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import resource
+import sys
+import threading
+from collections import Counter as Tally
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import coord
+from campaigns.faults.record import Recorder
+from campaigns.membership.load import ClientLoad
+from coord.system.clock import clock
+from processes.member import say, serve
+
+#: What each client of a crowd watches: numbered values of one key.
+FEED = "feed/"
+#: Started at a time.
+STARTERS = 8
+COUNTER = "crowd"
+
+
+class Guest:
+    """One client of a crowd: a session, a lock, a watch, and perhaps a counter that it adds to."""
+
+    def __init__(self, client: coord.Client, lock: str) -> None:
+        self.client = client
+        self.lock = lock
+        #: States of its session, and what was told of its lock.
+        self.states: Tally[str] = Tally()
+        self.changes: list[tuple[str, float]] = []
+        self.lost: list[str] = []
+        #: Values of the feed as they came: first, newest, and what was not the next one.
+        self.first = self.newest = self.events = 0
+        self.gaps: list[list[int]] = []
+        self.added: Tally[str] = Tally()
+        client.session.on_change(self._state)
+        self.session = client.session.id
+        hold = client.lock(lock).acquire(timeout=60)
+        assert hold is not None, f"{lock} was not to be had"
+        self.hold, self.token = hold, hold.token
+        hold.on_lost(self.lost.append)
+        self.watch = client.config.watch(FEED, conflate=False, callback=self._told)
+
+    def _state(self, state: str) -> None:
+        self.states[state] += 1
+        self.changes.append((state, clock()))
+
+    def _told(self, event: coord.Event) -> None:
+        self.events += 1
+        if self.first and event.value != self.newest + 1 and len(self.gaps) < 10:
+            self.gaps.append([self.newest, event.value])
+        self.first = self.first or event.value
+        self.newest = event.value
+
+    def report(self) -> dict[str, Any]:
+        return {
+            "name": self.client.name,
+            "home": self.client.home,
+            "lock": self.lock,
+            "token": self.token,
+            "held": self.hold.held(),
+            "same session": self.client.session.id == self.session,
+            "state": self.client.session.state,
+            "states": dict(self.states),
+            "changes": self.changes,
+            "lost": self.lost,
+            "first": self.first,
+            "newest": self.newest,
+            "events": self.events,
+            "gaps": self.gaps,
+            "watching": not self.watch.closed,
+            "added": dict(self.added),
+        }
+
+
+class Crowd:
+    """What may be asked of a process of clients."""
+
+    def __init__(self, settings: dict[str, Any]) -> None:
+        self._settings = settings
+        self._options = coord.Options(**settings["options"])
+        self._guests: list[Guest] = []
+        self._loads: list[tuple[coord.Client, ClientLoad, Recorder]] = []
+        self._ending = threading.Event()
+        self._threads: list[threading.Thread] = []
+        self._feed: Tally[str] = Tally()
+        self._fed: list[float] = []
+        self._last = 0
+
+    def _connect(self, name: str) -> coord.Client:
+        settings = self._settings
+        return coord.connect(
+            settings["addresses"], group=settings["group"], name=name, options=self._options, timeout=60
+        )
+
+    def connect_elsewhere(self, group: str) -> None:
+        """Attach to these addresses as a client of another group."""
+        coord.connect(self._settings["addresses"], group=group, options=self._options, timeout=20).stop()
+
+    # -- As in the fault runs
+
+    def begin_loads(self, count: int, **settings: Any) -> None:
+        """So many clients that write, read and watch."""
+        for number in range(count):
+            process = f"{self._settings['name']}.{number}/1"
+            record = os.path.join(self._settings["directory"], f"{self._settings['name']}.{number}-001.history")
+            client, recorder = self._connect(process.split("/")[0]), Recorder(record, process)
+            load = ClientLoad(client, recorder, record + ".errors", seed=process, **settings)
+            self._loads.append((client, load, recorder))
+
+    def acknowledged(self) -> int:
+        """Writes of the one that has had the fewest."""
+        return min(recorder.acknowledged for _, _, recorder in self._loads)
+
+    def homes(self) -> list[str | None]:
+        return [client.home for client, _, _ in self._loads] + [guest.client.home for guest in self._guests]
+
+    def everything(self, timeout: float | None = None) -> dict[str, list[Any]]:
+        """Every key's value and revision, read through a client."""
+        config = self._loads[0][0].config
+        config.get("-", linearizable=True, timeout=timeout)
+        entries = ((key, config.entry(key)) for key in config)
+        return {key: [entry.value, entry.revision] for key, entry in entries if entry is not None}
+
+    def end_loads(self, timeout: float) -> None:
+        for _, load, _ in self._loads:
+            load.stop(timeout)
+
+    # -- A crowd
+
+    def begin_crowd(self, first: int, count: int) -> None:
+        """So many clients, each with a lock of its own and a watch."""
+
+        def start(number: int) -> Guest:
+            return Guest(self._connect(f"guest-{number}"), f"crowd/{number}")
+
+        with ThreadPoolExecutor(STARTERS) as pool:
+            self._guests += pool.map(start, range(first, first + count))
+
+    def begin_counting(self, clients: int, every: float) -> None:
+        """So many of them add to one counter, until `end_crowd`."""
+        for guest in self._guests[:clients]:
+            self._run(lambda guest=guest: self._count(guest, every))
+
+    def _count(self, guest: Guest, every: float) -> None:
+        counter = guest.client.counter(COUNTER)
+        while not self._ending.wait(every):
+            try:
+                counter.add(timeout=30)
+            except coord.CoordError as error:
+                guest.added[type(error).__name__] += 1
+            else:
+                guest.added["ok"] += 1
+
+    def begin_feed(self, every: float, size: int) -> None:
+        """One writes what all of them watch: 1, 2, 3, ..., by turns under a few keys."""
+        client = self._connect("feeder")
+        self._run(lambda: self._write_feed(client, every, size))
+
+    def _write_feed(self, client: coord.Client, every: float, size: int) -> None:
+        number, due = 0, clock()
+        while not self._ending.wait(max(0.0, due - clock())):
+            due = max(due + every, clock())
+            # Conditional on nothing, so a repeated write would be told twice: it is not repeated, but asked about.
+            number += 1
+            key = f"{FEED}{number % size}"
+            try:
+                client.config.put(key, number, timeout=30)
+            except coord.Unavailable:
+                self._feed["unavailable"] += 1
+                number -= 1
+            except coord.OutcomeUnknown:
+                self._feed["unknown"] += 1
+                if client.config.get(key, linearizable=True, timeout=30) != number:
+                    number -= 1
+            else:
+                self._feed["ok"] += 1
+                self._fed.append(clock())
+            self._last = number
+
+    def fed(self) -> dict[str, Any]:
+        """What came of the feed: outcomes, and when each write was acknowledged."""
+        return {"outcomes": dict(self._feed), "times": self._fed, "last": self._last}
+
+    def newest(self) -> int:
+        """What all of them have been told."""
+        return min(guest.newest for guest in self._guests)
+
+    def events(self) -> int:
+        return sum(guest.events for guest in self._guests)
+
+    def _run(self, target: Any) -> None:
+        thread = threading.Thread(target=target, daemon=True)
+        self._threads.append(thread)
+        thread.start()
+
+    def end_crowd(self, timeout: float) -> None:
+        """End what writes. Sessions, locks and watches stay."""
+        self._ending.set()
+        for thread in self._threads:
+            thread.join(timeout)
+            assert not thread.is_alive(), "a call hangs"
+
+    def reports(self) -> list[dict[str, Any]]:
+        return [guest.report() for guest in self._guests]
+
+    def write(self, key: str, value: str, timeout: float) -> None:
+        """By the first of them."""
+        self._guests[0].client.config.put(key, value, timeout=timeout)
+
+    def counter(self) -> int:
+        return self._guests[0].client.counter(COUNTER).get(timeout=30)
+
+    def figures(self) -> dict[str, Any]:
+        clients = [guest.client for guest in self._guests]
+        replicas = [client._caller.running_loop().engine for client in clients]
+        return {
+            "turns": sum(replica.counters.turns for replica in replicas),
+            "threads": threading.active_count(),
+            "lag_max": max((replica.counters.loop_lag_max for replica in replicas), default=0.0),
+        }
+
+    def close(self, timeout: float) -> None:
+        """Stop all clients."""
+        with ThreadPoolExecutor(STARTERS) as pool:
+            for guest in self._guests:
+                pool.submit(guest.client.stop, timeout)
+
+
+def main() -> None:
+    settings = json.loads(sys.argv[1])
+    # Each client has its sockets.
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    logging.basicConfig(level=logging.INFO, format="%(created).4f %(name)s %(message)s")
+    crowd = Crowd(settings)
+    say(started=os.getpid())
+    serve(crowd)
+
+
+if __name__ == "__main__":
+    main()

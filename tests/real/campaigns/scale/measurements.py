@@ -1,0 +1,324 @@
+"""What a large state and a long log cost, measured on members in processes of their own.
+
+Facts are asserted here: that states are equal, that a snapshot was taken, or went from one to another. Times are only
+returned.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from types import TracebackType
+from typing import Any, NamedTuple
+
+import coord
+from campaigns.scale.seed import KEYS_MAX, SESSION, STATE_BYTES_MAX, Past, filled, put_command
+from coord.machine.state_machine import Machine
+from coord.machine.state_snapshot import read_state
+from support.checkout import ROOT, search_path
+
+HEAD = ["measured", "result"]
+LOAD_TIMEOUT = 300.0
+
+Lines = list[tuple[str, str]]
+
+
+class Scale(NamedTuple):
+    """How large it all is."""
+
+    keys: int
+    #: Entries after the last snapshot, at a restart.
+    entries: int
+
+
+FULL = Scale(1_000_000, 100_000)
+SMALL = Scale(3_000, 400)
+
+
+class Measurement(NamedTuple):
+    name: str
+    measure: Callable[[Path, Scale], Lines]
+
+
+class Running:
+    """A member's process."""
+
+    def __init__(self, name: str, directory: Path, addresses: Mapping[str, str], options: dict[str, Any]) -> None:
+        command = [sys.executable, "-m", "campaigns.scale.member", name, str(directory), json.dumps(addresses)]
+        self._process = subprocess.Popen(
+            [*command, json.dumps(options)],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            env={"PYTHONPATH": search_path(ROOT), "PATH": "/usr/bin:/bin"},
+        )
+        self.begun = time.perf_counter()
+        self.seconds = 0.0
+
+    def __enter__(self) -> Running:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.kill()
+
+    def wait(self) -> float:
+        """Until it has started; returns how many seconds that took it, without the interpreter's own start."""
+        seconds: float = self._answer()
+        self.seconds = seconds
+        return seconds
+
+    def ask(self, method: str, *arguments: Any) -> Any:
+        assert self._process.stdin is not None
+        self._process.stdin.write(json.dumps({"do": method, "with": arguments}) + "\n")
+        self._process.stdin.flush()
+        return self._answer()
+
+    def figures(self) -> dict[str, Any]:
+        found: dict[str, Any] = self.ask("figures")
+        return found
+
+    def until(self, true: Callable[[dict[str, Any]], bool], what: str) -> tuple[dict[str, Any], float]:
+        """Ask for figures until they are as wanted; returns them and when that was."""
+        deadline = time.perf_counter() + LOAD_TIMEOUT
+        while time.perf_counter() < deadline:
+            found = self.figures()
+            if true(found):
+                return found, time.perf_counter()
+            time.sleep(0.05)
+        raise AssertionError(f"not {what} within {LOAD_TIMEOUT:g} s: {found}")
+
+    def kill(self) -> None:
+        self._process.kill()
+        self._process.wait()
+        assert self._process.stdin is not None and self._process.stdout is not None
+        self._process.stdin.close()
+        self._process.stdout.close()
+
+    def _answer(self) -> Any:
+        assert self._process.stdout is not None
+        line = self._process.stdout.readline()
+        assert line, "the member has ended"
+        return json.loads(line)["answer"]
+
+
+def options_of(scale: Scale, **others: Any) -> dict[str, Any]:
+    return {
+        "max_keys": KEYS_MAX,
+        "max_state_bytes": STATE_BYTES_MAX,
+        "snapshot_entries": 1 << 30,
+        "snapshot_bytes": 1 << 40,
+        **others,
+    }
+
+
+def addresses_of(place: Path, names: str) -> dict[str, str]:
+    return {name: f"ipc://{place}/{name}.socket" for name in names}
+
+
+def ms(seconds: float) -> str:
+    return f"{seconds * 1000:.1f} ms"
+
+
+def check_equal(members: list[Running]) -> None:
+    """Their states are the same, once all have applied what there is: entries of the group's own come now and then."""
+    deadline = time.perf_counter() + LOAD_TIMEOUT
+    while len(hashes := {member.ask("hash") for member in members}) > 1:
+        assert time.perf_counter() < deadline, f"the members' states differ: {hashes}"
+
+
+def turn_of(found: dict[str, Any]) -> str:
+    return f"{ms(found['turn'])}, of which at work {ms(found['work'])}"
+
+
+def memory() -> int:
+    with open("/proc/self/statm", encoding="ascii") as file:
+        return int(file.read().split()[1]) * 4096
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+
+
+def state(place: Path, scale: Scale) -> Lines:
+    """Keys in memory, in one process: no disk, no network."""
+    applies: list[float] = []
+    collections: list[float] = []
+    began = 0.0
+
+    def apply(machine: Machine, payload: bytes) -> None:
+        begun = time.perf_counter()
+        machine.apply(machine.applied_index + 1, 1, 1, payload)
+        applies.append(time.perf_counter() - begun)
+
+    def note(phase: str, info: dict[str, int]) -> None:
+        nonlocal began
+        if phase == "start":
+            began = time.perf_counter()
+        else:
+            collections.append(time.perf_counter() - began)
+
+    gc.callbacks.append(note)
+    before = memory()
+    try:
+        machine = filled(scale.keys, apply)
+    finally:
+        gc.callbacks.remove(note)
+    each = (memory() - before - 32 * scale.keys) / scale.keys
+    assert len(machine.store) == scale.keys
+    begun = time.perf_counter()
+    cut = machine.cut()
+    cutting = time.perf_counter() - begun
+    begun = time.perf_counter()
+    chunks = list(cut.chunks())
+    encoding = time.perf_counter() - begun
+    machine.apply(machine.applied_index + 1, 1, 1, put_command(scale.keys + 1, "another", b"value"))
+    assert b"".join(cut.chunks()) == b"".join(chunks), "a later command changed what was cut"
+    begun = time.perf_counter()
+    state = read_state(chunks)
+    reading = time.perf_counter() - begun
+    assert state.digest() == cut.state_hash
+    restored = Machine()
+    restored.install(state)
+    assert b"".join(restored.cut().chunks()) == b"".join(chunks), "restored, and cut again, it is not the same bytes"
+    assert restored.sessions[SESSION].replies.keys() == {scale.keys}
+    return [
+        ("memory of a key of 20 and a value of 128 bytes", f"{each:.0f} bytes"),
+        ("a put, on average", f"{sum(applies) / len(applies) * 1e6:.1f} µs"),
+        ("a put, the longest", ms(max(applies))),
+        ("a garbage collection, the longest", ms(max(collections, default=0.0))),
+        ("the state as bytes", f"{sum(map(len, chunks)) / 1e6:.1f} MB"),
+        ("to cut it, on the loop's thread", ms(cutting)),
+        ("to encode it", f"{encoding:.1f} s"),
+        ("to read it back", f"{reading:.1f} s"),
+    ]
+
+
+def taking(place: Path, scale: Scale) -> Lines:
+    """A group of one takes a snapshot while it is written to."""
+    every = 1_000 if scale.keys > 100_000 else 100
+    options = options_of(scale, snapshot_entries=every)
+    past = Past(filled(scale.keys), scale.keys)
+    past.write("a", place / "a", {"a": ""}, coord.Options(**options))
+    with Running("a", place / "a", {"a": ""}, options) as member:
+        started = member.wait()
+        assert member.figures()["keys"] == scale.keys
+        member.ask("begin")
+        member.ask("write")
+        wanted = 100 if scale.keys > 100_000 else 10
+        idle, _ = member.until(lambda found: found["writes"] >= wanted, "written to")
+        member.ask("stop_writing")
+        member.ask("begin")
+        taken = member.figures()["taken"]
+        begun = time.perf_counter()
+        member.ask("write")
+        busy, ended = member.until(lambda found: found["taken"] > taken, "a snapshot taken")
+        member.ask("stop_writing")
+    return [
+        ("start with it, to serving", f"{started:.1f} s"),
+        ("memory of the process", f"{busy['memory'] / 1e6:.0f} MB"),
+        ("the longest turn, before", turn_of(idle)),
+        ("a write, median and longest, before", f"{ms(idle['median'])}, {ms(idle['latency'])}"),
+        (f"until a snapshot is written, from up to {every} writes before", f"{ended - begun:.1f} s"),
+        ("the longest turn, meanwhile", turn_of(busy)),
+        ("a garbage collection, the longest", ms(busy["collection"])),
+        ("a write, median and longest, meanwhile", f"{ms(busy['median'])}, {ms(busy['latency'])}"),
+    ]
+
+
+def catching_up(place: Path, scale: Scale) -> Lines:
+    """A member with nothing comes to two that have it all, and its watches hear of everything."""
+    options = options_of(scale)
+    addresses = addresses_of(place, "abc")
+    past = Past(filled(scale.keys), scale.keys)
+    for name in "ab":
+        past.write(name, place / name, addresses, coord.Options(**options))
+    with ExitStack() as stack:
+        a, b = (stack.enter_context(Running(name, place / name, addresses, options)) for name in "ab")
+        first, other = a, b
+        for member in (a, b):
+            member.wait()
+        found, _ = a.until(lambda found: found["leader"] is not None, "a leader elected")
+        if found["leader"] == "b":
+            first, other = b, a
+        first.ask("write")
+        first.ask("begin")
+        c = stack.enter_context(Running("c", place / "c", addresses, options))
+        begun = c.begun
+        c.wait()
+        c.ask("begin")
+        c.ask("watch")
+        installed, at = c.until(lambda found: found["installed"] > 0, "a snapshot installed")
+        told, told_at = c.until(lambda found: found["told"] >= scale.keys, "every key told")
+        first.ask("stop_writing")
+        leading = first.figures()
+        c.until(lambda found: found["applied"] >= leading["applied"], "caught up")
+        last = first.figures()["applied"]
+        c.until(lambda found: found["applied"] >= last, "caught up")
+        check_equal([first, other, c])
+        assert installed["keys"] >= scale.keys
+    return [
+        ("a new member, from its process's start to the state installed", f"{at - begun:.1f} s"),
+        ("its longest turn until then", turn_of(installed)),
+        ("until its watch has heard of every key", f"{told_at - begun:.1f} s"),
+        ("its longest turn until then, watch included", turn_of(told)),
+        ("its memory", f"{told['memory'] / 1e6:.0f} MB"),
+        ("its longest garbage collection", ms(told["collection"])),
+        ("meanwhile the leader's longest turn", turn_of(leading)),
+        ("and a write there, median and longest", f"{ms(leading['median'])}, {ms(leading['latency'])}"),
+    ]
+
+
+def serves(last_index: int, found: dict[str, Any]) -> bool:
+    """Its log is applied, and a leader has added to it."""
+    return found["applied"] > last_index and found["leader"] is not None
+
+
+def restarting(place: Path, scale: Scale) -> Lines:
+    """Many puts in the log after the last snapshot, of a small state."""
+    lines: Lines = []
+    keys = 1000
+    options = options_of(scale)
+    for together in (1, 64):
+        past = Past(filled(keys), keys, entries=scale.entries, together=together)
+        for names in ("a", "abc"):
+            where = place / f"{names}{together}"
+            addresses = addresses_of(place, names) if len(names) > 1 else {"a": ""}
+            for name in names:
+                past.write(name, where / name, addresses, coord.Options(**options))
+            members = [Running(name, where / name, addresses, options) for name in names]
+            try:
+                for member in members:
+                    member.wait()
+                begun = [member.seconds for member in members]
+                worked = [member.figures()["processor"] for member in members]
+                for member in members:
+                    found, at = member.until(partial(serves, past.last_index), "serving")
+                    assert found["keys"] == keys
+                check_equal(members)
+            finally:
+                for member in members:
+                    member.kill()
+            serving = max(begun) if len(names) == 1 else at - members[0].begun
+            what = "recovered, applied and serving" if len(names) == 1 else "with the processes' start and an election"
+            lines.append(
+                (f"{scale.entries} entries, {together} in a batch, group of {len(names)}: {what}", f"{serving:.2f} s")
+            )
+            own = f"{max(begun):.2f} s, and {max(worked):.2f} s of a processor"
+            lines.append(("    of that, a member's own start", own))
+    return lines
+
+
+ALL = [
+    Measurement("state in memory", state),
+    Measurement("taking a snapshot", taking),
+    Measurement("catching up", catching_up),
+    Measurement("restarting", restarting),
+]

@@ -1,0 +1,161 @@
+"""A member in a process of its own that knows how long each turn of its loop took.
+
+Told what to do by lines of JSON on its standard input, it answers each with one on standard output, and ends with its
+input.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import sys
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import coord
+from campaigns.scale.seed import key_of, make_node
+from coord.engine.loop import Loop
+from coord.member.replica import Replica
+
+
+class Member:
+    """What may be asked: each method is one request."""
+
+    def __init__(self, name: str, directory: str, addresses: dict[str, str], options: dict[str, Any]) -> None:
+        self._turns: list[float] = []
+        #: Of each turn, the thread's own time on a processor: what no other process can lengthen.
+        self._work: list[float] = []
+        self._collections: list[float] = []
+        self._told = 0
+        self._writing: threading.Thread | None = None
+        self._stop = threading.Event()
+        self._latencies: list[float] = []
+        self._time_turns()
+        self._time_collections()
+        began = time.perf_counter()
+        self._node = make_node(name, Path(directory), addresses, coord.Options(**options))
+        self._node.start(timeout=300)
+        self.started = time.perf_counter() - began
+
+    @property
+    def _replica(self) -> Replica:
+        loop = self._node._caller.loop
+        assert loop is not None
+        return loop.engine
+
+    def _time_turns(self) -> None:
+        """From where a turn begins to where the loop may sleep: what is in between keeps everybody waiting."""
+        turn = Loop._turn
+        turns, work = self._turns, self._work
+
+        def timed(loop: Loop) -> float | None:
+            began, worked = time.perf_counter(), time.thread_time()
+            seconds = turn(loop)
+            turns.append(time.perf_counter() - began)
+            work.append(time.thread_time() - worked)
+            return seconds
+
+        Loop._turn = timed
+
+    def _time_collections(self) -> None:
+        began = 0.0
+
+        def note(phase: str, info: dict[str, int]) -> None:
+            nonlocal began
+            if phase == "start":
+                began = time.perf_counter()
+            else:
+                self._collections.append(time.perf_counter() - began)
+
+        gc.callbacks.append(note)
+
+    def begin(self) -> None:
+        """Forget what was timed."""
+        self._turns.clear()
+        self._work.clear()
+        self._latencies.clear()
+        self._collections.clear()
+
+    def figures(self) -> dict[str, Any]:
+        core, counters = self._replica.core, self._replica.counters
+        with open("/proc/self/statm", encoding="ascii") as file:
+            pages = int(file.read().split()[1])
+        return {
+            "turn": max(self._turns, default=0.0),
+            "work": max(self._work, default=0.0),
+            "processor": time.process_time(),
+            "collection": max(self._collections, default=0.0),
+            "latency": max(self._latencies, default=0.0),
+            "median": sorted(self._latencies)[len(self._latencies) // 2] if self._latencies else 0.0,
+            "writes": len(self._latencies),
+            "applied": core.applied,
+            "keys": len(self._replica.machine.store),
+            "role": core.role,
+            "leader": core.leader,
+            "taken": counters.snapshots_taken,
+            "installed": counters.snapshots_installed,
+            "memory": pages * os.sysconf("SC_PAGE_SIZE"),
+            "told": self._told,
+            "started": self.started,
+        }
+
+    def write(self) -> None:
+        """Put one key after the other, until told to stop."""
+        self._stop.clear()
+        self._writing = threading.Thread(target=self._write)
+        self._writing.start()
+
+    def _write(self) -> None:
+        number = 0
+        while not self._stop.is_set():
+            began = time.perf_counter()
+            self._node.config.put(key_of(number), number, timeout=60)
+            self._latencies.append(time.perf_counter() - began)
+            number += 1
+
+    def stop_writing(self) -> None:
+        self._stop.set()
+        assert self._writing is not None
+        self._writing.join()
+
+    def put(self, count: int) -> None:
+        """Put so many keys as fast as it goes."""
+        futures = []
+        for number in range(count):
+            futures.append(self._node.config.put_async(key_of(number), number))
+            if len(futures) >= 256:
+                for future in futures:
+                    future.result(60)
+                futures.clear()
+        for future in futures:
+            future.result(60)
+
+    def watch(self) -> None:
+        """Count the changes that are told."""
+
+        def count(event: object) -> None:
+            self._told += 1
+
+        self._kept = self._node.config.watch(callback=count)
+
+    def hash(self) -> str:
+        return f"{self._replica.machine.state_hash:016x}"
+
+
+def main() -> None:
+    name, directory, addresses, options = sys.argv[1:]
+    member = Member(name, directory, json.loads(addresses), json.loads(options))
+    print(json.dumps({"answer": member.started}), flush=True)
+    for line in sys.stdin:
+        request = json.loads(line)
+        method: Callable[..., Any] = getattr(member, request["do"])
+        print(json.dumps({"answer": method(*request["with"])}), flush=True)
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,139 @@
+"""Data directories of members that have seen much: a large state in a snapshot, or a long log after one.
+
+Made through the storage itself, in seconds: to put a million keys through a group takes minutes.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import asdict, replace
+from pathlib import Path
+
+import coord
+from coord.machine import commands
+from coord.machine.limits import Limits
+from coord.machine.state_machine import Machine
+from coord.machine.values import encode_value
+from coord.raft.batch import COMMANDS, Batch, encode_entry, make_batch
+from coord.raft.membership import membership_of
+from coord.raft.messages import HardState, Persist, SnapshotMeta
+from coord.storage.disk import DiskStorage
+
+SESSION, TTL = 7, 10**18
+VALUE_BYTES = 128
+GIB = 1 << 30
+#: What the members and the state itself must allow.
+STATE_BYTES_MAX, KEYS_MAX = 4 * GIB, 4_000_000
+TERM, TIME = 1, 1
+
+
+def key_of(number: int) -> str:
+    return f"service/{number % 1000:03d}/{number:08d}"
+
+
+def value_of(number: int) -> bytes:
+    """An encoded value: a string of about VALUE_BYTES."""
+    return encode_value(f"{number:08d}".ljust(VALUE_BYTES - 2, "."))
+
+
+def numbers(keys: int) -> Iterator[int]:
+    """All of them, in an order that has nothing to do with that of the keys."""
+    step = next(candidate for candidate in range(7919, 10**6, 2) if _coprime(candidate, keys))
+    return ((at * step) % keys for at in range(keys))
+
+
+def _coprime(one: int, other: int) -> bool:
+    while other:
+        one, other = other, one % other
+    return one == 1
+
+
+def limits() -> Limits:
+    return Limits(**{**asdict(Limits()), "keys": KEYS_MAX, "state_bytes": STATE_BYTES_MAX})
+
+
+def new_machine() -> Machine:
+    machine = Machine(limits())
+    machine.apply(1, TERM, TIME, commands.open_session(SESSION, "seed", 1, TTL))
+    return machine
+
+
+def put_command(machine_sequence: int, key: str, value: bytes) -> bytes:
+    return commands.put(SESSION, machine_sequence, machine_sequence - 1, key, value)
+
+
+def filled(keys: int, each: Callable[[Machine, bytes], None] | None = None) -> Machine:
+    """A machine with so many keys. `each` applies a command, if the way it is done matters."""
+    machine = new_machine()
+    for sequence, number in enumerate(numbers(keys), 1):
+        payload = put_command(sequence, key_of(number), value_of(number))
+        if each is None:
+            machine.apply(sequence + 1, TERM, TIME, payload)
+        else:
+            each(machine, payload)
+        if sequence % 1000 == 0:
+            machine.take_changes()
+    machine.take_changes()
+    machine.take_session_events()
+    return machine
+
+
+def puts(first: int, count: int, sequence: int, keys: int, together: int) -> list[Batch]:
+    """`count` puts from index `first` on, `together` of them in a batch."""
+    rng = random.Random(count)
+    found = []
+    for start in range(0, count, together):
+        entries = []
+        for at in range(start, min(count, start + together)):
+            number = rng.randrange(keys)
+            entries.append(encode_entry(put_command(sequence + at, key_of(number), value_of(number + at))))
+        found.append(make_batch(COMMANDS, TERM, first + start, TIME, entries, len(entries)))
+    return found
+
+
+class Past:
+    """What happened to a group before it is looked at: a state in a snapshot, and a log after it."""
+
+    def __init__(self, machine: Machine, keys: int, *, entries: int = 0, together: int = 1) -> None:
+        self._machine = machine
+        self._chunks = list(machine.cut().chunks())
+        sequence = machine.sessions[SESSION].low_water + len(machine.sessions[SESSION].replies) + 1
+        self._batches = puts(machine.applied_index + 1, entries, sequence, keys, together)
+        self.last_index = machine.applied_index + entries
+
+    def write(self, name: str, directory: Path, addresses: Mapping[str, str], options: coord.Options) -> None:
+        """Make the data directory of one member that has all of it on disk."""
+        node = make_node(name, directory, addresses, options)
+        opened = node._backend._open_directory()
+        assert opened is not None
+        storage = DiskStorage(opened, mint=lambda: random.getrandbits(64) | 1, fsync="inline")
+        storage.recover()
+        machine = self._machine
+        meta = SnapshotMeta(
+            machine.applied_index, TERM, machine.time, membership_of(addresses), 0, 0, b"", machine.state_hash
+        )
+        sink = storage.snapshot_writer(meta.index, TERM)
+        offset = 0
+        for chunk in self._chunks:
+            sink.write_at(offset, chunk)
+            offset += len(chunk)
+        size, sha256 = sink.finish()
+        meta = replace(meta, size=size, sha256=sha256)
+        storage.save_snapshot(meta)
+        storage.write(Persist(1, HardState(TERM, ""), meta, None, [], meta.index))
+        for seq, batch in enumerate(self._batches, 2):
+            # As if each had come in a turn of its own.
+            storage.write(Persist(seq, batches=[batch], commit=batch.first - 1))
+        storage.sync()
+        assert storage.failure is None, storage.failure
+        storage.close()
+
+
+def make_node(name: str, directory: Path, addresses: Mapping[str, str], options: coord.Options) -> coord.Node:
+    """A member of a group of these, or of one that has no other."""
+    if len(addresses) == 1:
+        return coord.Node(name, data_dir=directory, options=options, registry=None)
+    return coord.Node(
+        name, bind=addresses[name], peers=dict(addresses), data_dir=directory, options=options, registry=None
+    )

@@ -1,0 +1,63 @@
+"""Every figure of `python tests scale`, with small numbers: it can be measured, and what is always true is true."""
+
+from __future__ import annotations
+
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+import coord
+from campaigns.scale.measurements import ALL, LOAD_TIMEOUT, SMALL, Measurement, Running, addresses_of, options_of
+from campaigns.scale.seed import Past, filled
+
+
+@pytest.mark.parametrize("one", ALL, ids=lambda one: one.name)
+def test_figures(one: Measurement, tmp_path: Path) -> None:
+    """What it asserts is inside: equal states, equal bytes, a snapshot taken, one installed."""
+    lines = one.measure(tmp_path, SMALL)
+    assert lines
+    assert all(what and result for what, result in lines), f"a line without a result: {lines}"
+
+
+def parts(directory: Path) -> dict[int, int]:
+    """The files of a pull: at which byte each begins, and how large it is."""
+    found = directory.glob("*.part")
+    return {int(path.name.split(".")[3]): path.stat().st_size for path in found}
+
+
+def until_it_pulls(directory: Path, beyond: int) -> int:
+    """Wait until a pull that begins or goes on at `beyond` has brought something; where it began."""
+    deadline = time.monotonic() + LOAD_TIMEOUT
+    while time.monotonic() < deadline:
+        for start, size in parts(directory).items():
+            if start >= beyond and size > 4096:
+                return start
+        time.sleep(0.01)
+    raise AssertionError(f"no pull is under way: {parts(directory)}")
+
+
+def test_a_member_that_is_killed_in_the_middle_of_a_pull_goes_on_where_it_was(tmp_path: Path) -> None:
+    keys = 3000
+    options = options_of(SMALL, snapshot_chunk_bytes=8192, snapshot_bytes_per_second=100_000)
+    addresses = addresses_of(tmp_path, "abc")
+    past = Past(filled(keys), keys)
+    for name in "ab":
+        past.write(name, tmp_path / name, addresses, coord.Options(**options))
+    with ExitStack() as stack:
+        members = [stack.enter_context(Running(name, tmp_path / name, addresses, options)) for name in "ab"]
+        for member in members:
+            member.wait()
+        with Running("c", tmp_path / "c", addresses, options) as first:
+            first.wait()
+            assert until_it_pulls(tmp_path / "c", 0) == 0
+        assert parts(tmp_path / "c"), "nothing was left of it"
+        second = stack.enter_context(Running("c", tmp_path / "c", addresses, options))
+        second.wait()
+        assert until_it_pulls(tmp_path / "c", 1) > 0, "it began again at the beginning"
+        found, _ = second.until(lambda found: found["installed"] > 0, "a snapshot installed")
+        assert found["keys"] == keys
+        assert parts(tmp_path / "c") == {}
+        other, _ = members[0].until(lambda one: one["leader"] is not None, "a leader known")
+        second.until(lambda one: one["applied"] >= other["applied"], "caught up")

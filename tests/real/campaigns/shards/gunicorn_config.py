@@ -1,0 +1,25 @@
+"""gunicorn's configuration. The master loads it before the application, with and without `--preload`."""
+
+from __future__ import annotations
+
+import importlib
+import json
+import os
+
+from elastic import pod_system
+
+pod_system.install()
+_settings = json.loads(os.environ[pod_system.SETTINGS])
+_die_with = importlib.import_module("elastic.pod_main").die_with  # imports coord, so it must follow `install`
+_die_with(_settings["parent"])
+
+wsgi_app = "campaigns.shards.wsgi:application"
+bind = f"unix:{_settings['name']}.sock"
+control_socket_disable = True
+workers = _settings["workers"]
+preload_app = _settings["open"].get("on_fork") == "attach"
+timeout = 0
+
+
+def post_fork(server, worker):
+    _die_with(worker.ppid)

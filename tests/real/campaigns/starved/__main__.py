@@ -1,0 +1,33 @@
+"""What a busy host costs the group when its leader lives there, on a thread and in a process of its own.
+
+``python tests starved [--seconds 60] [--turns 5] [--mode process] [WORD ...]``: loads that have all of
+these words in their names.
+"""
+
+from __future__ import annotations
+
+import argparse
+import tempfile
+from pathlib import Path
+
+from campaigns.starved.campaign import HEAD, LOADS, MODES, run
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python tests starved", description=__doc__)
+    parser.add_argument("words", nargs="*")
+    parser.add_argument("--seconds", type=float, default=60.0, help="how long each host is busy")
+    parser.add_argument("--turns", type=int, default=5, help="into how many parts that is divided")
+    parser.add_argument("--mode", choices=MODES)
+    chosen = parser.parse_args()
+    print(f"| {' | '.join(HEAD)} |\n| {' | '.join(['---'] * len(HEAD))} |", flush=True)
+    for load in LOADS:
+        for mode in [chosen.mode] if chosen.mode else MODES:
+            if all(word in load for word in chosen.words):
+                with tempfile.TemporaryDirectory(prefix="coord-") as place:
+                    outcome = run(Path(place), mode, load, chosen.seconds, chosen.turns)
+                print(f"| {' | '.join(outcome.cells())} |", flush=True)
+
+
+if __name__ == "__main__":
+    main()

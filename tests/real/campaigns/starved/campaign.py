@@ -1,0 +1,95 @@
+"""Three member processes. The leader's application alternates between CPU-bound and idle phases."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+import coord
+from coord.system.clock import clock
+from processes.harness import Group
+
+#: Seconds between the client's writes, if the last one is acknowledged by then.
+_EVERY = 0.02
+
+
+class Load(NamedTuple):
+    """What the leader's host does: see `campaigns.starved.host.Host.toil`."""
+
+    threads: int
+    call: float
+    pause: float
+
+
+LOADS = {
+    "4 threads compute, and C keeps the interpreter for 500 ms every second": Load(4, 0.5, 0.5),
+    "16 threads compute": Load(16, 0.0, 0.0),
+    "C keeps the interpreter for 300 ms, again and again": Load(0, 0.3, 0.0),
+}
+MODES = ("process", "thread")
+HEAD = ["member on a", "its host", "minutes", "p50", "p99", "leader changes"]
+
+
+@dataclass(slots=True)
+class Outcome:
+    """Of one mode and load: seconds that writes took while the host was idle, and while it was busy, for each turn."""
+
+    mode: str
+    load: str
+    seconds: float
+    idle: list[list[float]]
+    busy: list[list[float]]
+    leader_changes: int
+
+    @property
+    def slower(self) -> float:
+        """How many times as long a slow write takes."""
+        return median(part(busy, 0.99) / part(idle, 0.99) for idle, busy in zip(self.idle, self.busy, strict=True))
+
+    def cells(self) -> list[str]:
+        def figures(share: float) -> str:
+            idle, busy = (1000 * median(part(turn, share) for turn in turns) for turns in (self.idle, self.busy))
+            return f"{idle:.1f} → {busy:.1f} ms"
+
+        slow = f"{figures(0.99)}, {self.slower:.1f}x"
+        minutes = f"{self.seconds / 60:.1f}"
+        return [self.mode, self.load, minutes, figures(0.5), slow, str(self.leader_changes)]
+
+
+def run(directory: Path, mode: str, load: str, seconds: float, turns: int = 5) -> Outcome:
+    """Busy for `seconds` in all, in so many turns."""
+    group = Group(directory)
+    for member in group.members.values():
+        member.settings["mode"] = mode
+        member.script = Path(__file__).with_name("host.py")
+    outcome = Outcome(mode, load, seconds, [], [], 0)
+    with group, coord.connect(list(group.peers.values()), name="writer") as client:
+        leader = group.leader()
+        term = leader.call("status")["term"]
+        write(client, 1.0)  # what starts is slower
+        for _ in range(turns):
+            outcome.idle.append(write(client, max(1.0, seconds / turns / 4)))
+            leader.call("toil", **LOADS[load]._asdict())
+            outcome.busy.append(write(client, seconds / turns))
+            leader.call("calm")
+        outcome.leader_changes = client.status().term - term
+    return outcome
+
+
+def write(client: coord.Client, seconds: float) -> list[float]:
+    """How long each write took."""
+    took = []
+    until = clock() + seconds
+    while (began := clock()) < until:
+        client.config.put("k", began, timeout=60.0)
+        took.append(clock() - began)
+        time.sleep(max(0.0, _EVERY - took[-1]))
+    return took
+
+
+def part(times: list[float], share: float) -> float:
+    """The time within which that share of them came."""
+    return sorted(times)[int(share * (len(times) - 1))]

@@ -1,0 +1,63 @@
+"""A member's host that keeps its interpreter busy, in a process of its own, told what to do by lines of JSON."""
+
+from __future__ import annotations
+
+import ctypes
+import json
+import logging
+import os
+import sys
+import threading
+
+import coord
+from processes.member import Served, say, serve
+
+
+class Host(Served):
+    """What a test may ask of it."""
+
+    def __init__(self, node: coord.Node) -> None:
+        super().__init__(node)
+        self._calm = threading.Event()
+        self._threads: list[threading.Thread] = []
+
+    def toil(self, threads: int, call: float, pause: float) -> None:
+        """Until `calm`: so many threads compute, and one more calls C again and again, each time for `call` seconds,
+        without letting go of the interpreter; 0: none does."""
+        self._calm.clear()
+        work = [threading.Thread(target=self._compute, daemon=True) for _ in range(threads)]
+        if call:
+            work.append(threading.Thread(target=self._hold, args=(int(call * 1e6), pause), daemon=True))
+        for thread in work:
+            thread.start()
+        self._threads = work
+
+    def calm(self) -> None:
+        self._calm.set()
+        for thread in self._threads:
+            thread.join()
+
+    def _compute(self) -> None:
+        number = 1
+        while not self._calm.is_set():
+            for _ in range(10_000):
+                number = number * 1_103_515_245 % 2_147_483_647
+
+    def _hold(self, microseconds: int, pause: float) -> None:
+        # PyDLL, unlike CDLL, keeps the interpreter.
+        sleep = ctypes.PyDLL(None).usleep
+        while not self._calm.wait(pause):
+            sleep(microseconds)
+
+
+def main() -> None:
+    settings = json.loads(sys.argv[1])
+    logging.basicConfig(level=logging.INFO, format="%(created).4f %(name)s %(message)s")
+    options = coord.Options(**settings.pop("options"))
+    node = coord.Node(**settings, options=options, registry=None).start()
+    say(started=os.getpid())
+    serve(Host(node))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,239 @@
+"""What the tests of the command share: running it as a user would, and nodes in processes of their own."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import coord
+from coord.cli.main import main
+from support.pages import complaints
+from support.waiting import MAX_WAIT, until
+
+#: Quick elections, for who has to wait for a whole election timeout. Leadership may move at any moment then: a leader
+#: that a busy machine keeps from running for so long hands over.
+QUICK = "heartbeat=0.05 election_timeout=[0.5,1.0]"
+#: Leadership moves only when its holder is ended or asked to hand over; both are noticed at once.
+STEADY = "heartbeat=0.3 election_timeout=[5.0,8.0] session_ttl=20.0 disk_stall_timeout=300.0"
+_SETTINGS = [name for name in os.environ if name.startswith("COORD_")]
+
+
+def environment(**more: str) -> dict[str, str]:
+    """Nothing of the user's settings; and the `coord` that these tests run, not one that lies about."""
+    plain = {name: value for name, value in os.environ.items() if name not in _SETTINGS}
+    return {**plain, "PYTHONPATH": str(Path(coord.__file__).parent.parent), **more}
+
+
+#: These take over the process they run in.
+NEED_A_PROCESS = ("node", "demo")
+
+
+def run(*arguments: str, stdin: str = "", **more: str) -> subprocess.CompletedProcess[str]:
+    """One command, to its end: in this process, as starting one for each takes most of the time there is."""
+    if arguments[:1] and arguments[0] in NEED_A_PROCESS and "--help" not in arguments:
+        return run_process(*arguments, stdin=stdin, **more)
+    out, err = (io.TextIOWrapper(io.BytesIO(), encoding="utf-8", newline="") for _ in range(2))
+    with (
+        mock.patch.dict(os.environ, environment(**more), clear=True),
+        mock.patch("sys.stdin", io.TextIOWrapper(io.BytesIO(stdin.encode()), encoding="utf-8")),
+        contextlib.redirect_stdout(out),
+        contextlib.redirect_stderr(err),
+    ):
+        try:
+            code = main(arguments)
+        except SystemExit as end:
+            code = end.code if isinstance(end.code, int) else 1
+    texts = []
+    for stream in (out, err):
+        stream.flush()
+        stream.seek(0)
+        texts.append(stream.read())
+    return subprocess.CompletedProcess(arguments, code, *texts)
+
+
+def run_process(*arguments: str, stdin: str = "", **more: str) -> subprocess.CompletedProcess[str]:
+    """One command, to its end, in a process of its own."""
+    return subprocess.run(
+        [sys.executable, "-m", "coord.cli", *arguments],
+        input=stdin,
+        capture_output=True,
+        text=True,
+        env=environment(**more),
+        cwd="/",
+        timeout=MAX_WAIT,
+        check=False,
+    )
+
+
+def output(*arguments: str, stdin: str = "", **more: str) -> str:
+    """What a command that must succeed prints."""
+    done = run(*arguments, stdin=stdin, **more)
+    assert done.returncode == 0, done.stderr
+    assert done.stderr == ""
+    return done.stdout
+
+
+def parsed(*arguments: str) -> Any:
+    """What a command that must succeed prints as JSON."""
+    return json.loads(output(*arguments, "-o", "json"))
+
+
+def complaint(code: int, *arguments: str, stdin: str = "", **more: str) -> str:
+    """The one line on stderr of a command that must end with `code`."""
+    done = run(*arguments, stdin=stdin, **more)
+    assert done.returncode == code, (done.returncode, done.stdout, done.stderr)
+    assert len(done.stderr.splitlines()) == 1, done.stderr
+    assert done.stderr.startswith("coord: ")
+    return done.stderr.rstrip("\n")
+
+
+def alike(text: str) -> str:
+    """`text` without what differs from one look to the next: numbers, hashes, widths."""
+    return re.sub(" +", " ", re.sub(r"\b[0-9a-f]{16,}\b|\d+(\.\d+)?", "#", text))
+
+
+def at_once(*calls: Callable[[], object]) -> None:
+    """Do all of them side by side: most of what is started here is waiting for python."""
+    with ThreadPoolExecutor(len(calls)) as pool:
+        for done in [pool.submit(call) for call in calls]:
+            done.result()
+
+
+class Process:
+    """A command that goes on until it is ended; its lines as they come."""
+
+    def __init__(self, *arguments: str, cwd: str = "/", **more: str) -> None:
+        self.process = subprocess.Popen(
+            [sys.executable, "-m", "coord.cli", *arguments],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            env=environment(**more),
+            cwd=cwd,
+        )
+        self.lines: list[str] = []
+        self._errors: list[str] = []
+        self._news = threading.Condition()
+        self._ended = False
+        self._threads = [threading.Thread(target=self._read), threading.Thread(target=self._read_errors)]
+        for thread in self._threads:
+            thread.start()
+
+    def wait_for(self, text: str) -> str:
+        """The first line that holds `text`."""
+        self.wait_until(lambda lines: any(text in line for line in lines), f"no line with {text!r}")
+        return next(line for line in self.lines if text in line)
+
+    def until(self, holds: Callable[[list[str]], bool], otherwise: str = "not what was waited for") -> None:
+        """Until its lines are as `holds` wants them."""
+        with self._news:
+            self._news.wait_for(lambda: self._ended or holds(self.lines), MAX_WAIT)
+            assert holds(self.lines), f"{otherwise} in {self.lines}; stderr: {self._errors}"
+
+    def end(self, number: int = signal.SIGTERM) -> int:
+        """Send a signal, to this process alone, and return the exit code. Idempotent."""
+        if self.process.poll() is None:
+            self.process.send_signal(number)
+        return self.wait()
+
+    def wait(self) -> int:
+        code = self.process.wait(MAX_WAIT)
+        for thread in self._threads:
+            thread.join()
+        assert self.process.stdout is not None
+        assert self.process.stderr is not None
+        self.process.stdout.close()
+        self.process.stderr.close()
+        return code
+
+    @property
+    def errors(self) -> str:
+        """What it wrote on stderr, but for how busy this machine is; whole once it has ended."""
+        return complaints("".join(self._errors))
+
+    def _read(self) -> None:
+        assert self.process.stdout is not None
+        for line in self.process.stdout:
+            with self._news:
+                self.lines.append(line.rstrip("\n"))
+                self._news.notify_all()
+        with self._news:
+            self._ended = True
+            self._news.notify_all()
+
+    def _read_errors(self) -> None:
+        assert self.process.stderr is not None
+        self._errors.extend(self.process.stderr)
+
+
+#: The fixtures `start_node` and `start_shared_node`.
+StartNode = Callable[..., Process]
+NAMES = ("a", "b", "c")
+
+
+class Trio:
+    """Three nodes of one group that can be ended and started again, by name; each in a directory of its own."""
+
+    def __init__(self, folder: Path, start_node: StartNode, options: str = STEADY, *, data: str = "data") -> None:
+        self.folder = folder
+        self.nodes: dict[str, Process] = {}
+        self.peers = ",".join(f"{name}=ipc://{folder}/{name}.sock" for name in NAMES)
+        self._start_node, self._options, self._data = start_node, options, data
+
+    def start(self, *names: str, directory: str = "") -> None:
+        """`directory`: in place of the one it has."""
+
+        def start(name: str) -> None:
+            self.nodes[name] = self._start_node(
+                *("--name", name, "--bind", f"ipc://{self.folder}/{name}.sock", "--group", "trio"),
+                COORD_PEERS=self.peers,
+                COORD_DATA_DIR=directory or self.path(name),
+                COORD_OPTIONS=self._options,
+            )
+
+        if names:
+            at_once(*(partial(start, name) for name in names))
+
+    def runs(self, name: str) -> bool:
+        return name in self.nodes and self.nodes[name].process.poll() is None
+
+    def path(self, name: str) -> str:
+        return str(self.folder / f"{name}-{self._data}")
+
+    def at(self, *names: str) -> tuple[str, ...]:
+        """The arguments that name these nodes."""
+        return tuple(argument for name in names for argument in ("-d", self.path(name)))
+
+    def status(self, name: str) -> dict[str, Any]:
+        status: dict[str, Any] = parsed("status", *self.at(name))
+        return status
+
+    def leader(self, *asked: str) -> str:
+        """Whom all those asked follow, once they do."""
+        names = asked or NAMES
+        found: set[str] = set()
+
+        def agreed() -> bool:
+            found.clear()
+            found.update(self.status(name)["leader"] for name in names)
+            return len(found) == 1 and found <= set(names)
+
+        until(agreed, "a leader")
+        return found.pop()
+
+    def without(self, name: str) -> list[str]:
+        return [other for other in NAMES if other != name]

@@ -1,0 +1,51 @@
+"""Runs a script as another user, who can read this Python and the checkout wherever they are. Only root can do that."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from support.checkout import ROOT, search_path
+
+#: A user that nobody has heard of.
+STRANGER = 23456
+
+
+def as_stranger(code: str, *arguments: str | Path, group: int = STRANGER) -> str:
+    """What the code prints. The test is skipped if this process may not do that."""
+    if os.geteuid() != 0 or subprocess.run(["unshare", "-m", "true"], capture_output=True, check=False).returncode:
+        pytest.skip("only root can become another user")
+    become = ["setpriv", f"--reuid={STRANGER}", f"--regid={group}", "--clear-groups"]
+    script = f'{_open_ways()}exec "$@"'
+    done = subprocess.run(
+        ["unshare", "-m", "sh", "-euc", script, "sh", *become, sys.executable, "-c", code, *map(str, arguments)],
+        env={**os.environ, "PYTHONPATH": search_path(), "HOME": "/"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout.strip()
+
+
+def _open_ways() -> str:
+    """Commands that let others through to what they need, in this mount namespace alone: where a directory is closed to
+    them, an open one takes its place, with nothing in it but the way."""
+    needed: dict[Path, set[str]] = {}
+    for path in {Path(sys.prefix), Path(sys.base_prefix), Path(os.path.realpath(sys.executable)), ROOT}:
+        for parent in reversed(path.parents):
+            if not parent.stat().st_mode & 0o001:
+                needed.setdefault(parent, set()).add(path.relative_to(parent).parts[0])
+    commands = ["mount --make-rprivate /"]
+    for number, (closed, names) in enumerate(sorted(needed.items())):
+        place, aside = shlex.quote(str(closed)), f"/tmp/coord-aside-{os.getpid()}-{number}"
+        commands += [f"mkdir -p {aside}", f"mount --bind {place} {aside}", f"mount -t tmpfs -o mode=755 none {place}"]
+        for name in map(shlex.quote, sorted(names)):
+            commands += [f"mkdir {place}/{name}", f"mount --bind {aside}/{name} {place}/{name}"]
+        commands += [f"umount {aside}", f"rmdir {aside}"]
+    return "; ".join(commands) + "; "

@@ -1,0 +1,50 @@
+"""The garbage collector may run a finalizer on any thread, also on those that all callers wait for."""
+
+from __future__ import annotations
+
+import gc
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import coord
+from support.waiting import MAX_WAIT
+
+#: Whoever waits for the thread that it is on, waits so long.
+OPTIONS = coord.Options(wal_segment_bytes=64 << 10, default_timeout=MAX_WAIT)
+
+
+class Guarded:
+    """Cleans up behind itself, as a connection or a temporary file would. It refers to itself, so only the collector
+    frees it."""
+
+    def __init__(self, clean_up: Any, said: list[str]) -> None:
+        self.itself, self.clean_up, self.said = self, clean_up, said
+
+    def __del__(self) -> None:
+        try:
+            self.clean_up()
+            self.said.append("done")
+        except coord.CoordError as error:
+            self.said.append(str(error))
+
+
+@pytest.mark.parametrize("kind", ["node", "open"])
+def test_no_finalizer_holds_the_group_up(tmp_path: Path, kind: str) -> None:
+    make = coord.Node if kind == "node" else coord.open
+    with make(data_dir=tmp_path / "d", registry=None, options=OPTIONS) as here:
+        said: list[str] = []
+        lock = here.lock("job")
+        gc.disable()
+        try:
+            for clean_up in (lock.acquire().release, lambda: here.config.put("x", 1), here.election("boss").resign):
+                Guarded(clean_up, said)
+            loop = here._caller.running_loop()
+            loop.call(gc.collect, MAX_WAIT / 4)
+        finally:
+            gc.enable()
+        assert [line for line in said if line != "done"] == [line for line in said if "garbage collector" in line]
+        assert said.count("done") == 2, "only the write needs an answer"
+        here.config.put("x", 2, timeout=MAX_WAIT / 4)
+        assert here.lock("job").acquire(timeout=MAX_WAIT / 4), "it was released"

@@ -1,0 +1,61 @@
+"""At a member's address something else answers for a while: a web server, or a proxy that has nobody behind it."""
+
+from __future__ import annotations
+
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import coord
+from support.ports import free_port
+from support.waiting import MAX_WAIT
+
+HTTP = b"HTTP/1.1 400 Bad Request\r\n\r\n"
+
+
+class Stranger:
+    """Listens at a port, says the same to whoever comes, and hangs up."""
+
+    def __init__(self, port: int, answer: bytes) -> None:
+        self.callers, self._over = 0, False
+        self._answer = answer
+        self._listener = socket.create_server(("127.0.0.1", port))
+        self._thread = threading.Thread(target=self._serve, daemon=True)
+        self._thread.start()
+
+    def _serve(self) -> None:
+        while True:
+            connection, _ = self._listener.accept()
+            with connection:
+                if self._over:
+                    return
+                self.callers += 1
+                connection.recv(10)
+                connection.sendall(self._answer)
+
+    def close(self) -> None:
+        self._over = True
+        socket.create_connection(self._listener.getsockname()).close()
+        self._thread.join()
+        self._listener.close()
+
+
+@pytest.mark.parametrize("keys", [None, coord.Keys("17" * 32)], ids=["plain", "with keys"])
+@pytest.mark.parametrize("answer", [HTTP, b"SSH-2.0-OpenSSH_9.2\r\n", b""], ids=["web server", "ssh", "hangs up"])
+def test_the_member_is_found_once_it_is_there(answer: bytes, keys: coord.Keys | None) -> None:
+    port = free_port()
+    address, stranger = f"tcp://127.0.0.1:{port}", Stranger(port, answer)
+    with ThreadPoolExecutor(1) as other:
+        attached = other.submit(coord.connect, address, keys=keys, timeout=MAX_WAIT)
+        # Long enough to see that it waits longer each time. Slowness only makes the calls fewer.
+        pause = threading.Event()
+        pause.wait(1.5)
+        assert not attached.done()
+        assert 0 < stranger.callers < 40
+        stranger.close()
+        with coord.Node("a", bind=address, peers={"a": address}, keys=keys, registry=None) as node:
+            node.config["x"] = 1
+            with attached.result() as client:
+                assert client.config["x"] == 1

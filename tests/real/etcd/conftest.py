@@ -1,0 +1,46 @@
+"""An etcd for one test, or a group of its own in one that the tests of a module share."""
+
+from __future__ import annotations
+
+import itertools
+from contextlib import ExitStack
+
+import pytest
+
+import coord
+from support.etcd_servers import Etcd
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT
+
+_groups = itertools.count()
+
+
+@pytest.fixture
+def etcd():
+    with Etcd() as etcd:
+        yield etcd
+
+
+@pytest.fixture(scope="module")
+def shared_etcd():
+    # With room for the largest transaction of the API; tests of limits have an etcd as it comes.
+    with Etcd(1, "--unsafe-no-fsync", "--max-txn-ops=257") as etcd:
+        yield etcd
+
+
+@pytest.fixture
+def group():
+    return f"group-{next(_groups)}"
+
+
+@pytest.fixture
+def connect(shared_etcd, group):
+    with ExitStack() as stack:
+        yield lambda name, options=STEADY: stack.enter_context(
+            coord.connect(shared_etcd.address, group=group, name=name, options=options, timeout=MAX_WAIT)
+        )
+
+
+@pytest.fixture
+def alone(connect):
+    return connect("node")

@@ -1,0 +1,347 @@
+"""`coord move` from a real group to a real etcd: what arrives, what callers hear, and a mover stopped at each step."""
+
+from __future__ import annotations
+
+import itertools
+import shutil
+import tempfile
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from unittest import mock
+
+import pytest
+
+import coord
+from cli.harness import complaint, run, run_process
+from coord.cli import move_target
+from coord.control.client import ControlClient
+from coord.etcd import kv
+from coord.etcd.gateway import Gateway
+from coord.etcd.layout import Layout
+from coord.wire.job_summary import record_path
+from coord.wire.timetable import period_key
+from support.etcd_servers import Etcd, soon
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT, until
+
+_names = itertools.count()
+
+
+class Cut(BaseException):
+    """The end of a mover. It has no handler that sends anything, so this is as good as a kill."""
+
+
+class Old(ExitStack):
+    """A group of one member with three keys, and the etcd to which it is to move."""
+
+    def __init__(self, etcd):
+        super().__init__()
+        self.etcd, self.group = etcd, f"old-{next(_names)}"
+        self.folder = self.enter_context(tempfile.TemporaryDirectory(prefix="coord"))
+        self.address, self.at = f"ipc://{self.folder}/a", ("-d", f"{self.folder}/data")
+        self.start()
+        self.keys = {"a": 1, "b": 2, "c": 3}
+        for key, value in self.keys.items():
+            self.node.config.put(key, value, ttl=5000 if key == "c" else None)
+        until(lambda: self.node._caller.loop.engine.machine.protocol > 1, "version 2")
+
+    def start(self):
+        place = {"bind": self.address, "peers": {"a": self.address}, "data_dir": self.at[1]}
+        # Far ahead of the clock, which alone would give etcd a lower epoch.
+        with mock.patch("coord.member.epoch._EPOCH_BEGAN", 1_600_000_000):
+            self.node = self.enter_context(coord.Node("a", group=self.group, options=STEADY, registry=None, **place))
+            with suppress(coord.Moved), self.node.lock("l") as hold:
+                self.token = hold.token
+
+    def client(self):
+        return self.enter_context(coord.Client(self.address, group=self.group, options=STEADY))
+
+    def move(self, *more):
+        return run("move", "--to", self.etcd.address, *self.at, "--timeout=60", *more)
+
+    def undo(self):
+        return self.move("--undo")
+
+    def new(self):
+        return self.enter_context(self.etcd.connect(group=self.group))
+
+    def is_open(self):
+        try:
+            self.node.config.delete("absent")
+        except coord.Moved:
+            return False
+        return True
+
+    def in_etcd(self, prefix):
+        return kv.scan(self.etcd.gateway, kv.under(Layout(self.group).root + prefix), soon())[1]
+
+    def change(self, side):
+        """So that an older copy shows."""
+        side.config.delete("a")
+        self.keys.pop("a", None)
+        side.config["b"] = self.keys["b"] = self.keys["b"] + 1
+
+    def check_one_side(self):
+        if self.in_etcd(b"moved"):
+            assert not self.is_open()
+        else:
+            assert self.in_etcd(b"moving") or (self.is_open() and not self.in_etcd(b""))
+
+    def check_moved(self):
+        new = self.new()
+        assert not self.is_open()
+        assert dict(new.config.items()) == self.keys
+        with new.lock("l") as hold:
+            assert hold.token >> 39 > self.token >> 39
+
+
+@pytest.fixture
+def old(shared_etcd):
+    with Old(shared_etcd) as old:
+        yield old
+
+
+def paused(command, when, meanwhile):
+    """Run `command`, and call `meanwhile` before its request number `when` to either side. False: it has fewer."""
+    numbers, thread = itertools.count(), threading.get_ident()
+
+    def counted(send):
+        def request(*arguments, **keywords):
+            if threading.get_ident() == thread and next(numbers) == when:
+                meanwhile()
+            return send(*arguments, **keywords)
+
+        return request
+
+    with (
+        mock.patch.object(Gateway, "ask", counted(Gateway.ask)),
+        mock.patch.object(ControlClient, "_ask", counted(ControlClient._ask)),
+        mock.patch.object(move_target, "_BATCH_KEYS", 2),
+        suppress(Cut),
+    ):
+        command()
+    return next(numbers) > when
+
+
+def cut_before(old, step):
+    with mock.patch.object(move_target.Target, step, side_effect=Cut), suppress(Cut):
+        old.move()
+
+
+def cut(old):
+    raise Cut
+
+
+def undo(old):
+    complete = bool(old.in_etcd(b"moved"))
+    assert old.undo().returncode == complete
+    if not complete:
+        assert not old.in_etcd(b"config/")
+        old.change(old.node)
+
+
+def move(old):
+    done = old.move()
+    assert done.returncode == 0, done.stderr
+    old.change(old.new())
+
+
+def half_a_move(old):
+    cut_before(old, "copy")
+
+
+@pytest.mark.parametrize(
+    "others",
+    [[cut], [undo, cut], [undo], [move], [undo, move], [undo, half_a_move]],
+    ids=lambda others: "-".join(other.__name__ for other in others),
+)
+def test_a_mover_is_stopped_before_each_request(shared_etcd, others):
+    def meanwhile():
+        for other in others:
+            other(old)
+        found.append((old.is_open(), old.in_etcd(b"moved")))
+
+    for when in itertools.count(1):
+        with Old(shared_etcd) as old:
+            found = []
+            if not paused(old.move, when, meanwhile):
+                break
+            assert found in ([], [(old.is_open(), old.in_etcd(b"moved"))])
+            old.check_one_side()
+            assert old.move().returncode == 0
+            old.check_moved()
+    assert when > 12
+
+
+@pytest.mark.parametrize("step", ["raise_epoch", "open"])
+@pytest.mark.parametrize("others", [[cut], [Old.move], [undo, move]], ids=["cut", "move", "undo-move"])
+def test_an_undo_is_stopped_before_each_request(shared_etcd, step, others):
+    def meanwhile():
+        for other in others:
+            other(old)
+
+    for when in itertools.count(1):
+        with Old(shared_etcd) as old:
+            cut_before(old, step)
+            if not paused(old.undo, when, meanwhile):
+                break
+            old.check_one_side()
+            undo(old)
+            assert old.move().returncode == 0
+            old.check_moved()
+    assert when > 4
+
+
+@pytest.mark.parametrize("as_client", [False, True])
+def test_what_arrives(old, as_client):
+    old.keys |= {"é/x": {"y": [None, 1.5, b"\xff"]}, **{f"large/{n}": bytes(60_000) for n in range(40)}}
+    for key in old.keys.keys() - {"c"}:
+        old.node.config[key] = old.keys[key]
+    old.node.config.put("ephemeral", 1, ephemeral=True)
+    cut_before(old, "copy")
+    assert old.undo().returncode == 0
+    at = ("--endpoints", old.address, "--group", old.group) if as_client else old.at
+    done = run_process("move", "--to", old.etcd.address, "--timeout=60", *at)
+    assert (done.stdout, done.stderr) == (f"group {old.group!r} has moved to {old.etcd.address}\n", "")
+    old.node.stop()
+    old.start()
+    old.check_moved()
+    (lease,) = [pair.lease for pair in old.in_etcd(b"config/") if pair.lease]
+    assert 4800 < kv.lifetime(old.etcd.gateway, lease, soon())[1] <= 5000
+
+
+def test_a_group_that_has_only_a_data_directory(shared_etcd):
+    with tempfile.TemporaryDirectory(prefix="coord") as folder, coord.open(data_dir=folder, registry=None) as opened:
+        opened.config["k"] = 1
+        assert run("move", "--to", shared_etcd.address, "-d", folder, "--timeout=60").stderr == ""
+        with pytest.raises(coord.Moved) as told:
+            opened.config["k"] = 2
+        with shared_etcd.connect(told.value.to) as new:
+            assert new.config["k"] == 1
+
+
+@pytest.mark.parametrize("as_client", [False, True])
+def test_waiters_are_told_and_holders_go_on(old, as_client):
+    caller = old.client() if as_client else old.node
+    election = caller.election("e")
+    with ThreadPoolExecutor() as pool, old.node.lock("l") as hold, old.node.election("e").lead():
+        calls = [pool.submit(caller.lock("l").acquire), pool.submit(election.run, id)]
+        until(lambda: all(old.node._caller.view.lock(name).queue for name in ("l", "election:e")), "both wait")
+        assert old.move("--wait=0").returncode == 5
+        for call in (*calls, pool.submit(caller.config.put, "k", 1)):
+            assert call.exception(MAX_WAIT).to == old.etcd.address
+        assert hold.held() and not old.in_etcd(b"config/")
+        with pytest.raises(coord.Unavailable, match="move"):
+            old.new()
+    assert old.undo().returncode == 0
+    election.volunteer()
+    until(lambda: election.is_leader, "it is elected")
+    assert election.run(lambda leadership: "led") == "led"
+    with pytest.raises(coord.Unavailable, match="move"):
+        old.new()
+
+
+def test_a_job_that_runs_at_the_close_is_not_done_again(old):
+    def job():
+        moving = pool.submit(old.move)
+        until(lambda: not old.is_open(), "the close")
+        return moving
+
+    with ThreadPoolExecutor() as pool:
+        assert old.node.once("report", key="today")(job)().result(MAX_WAIT).returncode == 0
+    assert old.new().once("report", key="today")(lambda: None).run().outcome == "done"
+
+
+def test_a_schedule_continues_in_etcd_without_repeating_the_run_at_the_close(old):
+    runs, closed = [], threading.Event()
+
+    def job(due):
+        runs.append(due)
+        closed.wait(MAX_WAIT)
+
+    old.node.schedule("sweep", 1)(job)
+    until(lambda: runs, "a run starts")
+    ((path, before),) = old.node.config.items("coord/schedule/")
+    with ThreadPoolExecutor() as pool:
+        moving = pool.submit(old.move)
+        until(lambda: not old.is_open(), "the close")
+        closed.set()
+        assert moving.result(MAX_WAIT).returncode == 0
+    new = old.new()
+    assert new.config[path] == before
+    assert new.config.entry(path).expires is not None
+    assert new.config[record_path("sweep", period_key(runs[0].timestamp()))]["state"] == "done"
+    new.schedule("sweep", 1)(job)
+    until(lambda: new.config[path]["next"] > runs[0].timestamp() + 1, "a run in etcd")
+    assert new.config[path]["since"] == before["since"]
+    assert len(set(runs)) == len(runs) > 1
+
+
+def test_a_hold_can_be_ended_from_outside(shared_etcd):
+    with Old(shared_etcd) as old:
+        options = coord.Options(session_ttl=5.0, default_timeout=MAX_WAIT)
+        client = old.enter_context(coord.Client(old.address, group=old.group, options=options))
+        hold = client.lock("l", lock_delay=0.5).acquire()
+        old.move("--wait=0")
+        run("lock", "release", "l", *old.at)
+        assert old.move("--wait=60").returncode == 0
+        assert not hold.held()
+        old.check_moved()
+
+
+def test_a_target_with_a_client_or_a_key_is_refused(old):
+    with old.new() as new:
+        assert "has data" in old.move().stderr
+        new.config["theirs"] = 1
+    assert "has data" in old.move().stderr and old.is_open()
+    old.undo()
+    with old.new() as new:
+        assert new.config.delete("theirs")
+    assert old.move().returncode == 0
+    old.check_moved()
+
+
+def test_a_copy_of_the_directory_from_before_the_move_is_refused(old):
+    old.node.stop()
+    copy = shutil.copytree(old.at[1], f"{old.folder}/copy")
+    old.start()
+    move(old)
+    old.node.stop()
+    old.at = "-d", copy
+    old.start()
+    assert "has data" in old.move().stderr and old.is_open()
+
+
+def test_of_two_targets_one_opens(old, etcd):
+    assert paused(lambda: old.move("--to", etcd.address), 4, lambda: cut_before(old, "open"))
+    for more in ([], ["--undo"]):
+        assert "has no record of this group's move" in old.move("--to", etcd.address, *more).stderr
+    with pytest.raises(coord.Unavailable, match="move"):
+        etcd.connect(group=old.group)
+    assert old.move().returncode == 0
+    old.check_moved()
+
+
+def test_a_key_that_etcd_refuses_and_an_undo_without_etcd():
+    with Etcd(1, "--max-request-bytes=10000") as etcd, Old(etcd) as old:
+        old.node.config["large"] = "x" * 20_000
+        assert "rejected the key 'large'" in old.move().stderr and not old.is_open()
+        etcd.servers[0].kill()
+        with mock.patch.object(move_target.Target, "_deadline", side_effect=lambda: soon() - MAX_WAIT + 0.2):
+            done = run("move", "--undo", *old.at, "--timeout=60")
+        assert done.returncode == 0 and "left in etcd" in done.stderr and old.is_open()
+
+
+def test_registers_stay_behind_only_if_that_is_said(old):
+    old.node.decide("winner", "a")
+    assert "--without-registers" in old.move().stderr
+    assert old.is_open() and not old.in_etcd(b"")
+    assert old.move("--without-registers").returncode == 0
+    old.check_moved()
+
+
+def test_wrong_usage(old):
+    assert "--to" in complaint(2, "move", *old.at)
+    assert "Invalid etcd address" in complaint(2, "move", "--to", "nothing", *old.at)
+    assert old.is_open()

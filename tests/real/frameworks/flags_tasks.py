@@ -1,0 +1,21 @@
+"""`frameworks.flags` in the pool of a Celery worker."""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+
+from frameworks.broker import app_at
+from frameworks.flags import flags
+from support.waiting import until
+
+folder = Path(os.environ["DATA"]).parent
+app = app_at(folder)
+
+
+@app.task(name="report")
+def report() -> None:
+    until(lambda: flags, "the flag arrives")
+    (folder / "new").write_text(json.dumps({"pid": os.getpid(), "flags": flags}))
+    (folder / "new").rename(folder / "report")

@@ -1,0 +1,87 @@
+"""The three machines of the deployment guide, each on its own loopback address, set up from the files on that page.
+
+Differences from the page: ports are free ones, and gunicorn is the one that runs these tests and listens on a Unix
+socket.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import urllib.request
+from contextlib import ExitStack
+from pathlib import Path
+
+from frameworks.server import Server, environment
+from support.pages import blocks, read, typed
+from support.ports import free_addresses
+from support.waiting import MAX_WAIT
+
+PAGE = read("deploy")
+MODULE, APP, _ = blocks(PAGE)
+KEY, _, _, _, SAVE = blocks(PAGE, "sh")
+(UNIT,) = blocks(PAGE, "ini")
+
+
+def unit_setting(name: str) -> str:
+    (value,) = re.findall(rf"^{name}=(.*)$", UNIT, re.MULTILINE)
+    return str(value)
+
+
+def unit_command() -> list[str]:
+    """Return the command of the systemd unit, for `Machines.start`."""
+    program, *arguments = shlex.split(unit_setting("ExecStart"))
+    assert program.endswith(".venv/bin/gunicorn")
+    return ["gunicorn", *arguments]
+
+
+def unit_variables(hostname: str) -> dict[str, str]:
+    """Return the environment variables that the systemd unit sets on a machine."""
+    variables = shlex.split(unit_setting("Environment").replace("%H", hostname))
+    return dict(variable.split("=", 1) for variable in variables)
+
+
+class Machines:
+    """Numbers 1 to 3, at 127.0.0.1 to 127.0.0.3."""
+
+    def __init__(self, folder: Path, running: ExitStack) -> None:
+        addresses = free_addresses()
+        self._folder, self._running = folder, running
+        self._ports = {port: next(addresses).rpartition(":")[2] for port in ("7400", "9464")}
+        typed(KEY, folder)
+        assert PAGE.count("$(tail -n 1 orders.key)") == 2
+        self._secret = typed("tail -n 1 orders.key", folder).strip()
+
+    def start(self, number: int, command: list[str], variables: dict[str, str]) -> Server:
+        """Start a machine's server. A machine that has run before keeps its data."""
+        place = self._folder / str(number)
+        place.mkdir(exist_ok=True)
+        for code in (MODULE, APP):
+            for port, free in self._ports.items():
+                code = code.replace(f"0.0.0.0:{port}", f"127.0.0.{number}:{free}")
+            (place / code.split()[1]).write_text(code)
+        variables = {
+            **variables,
+            "COORD_SECRET": self._secret,
+            "MEMBERS": self.as_here(variables["MEMBERS"]),
+            "STATE_DIRECTORY": str(place / "state"),
+            "PYTHONPATH": os.pathsep.join([str(place), environment()["PYTHONPATH"]]),
+        }
+        command = [part.replace("0.0.0.0:8000", "unix:{socket}") for part in command]
+        return self._running.enter_context(Server(place, *command, variables=variables))
+
+    def as_here(self, text: str) -> str:
+        """What the page says, with addresses that there are."""
+        return text.replace("10.0.0.", "127.0.0.").replace(":7400", f":{self._ports['7400']}")
+
+    def metrics_address(self, number: int) -> str:
+        return f"127.0.0.{number}:{self._ports['9464']}"
+
+    def answers(self, number: int, path: str) -> bool:
+        """What a probe finds."""
+        try:
+            with urllib.request.urlopen(f"http://{self.metrics_address(number)}{path}", timeout=MAX_WAIT):
+                return True
+        except OSError:
+            return False

@@ -1,0 +1,130 @@
+"""Web servers as their users start them, and requests to them, over a Unix socket."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from types import TracebackType
+from typing import Any
+
+import coord
+from coord.system.clock import clock
+from support.checkout import search_path
+from support.waiting import MAX_WAIT
+
+_pause = threading.Event()
+
+
+def environment(**variables: str) -> dict[str, str]:
+    """Of a process that finds `coord`, and these tests."""
+    return {**os.environ, "PYTHONPATH": search_path(Path(coord.__file__).parent.parent), **variables}
+
+
+def run(*arguments: str, folder: Path | None = None, **variables: str) -> str:
+    """What a Python program prints, which has to end well."""
+    done = subprocess.run(
+        [sys.executable, *arguments],
+        capture_output=True,
+        text=True,
+        env=environment(**variables),
+        cwd=folder,
+        timeout=2 * MAX_WAIT,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+class Server:
+    """A process group: it ends with its `with` statement."""
+
+    def __init__(
+        self, folder: Path, *command: str, data: Path | None = None, variables: Mapping[str, str] | None = None
+    ) -> None:
+        """command: of a Python module; "{socket}" in it stands for where to listen. data: the directory that is shared;
+        None: one in `folder`. variables: of its environment."""
+        self.socket, self.data = folder / "http", data or folder / "data"
+        self._log = folder / "log"
+        #: The errors of requests that were sent and not answered. The application may have seen them all the same.
+        self.lost: list[Exception] = []
+        with self._log.open("wb") as log:
+            self.process = subprocess.Popen(
+                [sys.executable, "-m", *(part.replace("{socket}", str(self.socket)) for part in command)],
+                env=environment(DATA=str(self.data), **(variables or {})),
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+
+    def __enter__(self) -> Server:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if self.process.poll() is None:
+            os.killpg(self.process.pid, signal.SIGKILL)
+            self.process.wait()
+
+    def get(self, path: str = "/") -> Any:
+        """The answer, once there is somebody to give it."""
+        deadline = clock() + MAX_WAIT
+        while True:
+            connection, sent = _Connection(str(self.socket)), False
+            try:
+                connection.request("GET", path)
+                sent = True
+                response = connection.getresponse()
+                body = response.read()
+                assert response.status == 200, self.log()
+                return json.loads(body)
+            except (OSError, http.client.HTTPException) as error:
+                if sent:
+                    self.lost.append(error)
+                if clock() > deadline or self.process.poll() is not None:
+                    raise AssertionError(self.log()) from error
+                _pause.wait(0.02)
+            finally:
+                connection.close()
+
+    def ask_all(self, workers: int, seen: set[int] | None = None) -> tuple[set[int], int]:
+        """Ask, several at a time so that no worker can serve them all, until so many have answered who are not in
+        `seen`. Returns those, and how many answers there were. Each request was counted once, a lost one perhaps."""
+        found: set[int] = set()
+        counts: list[int] = []
+        with ThreadPoolExecutor(2 * workers) as callers:
+            while len(found - (seen or set())) < workers:
+                answers = list(callers.map(self.get, ["/"] * 2 * workers))
+                found |= {answer["pid"] for answer in answers}
+                counts += [answer["count"] for answer in answers]
+        assert len(set(counts)) == len(counts), "two were given one count"
+        assert max(counts) - min(counts) < len(counts) + len(self.lost), "one was counted twice"
+        return found, len(counts)
+
+    def stop(self, number: int = signal.SIGTERM) -> int:
+        """Its exit code."""
+        self.process.send_signal(number)
+        return self.process.wait(MAX_WAIT)
+
+    def log(self) -> str:
+        return self._log.read_text(errors="replace")
+
+
+class _Connection(http.client.HTTPConnection):
+    def __init__(self, path: str) -> None:
+        super().__init__("localhost", timeout=MAX_WAIT)
+        self._path = path
+
+    def connect(self) -> None:
+        self.sock = socket.socket(socket.AF_UNIX)
+        self.sock.settimeout(MAX_WAIT)
+        self.sock.connect(self._path)

@@ -1,0 +1,88 @@
+"""Celery, the real one: a pool whose processes share a member, and several beats of which one sends."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+import coord
+from frameworks.server import Server, run
+from support.waiting import until
+
+pytest.importorskip("celery")
+
+
+def test_a_pool_works_and_one_beat_sends(folder: Path) -> None:
+    scheduler = "coord.contrib.celery.LeaderScheduler"
+    beat = ["celery", "-A", "frameworks.tasks", "beat", "-S", scheduler, "--loglevel", "info", "--pidfile", ""]
+    worker = [
+        "celery",
+        "-A",
+        "frameworks.tasks",
+        "worker",
+        "--concurrency",
+        "2",
+        "--without-gossip",
+        "--without-mingle",
+    ]
+    with coord.open(data_dir=folder / "data", registry=None) as here, Server(folder, *worker) as pool:
+        counts = here.config.items
+        places = [folder / f"beat-{number}" for number in range(3)]
+        beats = []
+        for place in places:
+            place.mkdir()
+            # All of one host, and of one broker.
+            beats.append(Server(place, *beat, data=folder / "data"))
+        try:
+            until(lambda: len(counts("count/")) == 2, f"both processes of the pool work\n{pool.log()}{beats[0].log()}")
+            leader = until(here.election("celery-beat/jobs").leader, "one beat leads")
+            leading = [each for each in beats if leader.name.endswith(f"-{each.process.pid}")]
+            assert len(leading) == 1
+            os.kill(leading[0].process.pid, signal.SIGKILL)
+            sent = row(here)
+            until(lambda: row(here) > sent + 2, "another one goes on")
+            until(
+                lambda: sum("elected leader, sending" in each.log() for each in beats) == 2,
+                "it says so, and nobody else",
+            )
+            for each in beats:
+                if each is not leading[0]:
+                    assert each.stop() == 0, each.log()
+        finally:
+            for each in beats:
+                each.__exit__(None, None, None)
+        # Nothing twice; and of each that led one may be missing, which it had noted, and not sent when it was ended:
+        # Celery ends at a signal wherever it is.
+        left_out = range(len(beats) + 1)
+        until(lambda: row(here) - sum(count for _, count in counts("count/")) in left_out, "each was done once")
+        assert pool.stop() == 0, pool.log()
+        assert "Traceback" not in pool.log()
+
+
+FOUND = """
+import sys
+from celery import Celery
+from coord.contrib.celery import LeaderScheduler
+sys.path = [path for path in sys.path if path]  # as the command `celery` has it
+app = Celery("jobs", broker="memory://", set_as_current=False)
+app.conf.coordinator = "coordinator_of_mine:here"
+scheduler = LeaderScheduler(app)
+print(scheduler._coordinator.name)
+scheduler.close()
+"""
+
+
+def test_the_coordinator_is_found_in_the_folder_of_the_project(folder: Path) -> None:
+    (folder / "coordinator_of_mine.py").write_text("import coord\nhere = coord.Node('mine', registry=None).start()\n")
+    assert run("-c", FOUND, folder=folder) == "mine\n"
+
+
+def row(here: coord.Client) -> int:
+    """How many tasks were sent, by what the leaders noted."""
+    found = here.config.get("celery-beat/jobs/count", linearizable=True)
+    assert found is None or json.dumps(found)
+    return 0 if found is None else int(found[1])

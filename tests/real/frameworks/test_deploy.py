@@ -1,0 +1,96 @@
+"""docs/operations/deploy.md: the systemd unit and the Kubernetes manifests, each run as three machines."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from frameworks.machines import MODULE, PAGE, SAVE, UNIT, Machines, unit_command, unit_setting, unit_variables
+from frameworks.server import Server
+from support.pages import blocks, typed
+from support.waiting import MAX_WAIT, until
+
+yaml = pytest.importorskip("yaml")
+pytest.importorskip("gunicorn")
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address")
+
+SERVICE, PODS, BUDGET = yaml.safe_load_all(blocks(PAGE, "yaml")[0])
+
+
+@pytest.fixture
+def machines(folder: Path) -> Iterator[Machines]:
+    with ExitStack() as running:
+        yield Machines(folder, running)
+
+
+def check_group(servers: list[Server]) -> None:
+    """They count together, go on without one of them, and end well."""
+    assert [server.get() for server in servers] == [1, 2, 3]
+    assert servers[0].stop() == 0, servers[0].log()
+    assert [server.get() for server in servers[1:]] == [4, 5]
+    for server in servers[1:]:
+        assert server.stop() == 0, server.log()
+        assert "Traceback" not in server.log()
+
+
+def test_three_hosts_with_systemd(machines: Machines, folder: Path) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(str(folder / "notify"))
+        systemd.settimeout(MAX_WAIT)
+        servers = []
+        for number in (1, 2, 3):
+            variables = unit_variables(f"web-{number}") | {"NOTIFY_SOCKET": str(folder / "notify")}
+            servers.append(machines.start(number, unit_command(), variables))
+        assert unit_setting("Type") == "notify"
+        ready = 0
+        while ready < 3:
+            ready += b"READY=1" in systemd.recv(4096)
+    assert unit_setting("StateDirectory") == "orders"
+    save = SAVE.replace("sudo /opt/orders/.venv/bin/", "").replace("/var/lib/orders", str(folder / "1" / "state"))
+    assert "confirmed by a quorum" in typed(save, folder)
+    check_group(servers)
+
+
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd here")
+def test_systemd_takes_the_unit(folder: Path) -> None:
+    unit = re.sub(r"/opt/\S+/gunicorn", sys.executable, UNIT).replace("/opt/orders", str(folder))
+    (folder / "orders.service").write_text(unit)
+    done = subprocess.run(["systemd-analyze", "verify", folder / "orders.service"], capture_output=True, text=True)
+    assert [line for line in done.stderr.splitlines() if "orders.service" in line] == []
+
+
+def test_three_pods(machines: Machines) -> None:
+    pod = PODS["spec"]["template"]["spec"]
+    (container,) = pod["containers"]
+    name, variables = PODS["metadata"]["name"], {each["name"]: each for each in container["env"]}
+    assert variables.keys() == set(re.findall(r'os\.environ\["(\w+)"\]', MODULE))
+    assert variables["MEMBERS"]["value"] == f"{name}-{{0..2}}.{SERVICE['metadata']['name']}:7400"
+    assert variables["MEMBER"]["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.name"
+    assert variables["STATE_DIRECTORY"]["value"].startswith(container["volumeMounts"][0]["mountPath"] + "/")
+    labels = PODS["spec"]["template"]["metadata"]["labels"]
+    assert labels == SERVICE["spec"]["selector"] == BUDGET["spec"]["selector"]["matchLabels"]
+
+    # There is no name server for pods here.
+    found = f"{name}-{{0..2}}=tcp://127.0.0.{{1..3}}:7400"
+
+    def start(number: int) -> Server:
+        return machines.start(number, container["command"], {"MEMBER": f"{name}-{number - 1}", "MEMBERS": found})
+
+    def probe(number: int) -> dict[str, bool]:
+        return {kind: machines.answers(number, container[kind]["httpGet"]["path"]) for kind in probes}
+
+    probes = ("livenessProbe", "readinessProbe")
+    servers = [start(1)]
+    until(lambda: probe(1) == {"livenessProbe": True, "readinessProbe": False}, "it is alive, and waits for the others")
+    assert PODS["spec"]["podManagementPolicy"] == "Parallel"
+    servers += [start(2), start(3)]
+    until(lambda: all(all(probe(number).values()) for number in (1, 2, 3)), "all are ready")
+    check_group(servers)

@@ -1,0 +1,120 @@
+"""The FastAPI and Django examples, under real servers. They run from a copy, with a period of one second."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from datetime import datetime
+
+import pytest
+
+from frameworks.server import Server, run
+from support.checkout import ROOT
+from support.pages import blocks, read
+from support.waiting import until
+
+EXAMPLES = ROOT / "examples"
+
+
+def copy_example(name, folder):
+    shutil.copytree(EXAMPLES / name, folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("data", "db.sqlite3"))
+    (path,) = [path for path in folder.glob("*.py") if "@here.schedule" in path.read_text()]
+    code, replaced = re.subn(r'(@here\.schedule\("[\w/]+"), 5\)', r"\1, 1)", path.read_text())
+    assert replaced == 1
+    path.write_text(code)
+
+
+@pytest.fixture
+def fastapi_app(folder):
+    pytest.importorskip("fastapi")
+    copy_example("fastapi_app", folder)
+    return folder
+
+
+@pytest.fixture
+def django_app(folder):
+    pytest.importorskip("django")
+    copy_example("django_app", folder)
+    return folder
+
+
+def runs(server):
+    """Return the pid and the due time of each run so far."""
+    found = re.findall(r"worker (\d+) ran the job for (\S+?\+00:00)", server.log())
+    return [(int(pid), datetime.fromisoformat(due).timestamp()) for pid, due in found]
+
+
+def check_each_due_time_runs_once(server):
+    def consecutive_runs_in_several_workers():
+        # An overloaded machine may skip a due time, because only the newest one runs.
+        found = runs(server)
+        times = {due for _, due in found}
+        return len({pid for pid, _ in found}) > 1 and any({due + 1, due + 2} <= times for due in times)
+
+    # No request is sent before this: idle workers must run the job too.
+    until(consecutive_runs_in_several_workers, "three consecutive due times have run")
+    served = until(server.get, "the result is served")
+    until(lambda: f"ran the job for {served['due']}" in server.log(), "the served result comes from a run")
+    pids, times = zip(*runs(server), strict=True)
+    server.stop()
+    assert len(set(times)) == len(times), server.log()
+    assert server.process.pid not in pids
+    assert "Traceback" not in server.log()
+
+
+def test_fastapi_under_uvicorn(fastapi_app):
+    command = ["uvicorn", "main:app", "--app-dir", str(fastapi_app), "--uds", "{socket}", "--workers", "3"]
+    with Server(fastapi_app, *command) as server:
+        check_each_due_time_runs_once(server)
+
+
+@pytest.mark.parametrize("flags", [[], ["--preload"]], ids=["default", "preload"])
+def test_django_under_gunicorn(django_app, flags):
+    run("manage.py", "migrate", folder=django_app)
+    assert not (django_app / "data").exists()
+    command = ["gunicorn", "wsgi", "--chdir", str(django_app), "--config", str(django_app / "gunicorn.conf.py")]
+    command += ["--bind", "unix:{socket}", "--workers", "3", *flags]
+    # gunicorn creates its control socket in one of these directories.
+    variables = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(django_app))
+    with Server(django_app, *command, variables=variables) as server:
+        check_each_due_time_runs_once(server)
+
+
+def test_the_tests_of_the_fastapi_example(fastapi_app):
+    printed = run("-m", "pytest", "-p", "no:cacheprovider", folder=fastapi_app, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    assert "2 passed" in printed
+    assert not (fastapi_app / "data").exists()
+
+
+def test_the_tests_of_the_django_example(django_app):
+    assert "Found 2 test(s)" in run("manage.py", "test", folder=django_app)
+    assert not (django_app / "data").exists()
+
+
+COMMAND = """
+import sys
+from datetime import datetime, timezone
+from django.core.management import call_command
+from django.db import connection
+from coordination import here
+
+call_command("migrate", skip_checks=False, verbosity=0)
+here.start()
+assert "urls" in sys.modules and "jobs" not in sys.modules
+
+from jobs import clear_sessions
+while clear_sessions.run(due=datetime(2026, 1, 1, tzinfo=timezone.utc)).outcome != "ran":
+    pass
+assert connection.connection is None
+"""
+
+
+def test_a_django_command_declares_no_schedule_and_a_run_closes_its_connection(django_app):
+    assert "ran the job for 2026-01-01" in run("manage.py", "shell", "--command", COMMAND, folder=django_app)
+
+
+def test_the_guide_quotes_the_examples():
+    quoted = [block.partition("\n") for block in blocks(read("integrations")) if block.startswith("# examples/")]
+    assert len(quoted) == 4
+    for comment, _, code in quoted:
+        assert code in (ROOT / comment.removeprefix("# ")).read_text()

@@ -1,0 +1,41 @@
+"""gunicorn, the real one: with and without --preload, reloaded, its workers replaced and killed."""
+
+from __future__ import annotations
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+import coord
+from frameworks.server import Server
+
+pytest.importorskip("gunicorn")
+
+
+@pytest.mark.parametrize(("preload", "kind"), [(True, "sync"), (False, "gthread"), (True, "gevent"), (False, "gevent")])
+def test_its_workers_are_one_member(folder: Path, preload: bool, kind: str) -> None:
+    options = ["--workers", "3", "--worker-class", kind, "--threads", "1" if kind == "sync" else "4"]
+    # Its gevent workers wait that long for requests that there are none of, if they have just begun.
+    more = ["--graceful-timeout", "3", *["--preload"] * preload]
+    with Server(folder, "gunicorn", "frameworks.wsgi", "--bind", "unix:{socket}", *options, *more) as server:
+        seen, asked = server.ask_all(3)
+        # All workers are replaced.
+        server.process.send_signal(signal.SIGHUP)
+        _, again = server.ask_all(3, seen)
+        requests = asked + again
+        # One holds the lock, and is killed; another has it long before a session runs out.
+        holder = server.get("/hold")
+        assert holder["hold"]
+        os.kill(holder["pid"], signal.SIGKILL)
+        answer = server.get("/hold")
+        requests += 2
+        assert answer["hold"]
+        # On a slow machine an old worker's graceful timeout ends requests that wait for the member's move.
+        assert requests <= answer["count"] <= requests + len(server.lost)
+        assert server.stop() == 0, server.log()
+        assert "Traceback" not in server.log()
+    with coord.open(data_dir=server.data, registry=None) as here:
+        assert here.config["count"] == answer["count"]
+        assert here.lock("x").acquire(blocking=False), "who ended politely holds nothing"

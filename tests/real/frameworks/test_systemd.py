@@ -1,0 +1,72 @@
+"""What systemd hears of a service, at a socket as systemd's own."""
+
+from __future__ import annotations
+
+import os
+import socket
+from pathlib import Path
+
+import pytest
+
+import coord
+from coord.contrib import systemd
+from support.waiting import MAX_WAIT
+
+
+def hear(listener: socket.socket) -> list[str]:
+    return listener.recv(4096).decode().splitlines()
+
+
+@pytest.mark.parametrize("kind", ["path", "abstract"])
+def test_it_hears_when_the_group_can_be_used_and_then_again_and_again(
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    address = str(tmp_path / "notify") if kind == "path" else f"@coord-test-{os.getpid()}"
+    monkeypatch.setenv("NOTIFY_SOCKET", address)
+    monkeypatch.setenv("WATCHDOG_USEC", "20000")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
+        listener.bind(address.replace("@", "\0"))
+        listener.settimeout(MAX_WAIT)
+        node = coord.Node("a", registry=None)
+        systemd.notify(node)
+        with node:
+            assert hear(listener) == ["READY=1", "STATUS=a: leads its group", "WATCHDOG=1"]
+            assert hear(listener) == ["WATCHDOG=1"]
+            assert hear(listener) == ["WATCHDOG=1"]
+
+
+def test_without_a_watchdog_it_hears_news_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
+    monkeypatch.setenv("WATCHDOG_USEC", "20000")
+    monkeypatch.setenv("WATCHDOG_PID", str(os.getppid()))  # who is meant
+    monkeypatch.setattr(systemd, "_PAUSE", 0.01)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
+        listener.bind(str(tmp_path / "notify"))
+        listener.settimeout(MAX_WAIT)
+        with coord.Node("a", registry=None) as node:
+            systemd.notify(node)
+            assert hear(listener) == ["READY=1", "STATUS=a: leads its group"]
+            turns = node._caller.running_loop().engine.counters
+            before = turns.turns
+            while turns.turns < before + 10:
+                node.config["k"] = turns.turns
+            listener.setblocking(False)
+            with pytest.raises(BlockingIOError):
+                listener.recv(1)
+
+
+def test_it_is_not_told_where_there_is_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
+    systemd.notify(coord.Node("a", registry=None))
+    monkeypatch.setenv("NOTIFY_SOCKET", "tcp://10.0.0.1")
+    with pytest.raises(coord.ConfigurationError, match="NOTIFY_SOCKET"):
+        systemd.notify(coord.Node("a", registry=None))
+
+
+def test_nobody_at_the_other_end_harms_nobody(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "nobody"))
+    monkeypatch.setattr(systemd, "_PAUSE", 0.0)
+    with coord.Node("a", registry=None) as node:
+        systemd.notify(node)
+        node.config["k"] = 1
+        assert node.config["k"] == 1

@@ -1,0 +1,22 @@
+"""uvicorn, the real one, with several workers that share a member by `coord.aio`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+import coord
+from frameworks.server import Server
+
+pytest.importorskip("uvicorn")
+
+
+def test_its_workers_are_one_member(folder: Path) -> None:
+    with Server(folder, "uvicorn", "frameworks.asgi:application", "--uds", "{socket}", "--workers", "3") as server:
+        _, requests = server.ask_all(3)
+        server.stop()
+        assert "Traceback" not in server.log()
+    with coord.open(data_dir=server.data, registry=None) as here:
+        assert here.config["count"] == requests
+        assert not here.lock("one at a time").describe().holders

@@ -1,7 +1,0 @@
-"""``python -m hosts.run_uwsgi OPTION ...``: as the command that its package installs."""
-
-import sys
-
-import pyuwsgi
-
-pyuwsgi.run(sys.argv[1:])

@@ -1,0 +1,26 @@
+"""Groups of members, and raw clients of them. Each ends with its test."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+from node.conftest import directory, make_group, three  # noqa: F401  # fixtures
+from support.node_group import Group
+from support.raw_client import RawClient
+
+
+@pytest.fixture
+def make_client(three: Group) -> Iterator[Callable[..., RawClient]]:  # noqa: F811
+    """Makes raw clients that can reach all members of the group `three`."""
+    made: list[RawClient] = []
+
+    def make(name: str = "raw", **arguments: Any) -> RawClient:
+        made.append(RawClient(three.peers, name, **arguments))
+        return made[-1]
+
+    yield make
+    for client in made:
+        client.close()

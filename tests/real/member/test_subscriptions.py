@@ -1,0 +1,315 @@
+"""Watches of clients: in order, without a gap, across homes, and bounded."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import pytest
+
+from coord.machine import commands
+from coord.wire.client_messages import (
+    PAGE_BYTES,
+    WATCHES,
+    WATCHES_MAX,
+    Busy,
+    Changes,
+    Observe,
+    Place,
+    Seen,
+    Sighted,
+    Unwatch,
+    Watch,
+)
+from support.node_group import Group
+from support.raw_client import RawClient
+from support.safety import never
+from support.waiting import MAX_WAIT, until
+
+Maker = Callable[..., RawClient]
+BEGINNING: Place = (0, "", True)
+
+
+class Follower:
+    """Does with Changes what the messages say a client does, and keeps what it is told."""
+
+    def __init__(self, client: RawClient, number: int = 1, prefix: str = "k", *, loses: int = 0) -> None:
+        self.client = client
+        self.number = number
+        self.prefix = prefix
+        self.place: Place = BEGINNING
+        #: What there is, and every (key, revision) told as a change, in order.
+        self.keys: dict[str, Any] = {}
+        self.changes: list[tuple[str, int]] = []
+        self.resets = 0
+        self._fresh: dict[str, Any] = {}
+        self._read = 0
+        #: Every so many messages one is lost.
+        self._loses = loses
+        self._count = 0
+        self.quiet = False
+
+    def begin(self, home: str) -> None:
+        self.home = home
+        self._read = len(self.client.heard)
+        self.client.say(home, Watch(self.number, self.prefix, self.place))
+
+    def follow(self) -> None:
+        """Take in what has been heard."""
+        self.client.hear(0.01)
+        for where, message in self.client.heard[self._read :]:
+            if type(message) is Changes and message.number == self.number and where == self.home:
+                self._count += 1
+                if not (self._loses and self._count % self._loses == 0):
+                    self._take(message)
+                if not self.quiet:
+                    self.client.say(self.home, Seen(self.number, self.place))
+        self._read = len(self.client.heard)
+
+    def _take(self, message: Changes) -> None:
+        anew = message.reset and not message.after[1]
+        if not (message.after == self.place or (anew and message.upto[0] >= self.place[0])):
+            return
+        if message.reset:
+            if anew:
+                self._fresh = {}
+                self.resets += 1
+            self._fresh.update({row[0]: row[1:] for row in message.rows})
+            if not message.upto[1]:
+                self.keys, self._fresh = self._fresh, {}
+        else:
+            for key, value, revision, *rest in message.rows:
+                assert revision >= self.place[0], "it goes back"
+                self.changes.append((key, revision))
+                if value is None:
+                    del self.keys[key]
+                else:
+                    self.keys[key] = (value, revision, *rest)
+        self.place = message.upto
+
+    def until_it_knows(self, group: Group, home: str) -> None:
+        """What the member itself knows, to the last record."""
+
+        def same() -> bool:
+            self.follow()
+            rows = group.nodes[home]._caller.running_loop().engine.machine.store.range(self.prefix)[1]
+            return self.keys == {key: tuple(record[:6]) for key, record in rows}
+
+        until(same, "the client knows what its home knows")
+
+
+@pytest.fixture
+def home(three: Group) -> str:
+    return three.followers()[0].name
+
+
+@pytest.fixture
+def client(home: str, make_client: Maker) -> RawClient:
+    return make_client().open(home)
+
+
+def test_first_what_there_is_and_then_every_change(three: Group, client: RawClient, home: str) -> None:
+    config = three.nodes[home].config
+    config.put("k1", 1)
+    config.put("other", 1)
+    follower = Follower(client)
+    follower.begin(home)
+    follower.until_it_knows(three, home)
+    assert (set(follower.keys), follower.changes, follower.resets) == ({"k1"}, [], 1)
+    first = config.put("k2", 2)
+    config.put("other", 2)
+    with config.transaction() as transaction:
+        transaction.put("k3", 3)
+        transaction.delete("k1")
+    follower.until_it_knows(three, home)
+    assert set(follower.keys) == {"k2", "k3"}
+    assert [key for key, _ in follower.changes] == ["k2", "k1", "k3"], "in order of revision, then of key"
+    assert follower.changes[0][1] == first < follower.changes[1][1] == follower.changes[2][1]
+    assert follower.resets == 1
+
+
+def test_an_empty_prefix_with_nothing_in_it_is_answered(client: RawClient, home: str) -> None:
+    client.say(home, Watch(1, "", BEGINNING))
+    told = client.next(Changes)
+    assert (told.rows, told.reset, told.upto[1:]) == ([], True, ("", False))
+    client.say(home, Watch(2, "", told.upto))
+    assert client.next(Changes) == Changes(2, told.upto, told.upto, [])
+
+
+def test_a_watch_goes_on_at_another_home_without_a_gap(three: Group, client: RawClient, home: str) -> None:
+    """What changed meanwhile is told as changes, each once, though the client was nobody's for a while."""
+    other = next(name for name in three.nodes if name != home)
+    config = three.nodes[other].config
+    written = [("k", config.put("k", number)) for number in range(20)]
+    assert three.nodes[home].config.get("k", linearizable=True) == 19
+    follower = Follower(client)
+    follower.begin(home)
+    follower.until_it_knows(three, home)
+    began = client.all(Changes)[0].upto[0]
+    written += [("k", config.put("k", number)) for number in range(20)]
+    three.stop(home)
+    written += [("k", config.put("k", number)) for number in range(20)]
+    client.hello(other)
+    follower.begin(other)
+    follower.until_it_knows(three, other)
+    assert follower.changes == [change for change in written if change[1] > began]
+    assert follower.resets == 1
+
+
+def test_what_history_no_longer_covers_is_told_as_what_there_is(three: Group, client: RawClient, home: str) -> None:
+    node = three.nodes[home]
+    node.config.put("k1", 1)
+    node.config.put("k2", 2)
+    follower = Follower(client)
+    follower.begin(home)
+    follower.until_it_knows(three, home)
+    client.say(home, Unwatch(1))
+    serving = node._caller.running_loop().engine.service
+    until(lambda: not any(each.watches for each in serving.clients.values()), "it is told no more")
+    node.config.delete("k1")
+    node.config.put("k3", 3)
+    machine = node._caller.running_loop().engine.machine
+    node._caller.running_loop().call(lambda: machine.history.begin_anew(machine.store.revision), MAX_WAIT)
+    follower.begin(home)
+    follower.until_it_knows(three, home)
+    assert (set(follower.keys), follower.resets, follower.changes) == ({"k2", "k3"}, 2, [])
+
+
+def test_what_there_is_comes_in_pages_of_one_revision(three: Group, client: RawClient, home: str) -> None:
+    """While it is written to: the pages show one revision, and the changes follow."""
+    config = three.nodes[home].config
+    for number in range(40):
+        config.put(f"k{number:02}", bytes(PAGE_BYTES // 10))
+    revision = config.revision
+    follower = Follower(client)
+    follower.begin(home)
+    rounds = 0
+    while follower.resets == 0 or follower.place[2]:
+        follower.follow()
+        config.put(f"k{rounds % 40:02}", rounds)
+        if rounds % 3 == 0:
+            config.delete(f"k{(rounds * 7) % 40:02}")
+        rounds += 1
+    assert follower.resets == 1
+    pages = [message for message in client.all(Changes) if message.reset]
+    assert len(pages) > 4
+    assert {page.upto[0] for page in pages} == {revision}
+    assert max(row[2] for page in pages for row in page.rows) <= revision
+    assert [row[0] for page in pages for row in page.rows] == [f"k{number:02}" for number in range(40)]
+    follower.until_it_knows(three, home)
+
+
+def test_a_revision_that_is_too_large_for_a_message_comes_in_parts(three: Group, make_client: Maker) -> None:
+    """A session with thousands of keys ends: they all go in one revision."""
+    home = three.followers()[0].name
+    owner, client = make_client("owner").open(home, ttl=5.0), make_client("client").open(home)
+    operations = [commands.put_operation(f"k{number:04}", b"\x01", True) for number in range(2500)]
+    for start in range(0, 2500, 100):
+        owner.do(home, commands.transaction, (), operations[start : start + 100])
+    follower = Follower(client)
+    follower.begin(home)
+    follower.until_it_knows(three, home)
+    assert len(follower.keys) == 2500
+    owner.do(home, commands.close_session)
+    follower.until_it_knows(three, home)
+    assert follower.keys == {}
+    assert len({revision for _, revision in follower.changes}) == 1
+    # Some may have been told more than once.
+    parts = list(dict.fromkeys(each.upto for each in client.all(Changes) if not each.reset and each.rows))
+    assert [bool(place[1]) for place in parts] == [*([True] * (len(parts) - 1)), False]
+    assert len(parts) > 2
+
+
+def test_lost_messages_are_told_again(three: Group, client: RawClient, home: str) -> None:
+    config = three.nodes[home].config
+    follower = Follower(client, loses=3)
+    follower.begin(home)
+    written = []
+    for number in range(40):
+        written.append((f"k{number % 7}", config.put(f"k{number % 7}", number)))
+        follower.follow()
+    follower.until_it_knows(three, home)
+    assert [change for change in written if change in follower.changes] == follower.changes
+    told = [revision for _, revision in follower.changes]
+    never(told != sorted(set(told)), "something was taken twice, or out of order")
+    assert len(told) + follower.resets >= 40
+
+
+def test_a_client_that_does_not_read_on_is_told_no_more_than_its_room_and_then_what_there_is(
+    three: Group, client: RawClient, home: str
+) -> None:
+    node = three.nodes[home]
+    follower = Follower(client)
+    follower.begin(home)
+    follower.until_it_knows(three, home)
+    follower.quiet = True
+    told = len(client.all(Changes))
+    for number in range(60):
+        node.config.put(f"k{number % 5}", bytes(PAGE_BYTES // 3))
+    client.hear_for(0.5)
+    size = sum(len(row[1] or b"") for message in client.all(Changes)[told:] for row in message.rows)
+    serving = node._caller.running_loop().engine.service
+    again = 4 * PAGE_BYTES + PAGE_BYTES
+    assert size <= 3 * again, f"{size} bytes were sent to a client that has seen nothing"
+    (served,) = serving.clients.values()
+    assert served.told_bytes <= again
+    follower.quiet = False
+    follower.place = (1, "", False)
+    resets = follower.resets
+    machine = node._caller.running_loop().engine.machine
+    node._caller.running_loop().call(lambda: machine.history.begin_anew(machine.store.revision), MAX_WAIT)
+    client.say(home, Seen(1, follower.place))
+    follower.until_it_knows(three, home)
+    # On a slow machine perhaps more than once: it is told again what it does not say that it has seen.
+    assert follower.resets > resets, "it was not told what there is"
+
+    def all_seen() -> bool:
+        follower.follow()
+        return served.told_bytes == 0
+
+    until(all_seen, "all is seen")
+
+
+def _has_sighted(client: RawClient, number: int) -> bool:
+    return any(sighted.number == number for sighted in client.all(Sighted))
+
+
+def test_too_many_watches(three: Group, client: RawClient, home: str) -> None:
+    for number in range(WATCHES_MAX + 2):
+        client.say(home, Observe(number, f"election {number}"))
+        if number % 32 == 31:
+            # Who does not wait for answers is taken for a flood, and who does not read misses some.
+            client.until(partial(_has_sighted, client, number), "the answers so far")
+    client.until(lambda: len(client.all(Busy)) == 2, "it says so")
+    assert {(busy.what, busy.reason) for busy in client.all(Busy)} == {("watch", WATCHES)}
+    client.say(home, Unwatch(3))
+    client.say(home, Observe(5000, "one more"))
+    # The others are told again and again, as this client never says that it has seen them.
+    client.next(Sighted, lambda sighted: sighted.number == 5000)
+    serving = three.nodes[home]._caller.running_loop().engine.service
+    assert len(serving.subscriptions) == WATCHES_MAX
+    (served,) = serving.clients.values()
+    three.nodes[home]._caller.running_loop().call(lambda: serving.forget(served), MAX_WAIT)
+    assert (len(serving.subscriptions), serving.subscriptions._by_name) == (0, {})
+
+
+def test_who_leads_an_election(three: Group, client: RawClient, home: str, make_client: Maker) -> None:
+    candidate = make_client("candidate").open(home)
+    client.say(home, Observe(7, "election:x"))
+    first = client.next(Sighted)
+    assert (first.number, first.holder) == (7, None)
+    client.say(home, Seen(7, (first.index, "", False)))
+    _, token, _ = candidate.do(home, commands.acquire, "election:x", False, 1, 0, True, 0, False, b"here")
+    sighted = client.next(Sighted)
+    assert sighted.holder is not None
+    assert sighted.holder[:3] == (candidate.identity.name, token, b"here")
+    # Not seen, so it is told again; once it is, no more.
+    assert client.next(Sighted).holder[:3] == sighted.holder[:3]
+    client.say(home, Seen(7, (client.all(Sighted)[-1].index, "", False)))
+    client.ask(home, "status")  # answered behind all that was told before it was seen
+    told = len(client.all(Sighted))
+    client.hear_for(0.5)
+    assert len(client.all(Sighted)) == told, "what was seen is told again"
+    candidate.do(home, commands.release, "election:x", 1, token)
+    assert client.next(Sighted).holder is None

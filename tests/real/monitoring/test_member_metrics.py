@@ -1,0 +1,92 @@
+"""What members say of themselves is so: figures that alerts go by, of real members in this process."""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+import coord
+from campaigns.faults.disk import FaultyDisk
+from campaigns.faults.member import FaultyNode
+from coord.member.figures import figures_of
+from support.ports import free_addresses
+from support.waiting import MAX_WAIT, until
+
+
+class SmallDisk(FaultyDisk):
+    """What has room on it can be written; there may be none for more."""
+
+    full = False
+
+    def create(self, path: str, size: int) -> int:
+        if self.full:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
+        return super().create(path, size)
+
+
+Members = dict[coord.Node, SmallDisk]
+
+
+@pytest.fixture
+def members(tmp_path: Path) -> Iterator[Members]:
+    """Three, and the disk of each."""
+    peers = dict(zip("abc", free_addresses(), strict=False))
+    found: Members = {}
+    with ExitStack() as running:
+        for name in peers:
+            disk = SmallDisk(str(tmp_path / f"{name}.journal"))
+            node = FaultyNode(
+                name,
+                bind=peers[name],
+                peers=peers,
+                data_dir=tmp_path / name,
+                registry=None,
+                options=coord.Options(wal_segment_bytes=256 << 10),
+                disk=disk,
+                lies=False,
+            )
+            found[running.enter_context(node)] = disk
+        until(lambda: tolerated(found) == 1, "all follow")
+        until(
+            lambda: all(node._caller.running_loop().engine.identity.group_number for node in found),
+            "all know the group",
+        )
+        yield found
+
+
+def leader(members: Members) -> coord.Node:
+    found: coord.Node = until(lambda: next((node for node in members if node.status().role == "leader"), None))
+    return found
+
+
+def tolerated(members: Members) -> float | None:
+    """How many more may fail."""
+    return figures_of(leader(members)._caller.running_loop()).get("failure_tolerance")
+
+
+@pytest.mark.parametrize("leads", [True, False], ids=["the leader", "a follower"])
+def test_a_member_without_room_cannot_stand_in_for_another(members: Members, leads: bool) -> None:
+    full = next(node for node in members if (node is leader(members)) == leads)
+    other = next(node for node in members if node not in (full, leader(members)))
+    members[full].full = True
+
+    def found_out() -> bool:
+        other.config.put("k", "x" * 50_000, timeout=MAX_WAIT)
+        return tolerated(members) == 0
+
+    until(found_out, "no more may fail")
+    members[full].full = False
+    until(lambda: tolerated(members) == 1, "there is room again")
+
+
+def test_a_follower_notices_that_its_host_keeps_the_interpreter(members: Members) -> None:
+    ctypes.PyDLL(None).usleep(1_000_000)
+    until(
+        lambda: all(node._caller.running_loop().engine.counters.loop_lag_max > 0.5 for node in members), "each was late"
+    )

@@ -1,0 +1,65 @@
+"""Bugs of Hazelcast and kazoo that take threads, and must not happen here.
+
+Numbers are those of their issues. The others are in `tests/simulated/other_systems`.
+"""
+
+from __future__ import annotations
+
+import threading
+
+import pytest
+
+import coord
+from other_systems.harness import must
+from support.node_group import QUICK
+from support.waiting import MAX_WAIT
+
+
+def test_898_two_threads_that_ask_first_make_two_sessions() -> None:
+    node = coord.Node(registry=None)
+    with node:
+        holds: list[coord.Hold | None] = []
+        threads = [
+            threading.Thread(target=lambda number=number: holds.append(node.lock(f"lock {number}").acquire()))
+            for number in range(4)
+        ]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join(MAX_WAIT)
+        assert len({must(hold)._request.session for hold in holds}) == 1
+
+
+def test_a_thread_may_release_what_another_acquired() -> None:
+    """Ownership by thread breaks pools; the handle is the owner."""
+    with coord.Node(registry=None) as node:
+        lock = node.lock("x")
+        must(lock.acquire())
+        thread = threading.Thread(target=lock.release)
+        thread.start()
+        thread.join(MAX_WAIT)
+        assert must(node.lock("x").acquire(timeout=MAX_WAIT)).held()
+
+
+def test_482_acquire_hangs_on_a_closed_client() -> None:
+    node = coord.Node(options=QUICK, registry=None).start()
+    first = must(node.lock("x").acquire())
+    problems: list[BaseException] = []
+
+    def wait() -> None:
+        try:
+            node.lock("x").acquire()
+        except coord.CoordError as error:
+            problems.append(error)
+
+    thread = threading.Thread(target=wait)
+    thread.start()
+    machine = node._caller.running_loop().engine.machine
+    while not machine.locks.queue("x"):
+        thread.join(0.01)
+    node.stop()
+    thread.join(MAX_WAIT)
+    assert [type(problem) for problem in problems] == [coord.ClosedError]
+    with pytest.raises(coord.ClosedError):
+        node.lock("x").acquire()
+    assert first.lost.is_set()

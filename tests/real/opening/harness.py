@@ -1,0 +1,99 @@
+"""Hosts of several processes, each a real process with `coord.open`."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+
+from processes.harness import MemberProcess
+from support.waiting import until
+
+#: A small log: a member that takes over reads all of its newest segment, also what is not written yet. No pause of the
+#: machine ends a session, or a call.
+SMALL: dict[str, Any] = {"wal_segment_bytes": 64 << 10, "session_ttl": 300.0, "default_timeout": 50.0}
+
+
+class HostProcess(MemberProcess):
+    """One process. Of a group of one, if there are no `peers`."""
+
+    def __init__(self, label: str, directory: Path, options: dict[str, Any], **settings: Any) -> None:
+        super().__init__(label, {label: ""}, directory, options)
+        self.settings = {"data_dir": str(directory / "data"), "options": options, **settings}
+        self.script = Path(__file__).with_name("worker.py")
+
+
+class ManyProcesses:
+    """The processes of one host, which share a directory. Used in a `with` statement: all end with it."""
+
+    process_class = HostProcess
+
+    def __init__(self, directory: Path, options: dict[str, Any] | None = None, **settings: Any) -> None:
+        """settings: of `coord.open`."""
+        self.directory = directory
+        self._options = options or {}
+        self._settings = settings
+        self._made = 0
+        self.processes: list[HostProcess] = []
+        directory.mkdir(exist_ok=True)
+
+    def __enter__(self) -> ManyProcesses:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        for process in self.processes:
+            process.close()
+
+    def launch(self, count: int = 1, **settings: Any) -> list[HostProcess]:
+        """Start so many more, together; does not wait."""
+        made = []
+        for _ in range(count):
+            self._made += 1
+            process = self.process_class(
+                f"process-{self._made}", self.directory, self._options, **{**self._settings, **settings}
+            )
+            made.append(process)
+            self.processes.append(process)
+            process.launch()
+        return made
+
+    def start(self, count: int = 1, **settings: Any) -> list[HostProcess]:
+        """Start so many more; returns once all serve."""
+        made = self.launch(count, **settings)
+        for process in made:
+            process.wait_started()
+        return made
+
+    @property
+    def alive(self) -> list[HostProcess]:
+        return [process for process in self.processes if process.alive]
+
+    def running(self) -> list[HostProcess]:
+        """Those that run the member."""
+        return [process for process in self.alive if process.call("runs")]
+
+    def member(self) -> HostProcess:
+        """The one that runs the member, once there is one."""
+
+        def only() -> HostProcess | None:
+            running = self.running()
+            # Those were asked one after the other, so the member may have moved meanwhile.
+            return running[0] if len(running) == 1 else None
+
+        process: HostProcess = until(only, f"one process that runs the member\n{self.tails()}")
+        return process
+
+    def others(self) -> list[HostProcess]:
+        member = self.member()
+        return [process for process in self.alive if process is not member]
+
+    def tails(self) -> str:
+        return "\n".join(f"{process.name}:\n{process.tail()}" for process in self.processes)
+
+    @property
+    def data(self) -> Path:
+        return self.directory / "data"
+
+    def left_over(self) -> list[str]:
+        """Sockets and their locks, in the data directory."""
+        return sorted(name for name in os.listdir(self.data) if "attach" in name)

@@ -1,0 +1,102 @@
+"""Groups of members in this process, and clients of theirs."""
+
+from __future__ import annotations
+
+import threading
+from typing import Any
+
+import coord
+from coord.runtime.client import ClientBackend, check_addresses
+from coord.system.clock import clock
+from coord.transports.base import Arrival
+from coord.transports.dialer import Dialer
+from coord.transports.side import SideConnection
+from support.node_group import Group
+from support.waiting import until
+
+
+class CuttableDialer(Dialer):
+    """Loses what it is told to lose, without a word, like a network."""
+
+    deaf = False
+    mute = False
+
+    def send(self, peer: str, frame: bytes) -> bool:
+        return True if self.mute else super().send(peer, frame)
+
+    def take_side(self, peer: str) -> SideConnection | None:
+        return None if self.deaf or self.mute else super().take_side(peer)
+
+    def receive(self, limit: int) -> list[Arrival]:
+        arrived = super().receive(limit)
+        return [] if self.deaf else arrived
+
+
+class CuttableClient(ClientBackend):
+    def _transport(self) -> CuttableDialer:
+        self.network = CuttableDialer(max_frame_bytes=self._caller.options.max_frame_bytes, clock=clock)
+        return self.network
+
+
+class LabClient(coord.Client):
+    """A client one can cut off."""
+
+    def __init__(self, addresses, *, group="coord", name=None, options=None, **settings):
+        super().__init__(addresses, group=group, name=name, options=options, **settings)
+        self._backend = CuttableClient(self, check_addresses(addresses), name=name, **settings)
+
+    @property
+    def network(self) -> CuttableDialer:
+        return self._backend.network
+
+    def cut_off(self) -> None:
+        self.network.deaf = self.network.mute = True
+
+    def reconnect(self) -> None:
+        self.network.deaf = self.network.mute = False
+        self.network.wake()
+
+    def leave_home(self) -> None:
+        """Have it look for another, soon."""
+
+        def leave() -> None:
+            remote = self._caller.view.remote
+            if remote.connection.selector.home is not None:
+                remote.connection._lose_home("the test wants another")
+
+        self._caller.running_loop().post(leave)
+
+    def move(self) -> None:
+        """Have it look for another, and wait until it has one."""
+        home = self.home
+        self.leave_home()
+        until(lambda: self.home not in (None, home), "another home")
+
+
+class ClientGroup(Group):
+    """Members a, b and c, and clients that end with them."""
+
+    def __init__(self, directory: str, **arguments: Any) -> None:
+        super().__init__(directory, **arguments)
+        self.clients: list[LabClient] = []
+
+    def make_client(self, name: str = "client", **arguments: Any) -> LabClient:
+        """Not started."""
+        addresses = arguments.pop("addresses", list(self.peers.values()))
+        client = LabClient(addresses, name=name, options=arguments.pop("options", self.options), **arguments)
+        self.clients.append(client)
+        return client
+
+    def client(self, name: str = "client", **arguments: Any) -> LabClient:
+        return self.make_client(name, **arguments).start()
+
+    def close(self) -> None:
+        threads = [threading.Thread(target=client.stop) for client in self.clients]
+        for client in self.clients:
+            if hasattr(client, "network"):
+                client.reconnect()
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        super().close()

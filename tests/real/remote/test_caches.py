@@ -1,0 +1,173 @@
+"""A client whose cache hears of changes later than its callers hear answers. It must not go back behind an answer."""
+
+from __future__ import annotations
+
+import threading
+
+import pytest
+
+import coord
+from coord.machine import state_machine
+from coord.remote import engine
+from coord.wire.client_messages import LockNews
+from support.waiting import MAX_WAIT, until
+
+# A home tells a cache by itself how far nothing has changed only once in a `session_ttl`.
+OPTIONS = coord.Options(default_timeout=MAX_WAIT, session_ttl=5 * MAX_WAIT)
+
+
+@pytest.fixture
+def node(directory):
+    address = f"ipc://{directory}/a"
+    with coord.Node("a", bind=address, peers={"a": address}, options=OPTIONS, registry=None) as made:
+        made.config["db/k"] = 1
+        yield made
+
+
+@pytest.fixture
+def client(node, directory, request):
+    cache = [getattr(request, "param", "db/")]
+    with coord.Client(f"ipc://{directory}/a", options=OPTIONS, cache=cache) as made:
+        until(lambda: is_cached(made), "the copy")
+        yield made
+
+
+@pytest.fixture
+def hears(client, monkeypatch):
+    """The cache gets the home's messages only once this is set."""
+    hearing, subscriptions = threading.Event(), client._caller.view.remote.subscriptions
+    (number,), on_changes = subscriptions._streams, subscriptions.on_changes
+
+    def filtered(message):
+        if hearing.is_set() or message.number != number:
+            on_changes(message)
+
+    monkeypatch.setattr(subscriptions, "on_changes", filtered)
+    return hearing
+
+
+def is_cached(client):
+    return client._caller.view.caches.copy_of("db/", 0) is not None
+
+
+def conflict(config):
+    with pytest.raises(coord.Conflict):
+        config.compare_and_set("db/k", 9, revision=1)
+
+
+def conflict_without_waiting(config):
+    assert isinstance(config.compare_and_set_async("db/k", 9, revision=1).exception(), coord.Conflict)
+
+
+def conflict_with_an_owner(config):
+    with pytest.raises(coord.Conflict, match="another live session"):
+        config.put("db/k", 9)
+
+
+def required_absent(config):
+    with config.transaction() as transaction:
+        transaction.require_revision("db/k", coord.ABSENT)
+        transaction.put("other", 1)
+
+
+def event(config):
+    with config.watch("db/k", from_revision=1, conflate=False, timeout=MAX_WAIT) as events:
+        assert next(events).value == 1
+        assert next(events).value != 1
+
+
+def watch(config):
+    """It reports nothing of what came before, so that has to be in what is read."""
+    config.watch("db/", initial=False).close()
+
+
+#: Calls whose answer shows that another has changed the key, or deleted it.
+EITHER = {
+    "conflict": conflict,
+    "conflict without waiting": conflict_without_waiting,
+    "get": lambda config: config.get("db/k", linearizable=True),
+    "items": lambda config: config.items("db/", linearizable=True),
+    "snapshot": lambda config: config.snapshot(),
+    "revision": lambda config: config.revision,
+    "len": len,
+    "event": event,
+    "watch": watch,
+}
+CHANGED = {**EITHER, "conflict with an owner": conflict_with_an_owner}
+DELETED = {
+    **EITHER,
+    "delete": lambda config: config.delete("db/k"),
+    "delete_prefix": lambda config: config.delete_prefix("d"),
+    "required absent": required_absent,
+}
+
+
+@pytest.mark.parametrize("call", CHANGED)
+def test_it_does_not_read_a_value_that_it_knows_is_changed(node, client, hears, call):
+    node.config.put("db/k", 2, ephemeral=True)
+    assert client.config["db/k"] == 1, "it may lag while it knows no better"
+    CHANGED[call](client.config)
+    assert client.config["db/k"] == 2
+
+
+def test_nor_after_a_conflict_whose_value_was_fetched(node, client, hears, monkeypatch):
+    monkeypatch.setattr(state_machine, "REPLY_VALUE_BYTES_MAX", 0)
+    node.config["db/k"] = 2
+    conflict(client.config)
+    assert client.config["db/k"] == 2
+
+
+@pytest.mark.parametrize("news", ["comes", "is lost"])
+def test_it_reads_what_the_last_holder_of_its_lock_wrote(node, client, hears, news, monkeypatch):
+    if news == "is lost":
+        monkeypatch.setitem(engine._HANDLERS, LockNews, lambda remote, message: None)
+    with node.lock("l"):
+        node.config["db/k"] = 2
+    with client.lock("l"):
+        assert client.config["db/k"] == 2
+        monkeypatch.undo()
+
+
+@pytest.mark.parametrize("call", DELETED)
+def test_it_does_not_read_a_key_that_it_knows_is_deleted(node, client, hears, call):
+    del node.config["db/k"]
+    DELETED[call](client.config)
+    assert "db/k" not in client.config
+    # Nor once the home has said at which revision that was.
+    caches = client._caller.view.caches
+    until(lambda: caches._dated_to >= caches._answered_at.value, "the revision")
+    assert not is_cached(client)
+    hears.set()
+    until(lambda: is_cached(client), "the copy has caught up")
+    assert "db/k" not in client.config
+
+
+def test_it_reads_what_an_older_watch_has_reported(node, client, hears):
+    with client.config.watch("db/", initial=False, timeout=MAX_WAIT) as events:
+        until(lambda: is_cached(client), "the copy is known to be up to date")
+        node.config["db/k"] = 2
+        assert next(events).value == client.config["db/k"] == 2
+
+
+@pytest.mark.parametrize("client", [""], indirect=True)
+def test_it_does_not_pass_a_barrier_that_the_cache_has_not_heard_of(node, client, hears):
+    node.barrier("b").create()
+    assert not client.barrier("b").wait(timeout=1.0)
+
+
+def test_update_after_a_write_that_the_cache_has_not_heard_of(node, client, hears):
+    def one_more(value):
+        if value == 1:
+            node.config["db/k"] = 10
+        return value + 1
+
+    assert client.config.update("db/k", one_more) == 11
+
+
+@pytest.mark.parametrize("call", ["delete", "snapshot", "revision"])
+def test_the_cache_is_soon_read_again_though_only_other_keys_change(node, client, call):
+    del node.config["db/k"]
+    until(lambda: "db/k" not in client.config, "the change")
+    node.config["other"] = 1
+    DELETED[call](client.config)
+    until(lambda: is_cached(client), "the copy is known to be up to date")

@@ -1,0 +1,194 @@
+"""A caller that waits sends and reads by itself, and does no harm wherever it is interrupted or stands still."""
+
+import itertools
+import os
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+
+import pytest
+
+import coord
+from coord.api import side_caller
+from coord.machine.commands import WINDOW
+from coord.remote import engine as remote
+from coord.system import interpreter
+from coord.transports import side
+from coord.wire.version import NEWEST
+from support import interruptions
+from support.waiting import MAX_WAIT, until
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="direct connections are made only there")
+
+LONG = {"timeout": 2 * MAX_WAIT}
+
+
+@pytest.fixture
+def client(three, monkeypatch):
+    """Its home is a follower. It dials at once, and a slow machine does not make it go the general way."""
+    monkeypatch.setattr(side_caller, "PATIENCE", MAX_WAIT)
+    monkeypatch.setattr(remote, "_SIDE_CALL_SECONDS", 3 * MAX_WAIT)
+    monkeypatch.setattr(side, "REST", 0.0)
+    home = three.followers()[0]
+    until(lambda: engine(home).core.membership.protocol == NEWEST, "the version is in force")
+    made = three.client(addresses=three.peers[home.name])
+    made.config.put("k", 0)
+    return made
+
+
+def engine(coordinator):
+    return coordinator._caller.running_loop().engine
+
+
+@contextmanager
+def held_up(coordinator):
+    """Its background thread does nothing meanwhile."""
+    arrived, go_on = threading.Event(), threading.Event()
+    coordinator._caller.running_loop().post(lambda: (arrived.set(), go_on.wait(3 * MAX_WAIT)))
+    assert arrived.wait(MAX_WAIT)
+    try:
+        yield
+    finally:
+        go_on.set()
+
+
+at_line = partial(interruptions.at_line, inside=side_caller.side_write)
+
+
+def test_it_needs_no_background_thread(client):
+    config = client.config
+    with held_up(client):
+        revision = config.put("k", "x" * 10_000, **LONG)
+        with pytest.raises(coord.Conflict) as raised:
+            config.compare_and_set("k", 2, revision=revision - 1, **LONG)
+        assert raised.value.entry.revision == revision
+        assert config.get("k", linearizable=True, **LONG) == "x" * 10_000
+        assert config.delete("k", **LONG)
+
+
+def test_an_answer_of_many_pieces(client, monkeypatch):
+    written = {f"big/{number}": os.urandom(60_000) for number in range(12)}
+    for key, value in written.items():
+        client.config[key] = value
+    monkeypatch.setattr(client._caller, "default_timeout", 2 * MAX_WAIT)
+    with held_up(client):
+        assert dict(client.config.items("big/")) == written
+
+
+def test_it_reads_its_own_write_past_its_cache(three, client):
+    cached = three.client("cached", cache=["k"])
+    cached.config.put("k", 1)
+    until(lambda: cached._caller.view.caches.copy_of("k", 0) is not None, "the cache has it")
+    with held_up(cached):
+        cached.config.put("k", 2, **LONG)
+        assert cached.config.get("k", **LONG) == 2
+
+
+def test_it_comes_after_the_writes_under_way(client):
+    for number in range(50):
+        futures = [client.config.put_async("k", -1) for _ in range(3)]
+        assert client.config.put("k", number, **LONG) > max(future.result(MAX_WAIT) for future in futures)
+
+
+def test_a_write_that_was_not_answered_in_time_is_done_once(three, client, monkeypatch):
+    monkeypatch.setattr(side_caller, "PATIENCE", 0.01)
+    with ThreadPoolExecutor(1) as pool:
+        with held_up(three.leader()):
+            put = pool.submit(client.config.put, "once", 1, **LONG)
+            until(lambda: engine(client).numbering.unanswered(), "the background thread has it")
+        put.result(MAX_WAIT)
+    assert client.config.entry("once", linearizable=True).version == 1
+
+
+@pytest.mark.parametrize("who", ["home", "leader"])
+def test_it_does_not_wait_for_a_member_that_is_gone(three, client, who, monkeypatch):
+    monkeypatch.setattr(side_caller, "PATIENCE", 1.5 * MAX_WAIT)
+    leader, home = three.leader(), three.nodes[client.home]
+    leader.network.deaf = True
+    with ThreadPoolExecutor(1) as pool:
+        put = pool.submit(client.config.put, "once", 1, **LONG)
+        until(lambda: any(known.side for known in list(engine(home).service.clients.values())), "the home has it")
+        (home if who == "home" else leader).stop(0.0)
+        leader.network.deaf = False
+        put.result(MAX_WAIT)
+    assert client.config.entry("once", linearizable=True).version == 1
+
+
+def test_ctrl_c_at_any_line(client):
+    def interrupt():
+        raise KeyboardInterrupt
+
+    numbering = engine(client).numbering
+    for number in itertools.count():
+        try:
+            at_line(number, interrupt, partial(client.config.put, f"at/{number}", 1, **LONG))
+            break
+        except KeyboardInterrupt:
+            until(lambda: not len(numbering), "it is given up")
+        client.config.put("k", number, **LONG)
+        assert client.config.get("k", **LONG) == number
+        assert not numbering._ended and threading.get_ident() not in interpreter._hurrying
+    assert number > 100, "it went the general way"
+    assert {entry.version for entry in client.config.entries("at/")} == {1}
+    with held_up(client):
+        client.config.put("k", "still a side call", **LONG)
+
+
+def test_a_signal_handler_that_writes_at_any_line(client):
+    """The second write may find the connection gone and dial another, and so displace the first at the home."""
+    config, numbering = client.config, engine(client).numbering
+
+    def handler(key):
+        config.put(key, 1, **LONG)
+        assert config.get(key, **LONG) == 1
+
+    for number in itertools.count():
+        if not at_line(number, partial(handler, f"in/{number}"), partial(config.put, f"out/{number}", 1, **LONG)):
+            break
+        until(lambda: not numbering._ended, "all replies are acknowledged")
+    assert number > 100, "it went the general way"
+    assert [entry.version for entry in config.entries("in/") + config.entries("out/")] == [1] * (2 * number + 1)
+
+
+def test_a_signal_handler_that_outlasts_the_window_of_the_session(client, monkeypatch):
+    def exchange_slowly(*given):
+        monkeypatch.setattr(side.SideConnection, "exchange", exchange)
+        answer = exchange(*given)
+        monkeypatch.setattr(remote, "_SIDE_CALL_SECONDS", 0.0)
+        for future in [client.config.put_async("k", number, timeout=MAX_WAIT) for number in range(2 * WINDOW)]:
+            future.result(MAX_WAIT)
+        return answer
+
+    exchange = side.SideConnection.exchange
+    monkeypatch.setattr(side.SideConnection, "exchange", exchange_slowly)
+    client.config.put("once", 1, **LONG)
+    assert (client.config.entry("once").version, client.config["k"]) == (1, 2 * WINDOW - 1)
+
+
+def test_a_stop_in_the_middle_does_not_deny_the_write(three, client, monkeypatch):
+    exchange = side.SideConnection.exchange
+    monkeypatch.setattr(side.SideConnection, "exchange", lambda *given: exchange(*given) and client.stop())
+    with pytest.raises(coord.OutcomeUnknown):
+        client.config.put("k", "done", **LONG)
+    assert three.leader().config.get("k", linearizable=True) == "done"
+
+
+def test_the_home_tells_it_from_a_direct_connection_and_it_ends_with_the_client(three, client):
+    client.config.put("k", 1, **LONG)
+    direct = three.nodes[client.home].network._direct
+    assert len(direct.accepted) == direct.beside + 1
+    client.stop()
+    until(lambda: len(direct.accepted) == direct.beside, "it is closed")
+
+
+def test_a_forked_child_leaves_it_to_the_parent(client):
+    client.config.put("k", 1, **LONG)
+    (connection,) = client.network.side._spare
+    child = os.fork()
+    if child == 0:
+        os._exit(len(client.network.side._spare))
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
+    client.config.put("k", 2, **LONG)
+    assert list(client.network.side._spare) == [connection]

@@ -1,0 +1,185 @@
+"""`python -m benchmarks` measures coord by itself, and leaves nothing behind, whatever becomes of it."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from support.checkout import ROOT
+from support.waiting import LONG_WAIT
+
+
+def start(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
+    directory = tmp_path / "data"
+    directory.mkdir()
+    return subprocess.Popen(
+        [sys.executable, "-m", "benchmarks", "--quick", "--peers", "none", *arguments],
+        cwd=ROOT,
+        env={**os.environ, "TMPDIR": str(directory)},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    )
+
+
+def left_behind(tmp_path: Path) -> list[str]:
+    """Files, and processes that were told of them."""
+    found = [str(path) for path in (tmp_path / "data").iterdir()]
+    for path in Path("/proc").glob("[0-9]*/cmdline"):
+        try:
+            command = path.read_text()
+        except OSError:
+            continue
+        if str(tmp_path / "data") in command:
+            found.append(command)
+    return found
+
+
+def test_a_quick_run_of_coord_alone(tmp_path: Path) -> None:
+    files = [tmp_path / "figures.json", tmp_path / "figures.svg"]
+    run = start(tmp_path, "--workloads", "put-16,paced", "--json", str(files[0]), "--svg", str(files[1]))
+    said, progress = run.communicate(timeout=LONG_WAIT)
+    assert run.returncode == 0, progress
+    assert "put, 16 callers" in said and "put-16, round 1" in progress
+    found = json.loads(files[0].read_text())
+    assert found["systems"]["coord"]["lane"] == "D"
+    assert found["failures"] == []
+    for workload in ("put-16", "paced"):
+        figures = found["workloads"][workload]["systems"]["coord"]
+        assert figures["calls"] > 0 and figures["value"] > 0
+        assert 0 < figures["seconds"]["p50"] <= figures["seconds"]["p99"] <= figures["seconds"]["max"]
+        # Every write was synced by somebody, and group commit is what makes it less than once for each.
+        assert 0 < figures["syncs"] <= 1.5
+    assert found["floors"]["fdatasync of 512 bytes"]["p50"] > 0
+    assert files[1].read_text().startswith("<svg")
+    assert left_behind(tmp_path) == []
+
+
+def test_the_deployed_setup_is_compared_with_etcd_on_a_slow_network(tmp_path: Path) -> None:
+    results = tmp_path / "results.json"
+    names = ["slow-paced-put", "slow-lock", "slow-hand-off"]
+    arguments = ["--peers", "etcd", "--workloads", ",".join(names), "--seconds", "0.1", "--json", str(results)]
+    run = start(tmp_path, *arguments)
+    output, progress = run.communicate(timeout=2 * LONG_WAIT)
+    assert run.returncode == 0, progress
+    systems = {"coord"} if "etcd is left out" in progress else {"coord", "etcd"}
+    found = json.loads(results.read_text())["workloads"]
+    assert list(found) == names
+    for workload in found.values():
+        assert set(workload["systems"]) == systems
+        for result in workload["systems"].values():
+            assert result["calls"] > 0 and result["syncs"] > 0
+            # A call cannot be faster than the relay's round trip.
+            assert result["seconds"]["p50"] >= 0.001
+    assert re.search(r"\| hand-offs of one lock +\| +[\d.,]+/s \|", output)
+    assert left_behind(tmp_path) == []
+
+
+def test_the_script_is_timed(tmp_path: Path) -> None:
+    run = start(tmp_path, "--workloads", "3x3-script", "--seconds", "0.01")
+    output, progress = run.communicate(timeout=2 * LONG_WAIT)
+    assert run.returncode == 0, progress
+    assert re.search(r"\| script: start, take a lock, stop +\| +[\d.]+ s \|", output)
+    assert left_behind(tmp_path) == []
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=["interrupted", "killed"])
+@pytest.mark.parametrize("measuring", [False, True], ids=["while-it-starts", "while-it-measures"])
+def test_what_it_started_ends_with_it(tmp_path: Path, number: signal.Signals, measuring: bool) -> None:
+    run = start(tmp_path, "--workloads", "put-1", "--seconds", "1", "--rounds", "1000")
+    assert run.stderr is not None
+    with run:
+        try:
+            if measuring:
+                while "put-1, round 1" not in (line := run.stderr.readline()):
+                    assert line, "it has ended"
+            while not left_behind(tmp_path):
+                assert run.poll() is None
+                time.sleep(0.01)
+            run.send_signal(number)
+            run.wait(LONG_WAIT)
+            deadline = time.monotonic() + LONG_WAIT
+            while left_behind(tmp_path) and time.monotonic() < deadline:
+                time.sleep(0.05)
+            assert left_behind(tmp_path) == []
+        finally:
+            run.kill()  # else the end of this block would wait for one that goes on, for ever
+
+
+def test_an_unknown_workload_is_refused_with_those_there_are(tmp_path: Path) -> None:
+    run = start(tmp_path, "--workloads", "put-17")
+    _, said = run.communicate(timeout=LONG_WAIT)
+    assert run.returncode == 2
+    assert "'put-17' is none of put-1, put-16" in said
+
+
+@pytest.mark.skipif(shutil.which("strace") is None, reason="strace is not installed")
+def test_every_write_is_on_the_disks_of_a_majority_before_it_is_answered() -> None:
+    run = subprocess.run(
+        [sys.executable, "-m", "benchmarks.durable", "--writes", "30"],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=2 * LONG_WAIT,
+    )
+    if "strace cannot attach" in run.stderr:
+        pytest.skip("strace may not attach here")
+    assert run.returncode == 0, run.stdout + run.stderr
+    counts = [re.match(r"(\d+) writes: synced by ([23]) of 3", line) for line in run.stdout.splitlines()]
+    assert sum(int(found[1]) for found in counts if found) == 30
+
+
+def test_what_metrics_cost() -> None:
+    run = subprocess.run(
+        [sys.executable, "-m", "benchmarks.watched", "--rounds", "1", "--seconds", "0.5", "--rates", "20"],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=LONG_WAIT,
+    )
+    assert run.returncode == 0, run.stderr
+    assert re.search(r"to add to a counter: \d+ ns\n", run.stdout)
+    fetched = re.search(r"[\d,]+ writes a second; [\d,]+ while fetched ([\d.]+) times a second", run.stderr)
+    assert fetched and float(fetched[1]) > 0, run.stderr
+
+
+@pytest.mark.skipif(not (ROOT / ".git").exists(), reason="needs a git checkout")
+def test_overhead_compares_this_checkout_with_a_revision() -> None:
+    brief = ["--pairs", "2", "--seconds", "0.02", "--names", "100", "--workers", "2", "--idle", "0.1"]
+    run = subprocess.run(
+        [sys.executable, "-m", "benchmarks.overhead", "HEAD", *brief],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=2 * LONG_WAIT,
+    )
+    assert run.returncode == 0, run.stderr
+    assert len(re.findall(r"\| \d+ µs( \| \S+ % \(\S+ to \S+\)){3} \|", run.stdout)) == 9
+    before, after = (int(count) for count in re.findall(r"\| series .* \| (\d+) \|", run.stdout))
+    assert 0 < before < after
+    assert "CPU time of a scrape, 2 workers" in run.stdout
+
+
+@pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
+def test_etcd_scale_counts_requests_and_serves_every_waiter() -> None:
+    brief = ["--parts", "many", "queue", "--processes", "2", "--many", "4", "--seconds", "0.1", "--session-ttl", "120"]
+    run = subprocess.run(
+        [sys.executable, "-m", "benchmarks.etcd_scale", *brief],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=2 * LONG_WAIT,
+    )
+    assert run.returncode == 0, run.stdout + run.stderr
+    assert re.search(r"\| 4, idle \| .* \| 0 \|\n", run.stdout)
+    requests = re.search(r"\| 4, each served once \| 4 in \d+ s \| yes \| ([\d.]+) \|", run.stdout)
+    assert requests and float(requests[1]) >= 2, run.stdout

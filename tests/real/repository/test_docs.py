@@ -1,0 +1,524 @@
+"""Run the code blocks in docs/, check the facts that the pages state, and fail if a page has untested code."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import coord
+from coord.cli.commands import build_parser
+from coord.cli.main import main
+from coord.cli.settings import add_arguments, settings_of
+from coord.control.listener import SOCKET
+from coord.engine.watches import BACKLOG
+from coord.machine.commands import COMPARES_MAX, KEY_BYTES_MAX, OPERATIONS_MAX
+from coord.machine.limits import RECORD_OVERHEAD_BYTES
+from coord.machine.values import DEPTH_MAX
+from coord.member.clients.rate_limit import BAD_FRAME, FRAME_BYTES, FRAMES_AT_ONCE, FRAMES_PER_SECOND, WAITING_MAX
+from coord.member.clients.service import SHED
+from coord.options import _RANGES
+from coord.runtime.host import _REST_MAX, ATTACH
+from coord.security.permissions import USUAL, Rights
+from coord.transports.address import IPC_PATH_BYTES_MAX
+from coord.transports.router import REPLIES_QUEUED
+from coord.transports.zeromq import HANDSHAKE_TIMEOUT_MS, REASONS
+from coord.wire import frame as frames
+from coord.wire.client_codec import MESSAGE_BYTES_MAX
+from coord.wire.client_messages import WATCHES_MAX
+from frameworks.server import environment, run
+from support.pages import DOCS, PAGES, ROOT, blocks, output, read
+from support.waiting import until
+
+#: The expected output of each page's code blocks, run in order as one program.
+PRINTS = {
+    "config-map": """\
+postgres://10.0.0.5/orders 30 True
+['db/pool', 'db/url']
+{'min': 2, 'max': 10}
+{'db/pool': {'min': 2, 'max': 10}, 'db/url': 'postgres://10.0.0.5/orders'}
+1
+changed meanwhile: postgres://10.0.0.6/orders
+True False
+put db/url postgres://10.0.0.6/orders
+'workers/1' is ephemeral and belongs to another live session; nothing was changed
+busy
+False True
+""",
+    "elections": "True done True\nleads: http://10.0.0.1:8000\nfinished\nTrue True\n",
+    "jobs": "",
+    "metrics": "",
+    "locks": """\
+reports/nightly
+True True True False
+True
+node held by 'node'
+True
+True
+""",
+    "members": "hello\nhello learner\n[('c', False)]\n['a']\n",
+    "monitoring": "",
+    "options": "",
+    "registers": "worker-1\nworker-1\n1 10\n0 True\n",
+    "schedules": "",
+    "transactions": "7 ('paid',)\n1\n",
+    "databases": "",
+}
+#: Pages whose code needs extra setup, and the module that tests each of them.
+ELSEWHERE = {
+    "deploy": "frameworks/machines.py",
+    "etcd": "etcd/test_limits.py",
+    "fencing": "fencing/test_guards.py",
+    "index": "repository/test_readme.py",
+    "kubernetes": "elastic/test_kubernetes.py",
+    "testing": "testing/test_plugin.py",
+    "tutorial": "repository/test_tutorial.py",
+}
+#: Pages whose code needs extra setup, and that have their own tests in this module.
+HERE = {"asyncio", "integrations", "processes", "security", "shards"}
+#: These pages contain signatures and fragments from docstrings. tests/pure/repository/test_manual.py checks them.
+GENERATED = {"api", "api-asyncio"}
+
+
+@pytest.fixture
+def folder() -> Iterator[Path]:
+    """Yield a temporary directory whose path is short enough for Unix sockets."""
+    with tempfile.TemporaryDirectory(prefix="coord") as path:
+        yield Path(path)
+
+
+def test_no_page_has_code_that_nobody_runs() -> None:
+    with_code = {page for page in PAGES if blocks(read(page))}
+    assert with_code == PRINTS.keys() | ELSEWHERE.keys() | HERE | GENERATED
+    for page, module in ELSEWHERE.items():
+        assert f'read("{page}")' in (ROOT / "tests" / "real" / module).read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize("page", PRINTS)
+def test_it_runs(page: str, folder: Path) -> None:
+    # Pydantic is optional, so its recipe has a separate test.
+    code = [block for block in blocks(read(page)) if "from pydantic" not in block]
+    assert output("\n".join(code), folder) == PRINTS[page]
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# shards.md
+
+#: Lets the first block poll once.
+POLL_ONCE = """
+polled.wait(60)
+here.stop()
+print(polled.is_set())
+"""
+#: Continues the last block until it has written a checkpoint.
+AWAIT_CHECKPOINT = """
+    with node.config.watch("offsets/", initial=True) as events:
+        print(next(iter(events)).value > 0)
+"""
+
+
+def test_the_code_for_shards(folder: Path) -> None:
+    first, tenants, checkpoint = blocks(read("shards"))
+    polling = "import threading\npolled = threading.Event()\n" + first.replace("print(", "polled.set(), (") + POLL_ONCE
+    printed = output(polling + tenants + checkpoint + AWAIT_CHECKPOINT, folder)
+    assert printed == "True\n{'tenants/acme': 'node'}\nTrue\nTrue\n"
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# asyncio.md
+
+#: Runs the lifespan twice, as a web server's test client would.
+SERVE = """
+{code}
+async def serve():
+    async with lifespan(None), here.config.watch("sweeper") as events:
+        async for event in events:
+            if event.value == here.name:
+                break
+        print(await charge("ada"))
+asyncio.run(serve())
+asyncio.run(serve())
+"""
+
+
+def test_the_code_for_asyncio(folder: Path) -> None:
+    plain, lifespan, shards = blocks(read("asyncio"))
+    assert output(shards, folder) == "{0: 'node'}\n1\n"
+    assert output(plain, folder) == "postgres://10.0.0.5/orders\nTrue\nscheduler leader\nput db/url\n"
+    assert output(SERVE.format(code=lifespan.replace("/var/lib/app/coord", str(folder / "d"))), folder) == "1\n2\n"
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# processes.md
+
+
+def test_the_node_of_three_and_the_client_are_accepted(folder: Path) -> None:
+    """The constructors validate the settings. Nothing is started, because the ports and paths are only examples."""
+    _, _, node, client = blocks(read("processes"))
+    made = client.replace("coord.connect(", "coord.Client(")
+    assert output(f"import coord\n{node}{made}print(node, client)", folder) == (
+        "coord.Node('a', group='orders') coord.Client('worker-17', group='orders')\n"
+    )
+
+
+def test_the_pool_and_the_arguments_for_three_hosts(folder: Path) -> None:
+    pool, three, _, _ = blocks(read("processes"))
+    assert output(pool, folder) == "leader ['client', 'client', 'client', 'client', 'client', 'client'] 6\n"
+    # The addresses are only examples, so check that a node accepts the arguments without starting it.
+    made = three.replace("coord.open(", "coord.Node(")
+    assert output(f"import coord\nkeys = coord.Keys('11' * 32)\n{made}print(handle)", folder).startswith("coord.Node(")
+
+
+def test_the_figures_of_processes_are_the_real_ones() -> None:
+    text = read("processes")
+    assert f"up to {_REST_MAX:g} s" in text
+    assert f"`{ATTACH}` and `{SOCKET}` in the data directory" in text
+    assert f"than {IPC_PATH_BYTES_MAX - len('.lock') - len(SOCKET) - 1} bytes" in text
+    assert coord.Options().session_ttl == 10.0 and "the default session TTL is 10 s" in text
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# integrations.md
+
+#: A server that loads its application, and then forks.
+FORKING = """
+import os
+from coordination import here
+for _ in range(3):
+    if os.fork() == 0:
+        here.config.update("served", lambda served: served + 1, default=0)
+        here.stop()
+        os._exit(0)
+codes = [os.waitstatus_to_exitcode(os.wait()[1]) for _ in range(3)]
+print(codes, here.config["served"])
+here.stop()
+"""
+#: Each process records its own runs under this key.
+OWN = "cleaned/{os.getpid()}"
+
+
+@pytest.fixture
+def examples(folder: Path) -> list[str]:
+    """Return the code blocks of integrations.md, and save the first, which the others import, in `folder`.
+
+    hosts/test_example_apps.py tests the blocks that quote an example."""
+    found = [block for block in blocks(read("integrations")) if not block.startswith("# examples/")]
+    (folder / "coordination.py").write_text(found[0].replace("/var/lib/app/coord", str(folder / "data")))
+    return found
+
+
+def test_the_module_of_a_server_that_forks(folder: Path, examples: list[str]) -> None:
+    (folder / "main.py").write_text(FORKING)
+    assert run("main.py", folder=folder) == "[0, 0, 0] 3\n"
+    assert not [name for name in os.listdir(folder / "data") if "attach" in name]
+
+
+def test_a_job_is_done_once_by_many_schedulers(folder: Path, examples: list[str]) -> None:
+    pytest.importorskip("apscheduler")
+    code = examples[2].replace("%Y-%m-%d", "%H:%M:%S").replace("minutes=1", "seconds=0.2")
+    code = code.replace('here.config["reports/last"] = key', 'print("sent", key, flush=True)')
+    assert "seconds=0.2" in code and "print" in code and "%S" in code
+    (folder / "jobs.py").write_text(f"import threading\n{code}\nthreading.Event().wait()\n")
+    printed = folder / "printed"
+    with printed.open("w") as stream:
+        schedulers = [
+            subprocess.Popen([sys.executable, "jobs.py"], cwd=folder, env=environment(), stdout=stream)
+            for _ in range(3)
+        ]
+        try:
+            until(lambda: len(printed.read_text().splitlines()) >= 4, "four periods")
+        finally:
+            for each in schedulers:
+                each.kill()
+                each.wait()
+    lines = printed.read_text().splitlines()
+    assert len(set(lines)) == len(lines), lines
+
+
+def test_a_job_runs_in_one_of_many_schedulers(folder: Path, examples: list[str]) -> None:
+    pytest.importorskip("apscheduler")
+    code = examples[3].replace('"cleaned"', f'f"{OWN}"').replace("seconds=0.2", "seconds=0.1")
+    assert OWN in code
+    (folder / "jobs.py").write_text(f"import os, threading\n{code}\nthreading.Event().wait()\n")
+    schedulers = [subprocess.Popen([sys.executable, "jobs.py"], cwd=folder, env=environment()) for _ in range(3)]
+    try:
+        with coord.open(data_dir=folder / "data", registry=None) as here:
+            jobs = here.config
+            until(lambda: any(times >= 5 for times in jobs.values("cleaned/")), "somebody does it")
+            ((first, _),) = jobs.items("cleaned/")
+            leader = int(first.removeprefix("cleaned/"))
+            assert leader in [each.pid for each in schedulers]
+            os.kill(leader, signal.SIGKILL)
+            until(lambda: len(jobs.items("cleaned/")) == 2, "another one does it")
+            done = jobs[first]
+            (second,) = [key for key in jobs.keys("cleaned/") if key != first]
+            before = jobs[second]
+            until(lambda: jobs[second] >= before + 5, "it goes on")
+            assert jobs[first] == done and len(jobs.items("cleaned/")) == 2
+    finally:
+        for each in schedulers:
+            each.kill()
+            each.wait()
+
+
+def test_the_scheduler_for_celery_is_where_it_says(examples: list[str]) -> None:
+    assert 'app.conf.coordinator = "coordination:here"' in examples[1]
+    assert "-S coord.contrib.celery.LeaderScheduler" in examples[1]
+    pytest.importorskip("celery")
+    from coord.contrib.celery import LeaderScheduler
+
+    assert LeaderScheduler.__module__ == "coord.contrib.celery"
+
+
+#: Requests the page with and without a quorum.
+WITHOUT_QUORUM = """
+import sys, types
+import coord.testing
+
+with coord.testing.Group(virtual=True) as group:
+    node = group.leader()
+    sys.modules["coordination"] = types.SimpleNamespace(here=node)
+    from web import app
+
+    node.config["flags/beta"] = True
+    response = app.test_client().get("/flags")
+    print(response.status_code, response.json)
+    group.partition(["a"], ["b"], ["c"])
+    response = app.test_client().get("/flags")
+    print(response.status_code, response.headers["Retry-After"])
+"""
+
+
+def test_unavailable_becomes_http_503(folder: Path, examples: list[str]) -> None:
+    pytest.importorskip("flask")
+    assert issubclass(coord.Unavailable, OSError) and issubclass(coord.OutcomeUnknown, OSError)
+    (folder / "web.py").write_text(examples[4])
+    (folder / "main.py").write_text(WITHOUT_QUORUM)
+    assert run("main.py", folder=folder) == "200 {'flags/beta': True}\n503 5\n"
+
+
+def test_the_fixture_for_many_processes(folder: Path, examples: list[str]) -> None:
+    pytest.importorskip("xdist")
+    assert len(examples) == 6
+    made = examples[5].replace(
+        "def make_database():\n", "def make_database():\n    print('', file=open('made', 'a'))\n"
+    )
+    assert made != examples[5]
+    (folder / "conftest.py").write_text(made)
+    tests = [
+        f"def test_{number}(database):\n    assert database == 'postgres://localhost/test'\n" for number in range(8)
+    ]
+    (folder / "test_it.py").write_text("\n".join(tests))
+    # Other plugins would only take their time to start, in each of three processes.
+    arguments = ("-m", "pytest", "-p", "xdist.plugin", "-n", "2", "-p", "no:cacheprovider")
+    assert "8 passed" in run(*arguments, folder=folder, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    assert (folder / "made").read_text() == "\n"
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# security.md
+
+
+def test_keys_are_made_and_used_as_written(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Nothing is started: the addresses and the directory are the reader's."""
+    monkeypatch.chdir(folder)
+    text = read("security")
+    assert "coord keygen orders.key" in text
+    public = {}
+    for name in ("orders", "a", "b", "c", "worker", "operator"):
+        assert main(["keygen", f"{name}.key"]) == 0
+        public[name] = capsys.readouterr().out.strip()
+    peers = {name: f"tcp://127.0.0.1:740{number}" for number, name in enumerate("abc")}
+    one, each = blocks(text)
+    found: dict[str, object] = {"coord": coord, "PEERS": peers}
+    exec(compile(one.replace("coord.connect(", "coord.Client("), "docs/operations/security.md", "exec"), found)
+    assert repr(found["node"]) == "coord.Node('a', group='coord')"
+    (listed,) = blocks(text, "text")
+    lines = [re.sub(r"\S+…", public[re.split(r"[\s-]+", line)[1]], line) for line in listed.splitlines()[1:]]
+    (folder / "allowed").write_text("\n".join(lines))
+    exec(compile(each, "docs/operations/security.md", "exec"), found)
+    keys = found["keys"]
+    assert isinstance(keys, coord.Keys)
+    assert [keys.of_member(name) for name in "abc"] == [[bytes.fromhex(public[name])] for name in "abc"]
+    worker = bytes.fromhex(public["worker"])
+    assert keys.may_speak_as(worker, "worker-7~1")
+    assert keys.rights(worker, "worker-7~1") == Rights(("config/",), ("jobs/",), ("jobs/",), False)
+    assert keys.rights(bytes.fromhex(public["operator"]), "operator~1") == USUAL._replace(admin=True)
+
+
+def test_the_reasons_for_refusals_are_counted() -> None:
+    text = read("security")
+    reasons = re.findall(r'transport_dropped_total\{reason="(\w+)"\}', text)
+    assert set(reasons) == {"unknown_key", "forged"} <= set(REASONS)
+    known = {"T": REASONS, "M": frames.REASONS, "C": SHED}
+    named = re.findall(r"\b([TMC]) `(\w+)`", text)
+    assert len(named) > 15
+    assert [(metric, reason) for metric, reason in named if reason not in known[metric]] == []
+
+
+def test_the_limits_of_the_network_are_those_in_force() -> None:
+    section = read("security").partition("## Network limits")[2].partition("\n## ")[0]
+    options = coord.Options()
+    for said in (
+        f"{HANDSHAKE_TIMEOUT_MS // 1000} s for a handshake",
+        f"{options.max_frame_bytes >> 20} MiB per frame | `max_frame_bytes`",
+        f"{MESSAGE_BYTES_MAX >> 10} KiB per client frame",
+        f"{FRAMES_PER_SECOND} frames per second per connection, in bursts of up to {FRAMES_AT_ONCE}.",
+        f"Each {FRAME_BYTES >> 10} KiB of a large frame counts as one frame, and a corrupt frame counts as {BAD_FRAME}",
+        f"Up to {WAITING_MAX} frames are queued",
+        f"{options.max_clients} clients | `max_clients`",
+        f"{options.max_client_bytes >> 20} MiB of in-flight writes per client, ",
+        f" {options.max_clients_bytes >> 20} MiB in total | `max_client_bytes`, `max_clients_bytes`",
+        f"{options.max_client_questions} concurrent queries and {WATCHES_MAX} watches",
+        f"{REPLIES_QUEUED} unread responses",
+    ):
+        assert said in section
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# errors.md
+
+
+def test_every_error_has_a_line_that_says_what_to_do() -> None:
+    rows = re.findall(r"^\| (`\w+`(?:, `\w+`)*) \| [^|]+ \| [^|]+ \|$", read("errors"), re.MULTILINE)
+    names = [name for row in rows for name in re.findall(r"\w+", row)]
+    exceptions = read("api").partition("\n## Exceptions\n")[2].partition("\n## ")[0]
+    assert sorted(["CoordError", *names]) == sorted(re.findall(r"^### `coord\.(\w+)`$", exceptions, re.MULTILINE))
+    assert all(issubclass(getattr(coord, name), coord.CoordError) for name in names)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# options.md
+
+
+def shown(name: str, value: object) -> str:
+    """As a reader likes to see it."""
+    if isinstance(value, str):
+        return f'`"{value}"`'
+    if isinstance(value, (bool, tuple)):
+        return str(value)
+    assert isinstance(value, (int, float))
+    for unit, size in (("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)):
+        if "bytes" in name and value >= size and value % size == 0:
+            return f"{value // size} {unit}"
+    return f"{value:,.10g}" if isinstance(value, float) else f"{value:,}"
+
+
+def test_every_option_has_its_real_default_and_range() -> None:
+    rows = re.findall(r"^\| `(\w+)` \| ([^|]+) \| (?:([^|]+) )?\| [^|]+ \|$", read("options"), re.MULTILINE)
+    defaults = coord.Options()
+    real = [
+        (name, shown(name, getattr(defaults, name)), " to ".join(shown(name, end) for end in _RANGES.get(name, ())))
+        for name in defaults.__dataclass_fields__
+    ]
+    assert rows == real
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# config-map.md
+
+
+def test_a_pydantic_model_is_stored_and_read_back() -> None:
+    pytest.importorskip("pydantic")
+    (recipe,) = [block for block in blocks(read("config-map")) if "from pydantic" in block]
+    with coord.Node() as node:
+        found: dict[str, Any] = {"config": node.config}
+        exec(compile(recipe, "docs/guides/config-map.md", "exec", dont_inherit=True), found)
+        assert (found["limit"].requests, found["limit"].window.total_seconds()) == (100, 60)
+        with pytest.raises(coord.UnstorableValue, match="window"):
+            node.config["limits/api"] = found["limit"].model_dump()
+
+
+def test_the_limits_of_the_config_map_are_those_in_force() -> None:
+    text, options = read("config-map"), coord.Options()
+    for said in (
+        f"1 to {KEY_BYTES_MAX} bytes in UTF-8",
+        f"nested up to {DEPTH_MAX} levels deep",
+        f"at most {OPERATIONS_MAX} changes and {COMPARES_MAX} requirements",
+        f"more than {BACKLOG:,} events behind",
+        f"the last {options.history_revisions:,} revisions",
+        f"more than {options.history_bytes >> 20} MiB",
+        f"| {options.max_value_bytes >> 10} KiB | `max_value_bytes`, at most {_RANGES['max_value_bytes'][1] >> 20} MiB",
+        f"| {options.max_transaction_bytes >> 10} KiB | `max_transaction_bytes`",
+        f"plus {RECORD_OVERHEAD_BYTES} bytes for each key | {options.max_state_bytes >> 20} MiB | `max_state_bytes`",
+        f"| {options.max_keys:,} | `max_keys`",
+    ):
+        assert said in text
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# What other pages name.
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_the_commands_to_type_exist_and_take_these_arguments(page: str) -> None:
+    for block in blocks(read(page), "sh"):
+        for line in block.replace("\\\n", " ").splitlines():
+            if line.startswith("coord "):
+                words = shlex.split(re.split(" [>&]", line)[0], comments=True)[1:]
+                build_parser().parse_args(words)
+
+
+def test_the_file_with_settings_of_a_member_is_one(folder: Path) -> None:
+    pytest.importorskip("tomllib")  # Python 3.10 has none
+    (text,) = blocks(read("cli"), "toml")
+    (folder / "member.toml").write_text(text)
+    parser = argparse.ArgumentParser()
+    add_arguments(parser)
+    found = settings_of(parser.parse_args(["--config", str(folder / "member.toml"), "--group", "flag"]), {})
+    assert (found.name, found.group, found.options.election_timeout) == ("a", "flag", (1.0, 2.0))
+
+
+def test_every_file_of_a_data_directory_is_explained(folder: Path) -> None:
+    section = read("recovery").partition("## Contents of a data directory")[2]
+    told = {name.rstrip("…") for row in re.findall(r"^\| (`.+?) \|", section, re.MULTILINE) for name in row.split("`")}
+    with coord.open(data_dir=folder / "d", registry=None, options=coord.Options(snapshot_entries=1)) as here:
+        for number in range(5):
+            here.config["k"] = number
+        until(lambda: any("snapshot-" in name for name in os.listdir(folder / "d")), "a snapshot is made")
+        found = [name.removesuffix(".lock") for name in os.listdir(folder / "d")]
+    names = {re.sub(r"^(wal-|snapshot-|alive-).*", r"\1", name) for name in found}
+    assert {"identity", "attach.sock", "snapshot-"} <= names <= told
+
+
+def test_the_times_of_sessions_are_the_defaults() -> None:
+    options = coord.Options()
+    assert (options.session_ttl, options.jeopardy, options.session_grace) == (10.0, 6.0, 45.0)
+    assert f"SUSPENDED | {options.lease:.2f} s without" in read("locks")
+    drawn = re.findall(r">([\d.]+) s<", (DOCS / "guides" / "leases.svg").read_text(encoding="utf-8"))
+    ends = (0.0, options.jeopardy, options.lease, options.session_ttl, 2 * options.session_ttl)
+    assert sorted(float(seconds) for seconds in drawn) == [round(end, 2) for end in ends]
+
+
+def test_every_way_to_change_the_members_is_named() -> None:
+    for name in ("add", "promote", "remove", "replace"):
+        assert f"coord member {name}" in read("members")
+    assert {"add", "promote", "remove", "replace", "members", "leader"} <= set(dir(coord.Node().cluster))
+
+
+def test_what_helps_performance_is_there() -> None:
+    options, text = coord.Options(), read("performance")
+    assert "`Options(lease_reads=True)`" in text and not options.lease_reads
+    assert '`fsync="auto"`, the default' in text and options.fsync == "auto"
+    assert f"a snapshot every {options.snapshot_entries:,} entries" in text
+    assert f"{OPERATIONS_MAX} keys in one log entry" in text
+    assert "python -m benchmarks.durable" in text
+    assert (ROOT / "benchmarks" / "durable.py").exists()
+
+
+def test_the_comparison_has_no_figures_of_its_own() -> None:
+    figures = re.findall(r"\b\d[\d.,]*(?:x| ms| s)\b", re.sub(r"https://\S+", "", read("comparison")))
+    assert len(figures) == 5
+    assert [figure for figure in figures if figure not in read("performance")] == []

@@ -1,0 +1,118 @@
+"""Every example runs as it is, with no argument, and prints what it says it would."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import coord
+from support.checkout import ROOT
+from support.pages import complaints
+from support.waiting import LONG_WAIT
+
+EXAMPLES = ROOT / "examples"
+#: What each must have come to say, in this order.
+SAYS = {
+    "test_with_coord": ["4 passed"],
+    "config_map": ["db/url is postgres://10.0.0.5/orders", "'max': 10}", "jobs/done is 3", "refused:", "new-checkout"],
+    "three_members": ["leads; a wrote through it", "is killed", "with two of three members", "'still here'"],
+    "transaction": ["last paid: 1", "another worker died", "(2, 'paid')", "last paid: 2"],
+    "transaction_django": ["orders: 1 last: 1"],
+    "transaction_sqlalchemy": ["order 2 is not the first", "orders: [1] first: 1"],
+    "register": ["ticket 1", "the leader hangs", "ticket 2", "has the job: True", "the map has not answered"],
+    # It runs with a PostgreSQL in registers/test_processes.py.
+    "three_phase": ["needs psycopg"],
+    "watch": [
+        "callback: put limits/requests = 100",
+        "= 250",
+        "iterating: put",
+        "iterating: delete",
+        "('limits/users', 6)",
+    ],
+    "lock": [
+        "a holder writes: True",
+        "meanwhile: None",
+        "why: held by 'node'",
+        "next holder writes: True",
+        "greater: True",
+        "paused one writes: False",
+        "stands: True",
+        "released: False",
+        "held: nightly",
+        "0.2 s: None",
+        "database: second",
+    ],
+    "nightly": [
+        "made the report for",
+        "has stopped",
+        "made the report for",
+        "made the report for 2026-01-01 00:00:00+00:00",
+        "the same backfill again: done",
+    ],
+    "party": [
+        "a is here, a parent",
+        "b is here, a worker",
+        "c is here, a worker",
+        "b was killed",
+        "b is back",
+        "still here: b, c",
+        "started 3 times",
+    ],
+    "shards": [
+        "3 workers own 4, 4, 4 items",
+        "b is killed",
+        "2 workers own 6, 6 items; 4 moved",
+        "d joins",
+        "3 workers own 4, 4, 4 items; 4 moved",
+    ],
+    "semaphore": [
+        "never more than 2 at a time: True",
+        "none is free: held by 'node', 'node'",
+        "again 2 are free: True",
+        "refused: Cannot acquire lock 'licenses' with permits=3",
+    ],
+    "workers": [
+        "four workers: client, client, client, leader",
+        "handled: 1 2 3 4",
+        "one of the others takes the lock: True",
+        "the one that runs the member is killed",
+        "handled: 5 6 7",
+        "three workers: client, client, leader",
+        "the lock is still held: True",
+    ],
+    "decorators": [
+        "reporting on monday; fencing token is there",
+        "same time: None",
+        "refused: lock 'reports/nightly'",
+        "sent, after",
+        "the leader: scheduled",
+    ],
+}
+
+
+def test_every_example_is_looked_at() -> None:
+    assert {path.stem for path in EXAMPLES.glob("*.py")} == SAYS.keys()
+
+
+@pytest.mark.parametrize("name", SAYS)
+def test_an_example(name: str, tmp_path: Path) -> None:
+    environment = {**os.environ, "PYTHONPATH": str(Path(coord.__file__).parent.parent), "PYTHONWARNINGS": "error"}
+    done = subprocess.run(
+        [sys.executable, str(EXAMPLES / f"{name}.py")],
+        capture_output=True,
+        text=True,
+        env=environment,
+        cwd=tmp_path,
+        timeout=LONG_WAIT,
+        check=False,
+    )
+    assert done.returncode == 0 and not complaints(done.stderr), f"{name} ended with {done.returncode}:\n{done.stderr}"
+    position = 0
+    for text in SAYS[name]:
+        position = done.stdout.find(text, position)
+        assert position >= 0, f"{text!r} is missing, or too early, in: {done.stdout}"
+    assert list(tmp_path.iterdir()) == []

@@ -1,0 +1,158 @@
+"""`import coord` loads the whole library, so a process survives the replacement or removal of the package."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import coord
+from support.checkout import search_path
+
+
+def run(
+    script: str, *arguments: object, flags: tuple[str, ...] = (), path: str | None = None, folder: Path | None = None
+) -> str:
+    """Run a script in a process of its own, and in `folder`; returns what it printed, its last error included."""
+    done = subprocess.run(
+        [sys.executable, *flags, "-c", script, *map(str, arguments)],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        env={**os.environ, "PYTHONPATH": path or search_path()},
+        cwd=folder,
+        text=True,
+        check=False,
+    )
+    return done.stdout
+
+
+TAKE_OVER = """
+import subprocess, sys, coord
+FIRST = "import sys, coord\\nwith coord.open(data_dir=sys.argv[1]):\\n    print('runs', flush=True); sys.stdin.read()"
+with subprocess.Popen([sys.executable, "-c", FIRST, sys.argv[1]], stdin=-1, stdout=-1) as first:
+    first.stdout.readline()
+    with coord.open(data_dir=sys.argv[1]) as opened:
+        before = set(sys.modules)
+        first.kill()
+        opened.config.put("k", 1, timeout=60)  # the only member is here now
+print(*sorted(name for name in sys.modules.keys() - before if name.split(".")[0] in ("coord", "prometheus_client")))
+"""
+
+
+def test_a_process_has_all_that_it_needs_to_run_the_member_one_day(tmp_path: Path) -> None:
+    """A deployment may have replaced the package by then, and it is another thread that starts the member."""
+    assert run(TAKE_OVER, tmp_path / "data") == "\n"
+
+
+NO_ZONES = """
+import sys
+opened = []
+sys.addaudithook(lambda event, arguments: event == "open" and opened.append(str(arguments[0])))
+import coord, zoneinfo
+from coord.wire.timetable import Timetable
+def loaded():
+    return "tzdata" in sys.modules or any(path.startswith(zoneinfo.TZPATH) for path in opened)
+Timetable("0 2 * * *", "UTC")
+print(loaded())
+Timetable("0 2 * * *", "Europe/Berlin")
+print(loaded())
+"""
+
+
+def test_a_time_zone_is_loaded_only_for_a_schedule_that_needs_it() -> None:
+    """Minimal containers and frozen applications have no time zone database."""
+    assert run(NO_ZONES).split() == ["False", "True"]
+
+
+def installed(folder: Path) -> Path:
+    """A copy of the package that a test may change."""
+    return Path(shutil.copytree(Path(coord.__file__).parent, folder / "site" / "coord"))
+
+
+UNREADABLE = """
+import logging, shutil, sys, coord
+from pathlib import Path
+site = Path(sys.argv[1])
+assert site in Path(coord.__file__).parents
+sys.path[:] = [entry for entry in sys.path if "-packages" not in entry]
+shutil.rmtree(site)
+logging.basicConfig(format="%(levelname)s %(message)s")
+with coord.open("a", data_dir="data") as here, here.lock("l"):
+    here.config["k"] = 1
+    print(here.once("job", key="today")(lambda: "done")(), here.register("r").increment())
+try:
+    coord.Node(metrics=0).start()
+except coord.ConfigurationError as error:
+    print(error)
+"""
+
+
+def test_a_daemon_works_after_it_loses_access_to_the_package(tmp_path: Path) -> None:
+    """Dropping privileges has the same effect on imports as removing the files, and needs no root."""
+    site = installed(tmp_path).parent
+    warning, result, error = run(UNREADABLE, site, path=str(site), folder=tmp_path).splitlines()
+    assert warning.startswith("WARNING") and "without metrics" in warning
+    assert result == "done 1"
+    assert "Import coord.metrics.http" in error
+
+
+REPLACED = """
+import sys, coord
+from pathlib import Path
+package, release = Path(sys.argv[1]), sys.argv[2]
+assert package.samefile(Path(coord.__file__).parent)
+if release:
+    (package / "_version.py").write_text(f"__version__ = {release!r}")
+else:
+    package.rename(package.parent / "old")
+coord.Client("etcd://127.0.0.1:1")
+"""
+
+
+def test_the_etcd_backend_is_not_loaded_from_another_release(tmp_path: Path) -> None:
+    pytest.importorskip("urllib3")
+    package = installed(tmp_path)
+    for release, message in (("99.0.dev1", "release 99.0.dev1 is installed now"), ("", "can no longer read")):
+        last_line = run(REPLACED, package, release, path=str(package.parent), folder=tmp_path).splitlines()[-1]
+        assert last_line.startswith("ImportError") and message in last_line
+
+
+FORK = """
+import os, signal, sys, threading, coord
+from coord.system import forks
+forks._PATIENCE = 60.0
+under_way, forking = threading.Event(), threading.Event()
+class Slow:
+    def find_spec(name, path=None, target=None):
+        if name == "coord.etcd.engine":
+            under_way.set()
+            forking.wait(60)
+sys.meta_path.insert(0, Slow)
+thread = threading.Thread(target=coord.Client, args=["etcd://127.0.0.1:1"])
+thread.start()
+under_way.wait()
+os.register_at_fork(before=forking.set)  # the youngest is called first
+child = os.fork()
+if not child:
+    signal.alarm(60)
+    coord.Client("etcd://127.0.0.1:1")
+    os._exit(0)
+print(os.waitpid(child, 0)[1])
+thread.join()
+"""
+
+
+def test_a_fork_waits_until_the_etcd_backend_is_loaded() -> None:
+    """What its parent has half imported, a child could never import."""
+    pytest.importorskip("urllib3")
+    assert run(FORK) == "0\n"
+
+
+def test_annotations_can_be_evaluated_before_anything_was_made() -> None:
+    for function, name in (("connect", "keys"), ("Client.status", "return"), ("Coordinator.lock", "return")):
+        said = run(f"import coord, typing; print(typing.get_type_hints(coord.{function})[{name!r}])")
+        assert "coord." in said and "Error" not in said, said

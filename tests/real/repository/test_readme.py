@@ -1,0 +1,97 @@
+"""The README's code runs, its links resolve, and its results match the performance page."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+import coord
+from coord.cli.commands import build_parser
+from support.pages import PAGES, ROOT, blocks, complaints, read, shell_variables
+from support.waiting import until
+
+README = (ROOT / "README.md").read_text(encoding="utf-8")
+PYTHON, SHELL = blocks(README), blocks(README, "sh")
+
+
+def test_the_two_commands_to_begin_with_are_one_line_each_and_come_first() -> None:
+    assert [block.strip() for block in SHELL] == [
+        "python3 -m venv .venv && .venv/bin/pip install . && .venv/bin/coord demo",
+        "python3 -m venv .venv && .venv/bin/pip install tox && .venv/bin/tox",
+    ]
+    assert README.index(SHELL[1]) < README.index("\n## ")
+    assert build_parser().parse(["demo"]).func
+
+
+def test_the_first_code_is_short_and_there_is_no_other() -> None:
+    (code,) = PYTHON
+    assert len([line for line in code.splitlines() if line]) == 11
+    assert blocks(read("index")) == [code]
+
+
+def test_the_first_code_in_two_terminals(tmp_path: Path) -> None:
+    """Run the example from a file, and pasted into an interpreter, where a blank line ends a block."""
+    (tmp_path / "main.py").write_text(PYTHON[0])
+    variables = {**shell_variables(tmp_path), "PYTHONSTARTUP": "", "PYTHONUNBUFFERED": "1"}
+    logs = [tmp_path / "saved", tmp_path / "pasted"]
+
+    def reports(log: Path) -> list[str]:
+        line = r"report for \d{4}-\d\d-\d\d \d\d:\d\d:\d[02468]\+00:00 to ops@example\.com\n"
+        return re.findall(line, log.read_text())
+
+    def leads(log: Path) -> bool:
+        return "this worker is the leader" in log.read_text()
+
+    def start(log: Path, *arguments: str) -> subprocess.Popen[bytes]:
+        with log.open("w") as printed, log.with_suffix(".err").open("w") as errors, open(tmp_path / "main.py") as code:
+            command = [sys.executable, "-W", "error", *arguments]
+            process = subprocess.Popen(command, stdin=code, stdout=printed, stderr=errors, env=variables, cwd=tmp_path)
+        stack.callback(process.wait)
+        stack.callback(process.kill)
+        return process
+
+    with ExitStack() as stack:
+        first = start(logs[0], "main.py")
+        until(lambda: reports(logs[0]), "the first report")
+        until(lambda: leads(logs[0]), "the first process leads")
+        start(logs[1], "-q", "-i")
+        until(lambda: reports(logs[1]), "a report in the second terminal")
+        together = reports(logs[0]) + reports(logs[1])
+        assert len(set(together)) == len(together)
+        for log in logs:
+            # The interpreter writes its prompts to stderr.
+            assert not complaints(re.sub(r"(?:>>>|\.\.\.) ", "", log.with_suffix(".err").read_text())).strip()
+        assert not leads(logs[1])
+        first.kill()
+        until(lambda: leads(logs[1]), "the second process leads")
+        before = len(reports(logs[1]))
+        until(lambda: len(reports(logs[1])) > before, "the second process continues")
+
+
+@pytest.mark.parametrize("target", sorted(set(re.findall(r"\]\((?!https?:)([^)#]+)", README))))
+def test_a_link_leads_somewhere(target: str) -> None:
+    assert (ROOT / target).is_file()
+
+
+def test_every_page_has_a_line_in_the_table() -> None:
+    listed = re.findall(r"^\| \[([\w-]+)\]\(docs/(?:\w+/)?([\w-]+)\.md\) \| ", README, re.MULTILINE)
+    assert all(name == target for name, target in listed)
+    assert sorted(name for name, _ in listed) == sorted(PAGES)
+
+
+def test_the_figures_are_those_of_the_page_that_has_them_all() -> None:
+    section = README.partition("## Performance")[2].partition("\n## ")[0]
+    figures = re.findall(r"\b\d[\d.,]*(?:/s| ms| s)", section)
+    assert len(figures) == 8
+    assert [figure for figure in figures if figure not in read("performance")] == []
+
+
+def test_the_limits_are_the_defaults() -> None:
+    options = coord.Options()
+    said = f"{options.max_state_bytes >> 20} MiB by default, with values up to {options.max_value_bytes >> 10} KiB"
+    assert said in README

@@ -1,0 +1,26 @@
+"""An ASGI application that declares a schedule at import, and starts its coordinator in the lifespan."""
+
+from __future__ import annotations
+
+import asyncio
+
+import coord.aio
+from schedules import worker
+
+worker.set_up()
+here = worker.open_coordinator(coord.aio)
+
+
+async def job(due):
+    await asyncio.to_thread(worker.job, due)
+
+
+worker.declare(here, job)
+
+
+async def application(scope, receive, send):
+    await receive()
+    async with here:
+        await send({"type": "lifespan.startup.complete"})
+        await receive()
+    await send({"type": "lifespan.shutdown.complete"})

@@ -1,0 +1,218 @@
+"""What clients may do by their keys: each in its own part of the map, and nobody but an admin with the members."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+import coord
+from coord.security.permissions import USUAL, Rights, read_rights
+from coord.transports.curve import _CALLERS_MAX
+from coord.wire import client_codec
+from coord.wire.client_messages import CLIENT, Hello
+from coord.wire.frame import Identity
+from coord.wire.version import NEWEST
+from security.locked import Locked
+from support.waiting import MAX_WAIT, until
+
+Connect = Callable[..., coord.Client]
+
+
+@pytest.fixture
+def enter(locked: Locked, connect: Connect) -> Callable[..., coord.Client]:
+    """A client by that name, with a key and these rights."""
+
+    def make(name: str, *rights: str) -> coord.Client:
+        locked.lines.append(" ".join(["client", name, locked.make_key(name), *rights]))
+        locked.write_list()
+        return connect(list(locked.peers.values()), group="locked", name=name, keys=locked.keys(name))
+
+    return make
+
+
+def refused(what: str, call: Callable[[], object]) -> None:
+    with pytest.raises(coord.AuthenticationError, match=f"does not let it {what}"):
+        call()
+
+
+def test_each_has_its_own_part_of_the_map(locked: Locked, enter: Callable[..., coord.Client]) -> None:
+    locked.nodes["a"].config["config/url"] = "x"
+    jobs = enter("jobs", "read=config/", "write=jobs/")
+    config = jobs.config
+    config["jobs/1"] = 1
+    assert config["config/url"] == "x" and config["jobs/1"] == 1
+    assert config.update("jobs/1", lambda value: value + 1) == 2
+    assert config.keys("jobs/") == ["jobs/1"]
+    replica = locked.nodes["a"]._caller.running_loop().engine
+    until(lambda: replica.machine.protocol == NEWEST, "all members are known to speak it")
+    with config.transaction() as change:
+        change.require_revision("config/other", coord.ABSENT)
+        change.require_exists("config/url")
+        change.require_empty("config/other")
+        change.put("jobs/2", 2)
+    for requirement in ("require_exists", "require_empty"):
+        transaction = config.transaction()
+        getattr(transaction, requirement)("other")
+        refused("read 'other'", transaction.commit)
+    refused("write 'config/url'", lambda: config.put("config/url", "y"))
+    refused("write 'config/url'", lambda: config.delete("config/url"))
+    refused("write 'other'", lambda: config.put_async("other", 1).result(timeout=MAX_WAIT))
+    refused("read 'other'", lambda: config["other"])
+    refused("read ''", config.keys)
+    transaction = config.transaction()
+    transaction.put("jobs/3", 3)
+    transaction.put("other", 3)
+    refused("write 'other'", transaction.commit)
+    refused("watch 'other'", lambda: next(config.watch("other")))
+    # And what was refused was no reason to end anything: all in one session.
+    config["jobs/3"] = 3
+    assert dict(locked.nodes["b"].config.items("jobs/", linearizable=True))["jobs/1"] == 2
+    assert locked.nodes["a"].config.entry("other", linearizable=True) is None
+
+
+def test_rights_still_apply_after_many_other_connections(locked: Locked, enter: Callable[..., coord.Client]) -> None:
+    config = enter("jobs", "write=jobs/").config
+    config["jobs/1"] = 1
+    for node in locked.nodes.values():
+        loop = node._caller.running_loop()
+
+        def overflow_the_key_cache(loop=loop):
+            door = loop.transport._door
+            door.callers.update({b"closed %d" % number: b"" for number in range(_CALLERS_MAX + 1)})
+            door.mind(loop.clock())
+            loop.engine.service._look_after_sessions()
+
+        loop.call(overflow_the_key_cache, MAX_WAIT)
+    refused("write 'other'", lambda: config.put("other", 1))
+
+
+def test_a_hello_whose_key_is_no_longer_cached_gets_no_rights(locked: Locked) -> None:
+    """The rate limiter may hold a frame while the cache of keys overflows."""
+    loop = next(iter(locked.nodes.values()))._caller.running_loop()
+    sender = Identity("late~1", 1, 0)
+    hello = client_codec.encode(sender, "", Hello(loop.engine.service._group_hash, CLIENT))
+    loop.call(lambda: loop.engine.service.receive(b"forgotten", hello), MAX_WAIT)
+    assert b"forgotten" not in loop.engine.service.clients
+
+
+def test_locks_and_elections(enter: Callable[..., coord.Client]) -> None:
+    one = enter("one", "lock=reports/")
+    with one.lock("reports/nightly") as hold:
+        assert hold.held()
+    with one.election("reports/leader").lead(timeout=MAX_WAIT):
+        pass
+    refused("lock 'other'", one.lock("other").acquire)
+    refused("lock 'other'", one.lock("other").describe)
+    refused("lock 'election:other'", one.election("other").leader)
+    with pytest.raises(coord.LockTimeout, match="does not let it lock 'election:other'"), one.election("other").lead(1):
+        raise AssertionError("it leads")
+    refused("write 'k'", lambda: one.config.put("k", 1))
+
+
+def _await_newest(locked: Locked) -> None:
+    replicas = [node._caller.running_loop().engine for node in locked.nodes.values()]
+    until(lambda: all(one.machine.protocol == NEWEST for one in replicas), "all members are known to speak it")
+
+
+def test_registers_and_decisions(locked: Locked, enter: Callable[..., coord.Client]) -> None:
+    _await_newest(locked)
+    locked.nodes["a"].register("config/url").set("x")
+    jobs = enter("jobs", "read=config/", "write=jobs/")
+    assert (jobs.register("jobs/count").increment(), jobs.decide("jobs/1", "me")) == (1, "me")
+    refused("write 'config/url'", lambda: jobs.register("config/url").set("y"))
+    refused("write 'config/url'", jobs.register("config/url").delete)
+    refused("write 'config/1'", lambda: jobs.decide("config/1", "me"))
+    refused("write 'config/1'", lambda: jobs.forget("config/1"))
+    refused("read 'other'", jobs.register("other").get)
+    refused("read 'other'", lambda: jobs.decided("other"))
+    assert jobs.register("config/url").get() == "x"
+
+
+def test_two_phase_commits(locked: Locked, enter: Callable[..., coord.Client], tmp_path: Path) -> None:
+    def order(client: coord.Client, key: str) -> None:
+        with client.transaction() as tx:
+            tx.enlist(database, name="orders")
+            database.execute("INSERT INTO orders VALUES (?)", (key,))
+            tx.put(key, 1)
+
+    _await_newest(locked)
+    may, may_not = enter("may", "write=jobs/", "lock=coord/transactions/"), enter("not", "write=jobs/")
+    with closing(sqlite3.connect(tmp_path / "orders.db")) as database:
+        database.execute("CREATE TABLE orders (key)")
+        order(may, "jobs/1")
+        for client, key in (may, "other"), (may_not, "jobs/2"):
+            with pytest.raises(coord.CoordError, match="does not let it"):
+                order(client, key)
+        assert database.execute("SELECT key FROM orders").fetchall() == [("jobs/1",)]
+    assert may.config.keys("jobs/") == ["jobs/1"]
+    refused("lock 'coord/transactions/'", may_not.transactions.in_doubt)
+
+
+def test_one_who_only_reads_observes(locked: Locked, enter: Callable[..., coord.Client]) -> None:
+    node = locked.nodes["a"]
+    node.config["k"] = 1
+    observer, one = enter("observer", "read="), enter("one", "read=reports/")
+    with node.lock("reports/nightly") as hold, node.election("boss").lead(timeout=MAX_WAIT):
+        for looks in (observer, one):
+            # From here on it is shown nothing older than the two grants, whichever member it is attached to.
+            looks.config.get("reports/x", linearizable=True)
+            assert [holder.token for holder in looks.lock("reports/nightly").describe().holders] == [hold.token]
+        leader = observer.election("boss").leader()
+        assert leader is not None and leader.name == "a"
+        refused("lock 'election:boss'", one.election("boss").leader)
+    assert observer.config["k"] == 1
+    refused("lock 'reports/nightly'", observer.lock("reports/nightly").acquire)
+    refused("write 'k'", lambda: observer.config.put("k", 2))
+    refused("change the members", lambda: observer.cluster.remove("c"))
+
+
+def test_only_an_admin_changes_the_members(locked: Locked, enter: Callable[..., coord.Client]) -> None:
+    usual, admin = enter("usual"), enter("admin", "admin")
+    usual.config["anything"] = 1
+    assert [member.name for member in usual.cluster.members()] == ["a", "b", "c"]
+    refused("change the members", lambda: usual.cluster.remove("c"))
+    refused("transfer the members", usual.cluster.transfer_leadership)
+    # Neither the leader, who is asked, nor the member that would have to pass on the answer.
+    name = next(name for name in "abc" if name not in (admin.home, admin.cluster.leader()))
+    admin.cluster.remove(name)
+    assert [member.name for member in admin.cluster.members()] == [each for each in "abc" if each != name]
+
+
+def test_rights_are_taken_back_while_it_is_attached(locked: Locked, enter: Callable[..., coord.Client]) -> None:
+    one = enter("one")
+    one.config["k"] = 1
+    locked.lines[-1] += " read="
+    locked.write_list()
+
+    def denied() -> bool:
+        try:
+            one.config["k"] = 2
+        except coord.AuthenticationError:
+            return True
+        return False
+
+    until(denied, "it may only read")
+    assert one.config["k"] in (1, 2)
+
+
+def test_how_they_are_written() -> None:
+    assert read_rights([]) == USUAL
+    assert read_rights(["admin"]) == USUAL._replace(admin=True)
+    assert read_rights(["write=a/", "write=b/", "lock="]) == Rights((), ("a/", "b/"), ("",), False)
+    for wrong in ("a/", "wirte=a/", "read", "admin=yes"):
+        with pytest.raises(ValueError, match="is not a permission"):
+            read_rights([wrong])
+
+
+def test_only_an_admin_ends_sessions(locked: Locked, enter: Callable[..., coord.Client]) -> None:
+    node = locked.nodes["a"]
+    for name, rights in {"usual": (), "writer": ("write=",), "one": ("write=coord/",)}.items():
+        config, cluster = (client := enter(name, *rights)).config, client.cluster
+        refused("end a session: admin", lambda cluster=cluster: cluster.end_session(node.session.id))
+        config["coord/other"] = "coord/ending/ as a value"
+    enter("operator", "admin").cluster.end_session(7)
+    assert node.config.keys("coord/ending/", linearizable=True) == [f"coord/ending/{7:016x}"]

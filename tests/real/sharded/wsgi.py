@@ -1,9 +1,0 @@
-"""The application as a WSGI module. It gets no requests, so preloaded workers never call the coordinator."""
-
-from __future__ import annotations
-
-from wsgiref.simple_server import demo_app as application  # noqa: F401
-
-from sharded.application import Application
-
-Application().start()

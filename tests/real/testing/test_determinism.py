@@ -1,0 +1,136 @@
+"""The same seed tells the same story in every process, under every hash seed and every Python."""
+
+from __future__ import annotations
+
+import functools
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import cronsim
+import msgpack
+import pytest
+
+import coord
+from simulation.case import Case
+from simulation.knobs import draw
+from support.checkout import search_path
+
+#: These between them have leases, snapshots, five members, rot and slow disks, and do not take long.
+_ALIKE = (1, 4, 7)
+_ASKED = f"from simulation.case import Case; print(*[Case(seed).trace_hash() for seed in {_ALIKE}])"
+
+
+@functools.cache
+def _told_here() -> list[str]:
+    return [Case(seed).trace_hash() for seed in _ALIKE]
+
+
+def _told_by(python: str, hash_seed: str, *path: str) -> list[str]:
+    search = search_path(*path)
+    environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": search, "PYTHONDONTWRITEBYTECODE": "1"}
+    told = subprocess.run(
+        [python, "-c", _ASKED], env=environment, capture_output=True, text=True, check=False, timeout=110
+    )
+    assert told.returncode == 0, told.stderr
+    return told.stdout.split()
+
+
+def test_the_same_seed_tells_the_same_story_in_every_process() -> None:
+    drawn = [draw(seed) for seed in _ALIKE]
+    assert any(knobs.options["lease_reads"] for knobs in drawn) and any(knobs.members == 5 for knobs in drawn)
+    assert any(knobs.hardware.sync_time for knobs in drawn) and any(knobs.rot_every < 100 for knobs in drawn)
+    told = _told_by(sys.executable, "1", *filter(None, sys.path))
+    assert told == _told_here()
+
+
+def _other_python() -> str | None:
+    """Some interpreter of another version from 3.10 on."""
+    home = Path.home() / ".pyenv" / "versions"
+    for minor in (13, 10, 12, 11):
+        if minor == sys.version_info[1]:
+            continue
+        found = [shutil.which(f"python3.{minor}"), *sorted(map(str, home.glob(f"3.{minor}.*/bin/python3")))]
+        for python in filter(None, found):
+            asked = [python, "-c", "import sys; print(sys.version_info[:2])"]
+            told = subprocess.run(asked, capture_output=True, text=True, check=False, timeout=60)
+            if told.stdout.strip() == f"(3, {minor})":
+                return python
+    return None
+
+
+def test_another_python_tells_the_same_story(tmp_path: Path) -> None:
+    python = _other_python()
+    if python is None:
+        pytest.skip("there is no other Python here")
+    # The simulation needs no socket, and msgpack works without its extension: so no packages need be built for it.
+    (tmp_path / "zmq").mkdir()
+    for module in ("__init__", "utils"):
+        (tmp_path / "zmq" / f"{module}.py").write_text(
+            "from unittest.mock import MagicMock\n\n\ndef __getattr__(name):\n    return MagicMock()\n"
+        )
+    package = Path(msgpack.__file__).parent
+    (tmp_path / "msgpack").mkdir()
+    for source in package.glob("*.py"):
+        shutil.copy(source, tmp_path / "msgpack")
+    shutil.copytree(Path(cronsim.__file__).parent, tmp_path / "cronsim")
+    installed = str(Path(coord.__file__).parents[1])
+    assert _told_by(python, "7", str(tmp_path), installed) == _told_here(), python
+
+
+STORY = """
+import coord, sys
+from coord.testing import Group
+
+lines = []
+with Group(virtual=True, seed=int(sys.argv[1]), loss=0.05, trace=lines.append) as group:
+    nodes = [group[name] for name in group.names]
+    for node in nodes:
+        node.config.watch(callback=lambda event: lines.append(f"told {event}"))
+    for round in range(4):
+        for node, other in zip(nodes, nodes[1:] + nodes[:1]):
+            meets = [True]
+
+            def add(value):
+                # The first time, somebody else writes in between.
+                while meets and meets.pop():
+                    other.config.update("n", lambda value: value + 1, default=0)
+                return value + 1
+
+            node.config.update("n", add, default=0)
+        leader = group.leader()
+        if round % 2:
+            group.kill(leader)
+            nodes[group.names.index(leader.name)] = group.restart(leader)
+        else:
+            group.partition([leader])
+            group.run(4)  # for an election, and less than puts a session in jeopardy
+            group.heal()
+    lines.append(group.wait_converged())
+    lines += [repr(node.status()) for node in nodes]
+print("\\n".join(lines))
+"""
+
+
+def tell(seed: int, hash_seed: int) -> str:
+    path = str(Path(coord.__file__).parent.parent)
+    done = subprocess.run(
+        [sys.executable, "-c", STORY, str(seed)],
+        capture_output=True,
+        text=True,
+        env={**os.environ, "PYTHONPATH": path, "PYTHONHASHSEED": str(hash_seed), "PYTHONWARNINGS": "error"},
+        timeout=60,
+        check=False,
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout
+
+
+def test_a_group_in_virtual_time_tells_the_same_story_in_every_process() -> None:
+    story = tell(1, 1)
+    assert "told Event" in story
+    assert len(story.splitlines()) > 1000
+    assert tell(1, 2) == story
+    assert tell(2, 1) != story

@@ -1,0 +1,37 @@
+"""What the hooks of a candidate were called with, and whether that is in order; in virtual time as in real threads."""
+
+from __future__ import annotations
+
+import threading
+
+from coord.api.election import Election
+from coord.api.leadership import Leadership
+
+
+class Diary:
+    """What the hooks of one candidate were called with."""
+
+    def __init__(self, election: Election) -> None:
+        self.lines: list[tuple[str, int]] = []
+        self._lock = threading.Lock()
+        election.on_elected(self.elected)
+        election.on_revoked(self.revoked)
+
+    def elected(self, leadership: Leadership) -> None:
+        with self._lock:
+            self.lines.append(("elected", leadership._request.token))
+
+    def revoked(self, leadership: Leadership, reason: str) -> None:
+        with self._lock:
+            self.lines.append((reason, leadership._request.token))
+            assert leadership.stopping.is_set()
+
+    def check(self) -> list[str]:
+        """The reasons, if all is in order: pairs of the same token, which grows from pair to pair."""
+        elected, revoked = self.lines[::2], self.lines[1::2]
+        assert all(what == "elected" for what, _ in elected), self.lines
+        assert all(what != "elected" for what, _ in revoked), self.lines
+        tokens = [token for _, token in elected]
+        assert [token for _, token in revoked] == tokens[: len(revoked)], self.lines
+        assert tokens == sorted(set(tokens)), self.lines
+        return [reason for reason, _ in revoked]

@@ -1,0 +1,235 @@
+"""What hooks may rely on, whatever befalls the leader: exactly one revoked for each elected, in order, never two terms
+at once, and nobody else before the work has stopped."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator
+
+import pytest
+
+import coord
+from api.hook_log import Diary
+from coord.api.election import Election
+from coord.api.leadership import Leadership
+from coord.testing import Group
+
+TTL = coord.Options().session_ttl
+
+
+@pytest.fixture
+def group() -> Iterator[Group]:
+    with Group(virtual=True) as made:
+        yield made
+
+
+# -- the contract
+
+
+def test_hooks_come_in_order_and_say_why(group: Group) -> None:
+    election = group["a"].election("job", lock_delay=0)
+    diary = Diary(election)
+    assert election.on_elected(diary.elected) == diary.elected, "usable as a decorator"
+    election._candidate.elected_hooks.pop()
+    election.volunteer()
+    group.wait_until(lambda: len(diary.lines) == 1)
+    election.resign()
+    election.volunteer()
+    group.wait_until(lambda: len(diary.lines) == 3)
+    group.lose_lock_now("a")
+    group.wait_until(lambda: len(diary.lines) == 5)
+    election.close()
+    assert diary.check() == ["resigned", "expired", "closed"]
+
+
+def test_none_is_called_for_who_was_never_elected(group: Group) -> None:
+    leading, waiting = group["a"].election("job"), group["b"].election("job")
+    diary = Diary(waiting)
+    leading.volunteer()
+    group.wait_until(lambda: leading.is_leader)
+    waiting.volunteer()
+    group.run(5.0)
+    group.lose_lock_now("b")
+    group.run(5.0)
+    waiting.close()
+    group.run(1.0)
+    assert diary.lines == []
+
+
+def test_none_is_called_for_a_term_that_is_over_before_its_first_hook(group: Group) -> None:
+    election = group["a"].election("job")
+    diary = Diary(election)
+    for _ in range(5):
+        # The leadership is given to this thread first, and the hook's has not begun.
+        assert election.run(lambda leadership: leadership.held())
+    assert diary.lines == []
+    assert election.run(lambda leadership: group.run(0.1)) is None
+    assert diary.check() == ["resigned"]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_exactly_one_revoked_for_each_elected_whatever_happens(seed: int) -> None:
+    """Sessions lost, leaders cut off, paused, killed and restarted, resigning: and never do two of them lead."""
+    chance = random.Random(seed)
+    with Group(virtual=True, seed=seed) as group:
+        candidates: list[tuple[Election, Diary]] = []
+
+        def join(name: str) -> None:
+            election = group[name].election("job", lock_delay=0, priority=chance.randrange(3))
+            candidates.append((election, Diary(election)))
+            election.volunteer()
+
+        def watch(seconds: float) -> None:
+            assert not group._world.wait(lambda: sum(election.is_leader for election, _ in candidates) > 1, seconds)
+
+        for name in (*group.names, "a"):
+            join(name)
+        for _ in range(40):
+            leading = [election for election, _ in candidates if election.is_leader]
+            name = leading[0]._caller.name if leading and chance.random() < 0.7 else chance.choice(group.names)
+            befall(group, chance.choice(["lose", "lose", "cut", "pause", "kill", "resign"]), name, leading, watch, join)
+            watch(chance.uniform(0, 3.0))
+        for election, _ in candidates:
+            election.close()
+        group.run(TTL)
+        terms = [diary.check() for _, diary in candidates]
+        assert sum(map(len, terms)) >= 10, terms
+        assert all(len(diary.lines) % 2 == 0 for _, diary in candidates), "a term without an end"
+
+
+def befall(
+    group: Group,
+    what: str,
+    name: str,
+    leading: list[Election],
+    watch: Callable[[float], None],
+    join: Callable[[str], None],
+) -> None:
+    if what == "lose":
+        group.lose_lock_now(name)
+    elif what == "cut":
+        group.partition([name])
+        watch(1.5 * TTL)
+        group.heal()
+    elif what == "pause":
+        group.pause(name)
+        watch(1.5 * TTL)
+        group.resume(name)
+    elif what == "kill":
+        group.kill(name)
+        watch(0.1)
+        group.restart(name)
+        join(name)
+    elif leading:
+        leading[0].resign()
+        watch(1.0)
+        leading[0].volunteer()
+
+
+# -- a hook that raises
+
+
+def test_a_hook_that_raises_has_resigned_and_stands_again_later(group: Group, caplog: pytest.LogCaptureFixture) -> None:
+    election, other = group["a"].election("job"), group["b"].election("job")
+    diary, after = Diary(election), []
+
+    @election.on_elected
+    def fail(leadership: Leadership) -> None:
+        after.append(group.now)
+        if len(after) == 1:
+            raise ZeroDivisionError("the first time")
+
+    election.on_elected(lambda leadership: after.append(-1.0))
+    election.volunteer()
+    group.wait_until(lambda: len(diary.lines) == 2)
+    assert diary.check() == ["failed"]
+    assert election.failures == 1
+    assert len(after) == 1, "the hooks behind it are not called"
+    other.volunteer()
+    group.wait_until(lambda: other.is_leader, timeout=1.0, what="another one, at once: it was released, not lost")
+    other.close()
+    group.wait_until(lambda: election.is_leader)
+    assert group.now - after[0] >= TTL
+    group.run(1.0)
+    assert after[2] == -1.0
+    coord.system.logs.flush(5.0)
+    assert "ZeroDivisionError: the first time" in caplog.text
+
+
+def test_a_revoked_hook_that_raises_keeps_nobody_from_anything(group: Group) -> None:
+    election, called = group["a"].election("job"), []
+
+    @election.on_revoked
+    def fail(leadership: Leadership, reason: str) -> None:
+        raise SystemExit(1)
+
+    election.on_revoked(lambda leadership, reason: called.append(reason))
+    election.volunteer()
+    group.wait_until(lambda: election.is_leader)
+    assert election.resign()
+    assert called == ["resigned"]
+    assert election.failures == 1
+    with group["b"].election("job").lead(timeout=1.0):
+        assert not election.is_leader
+
+
+# -- work that goes on
+
+
+def test_no_term_begins_before_the_work_of_the_last_has_stopped(group: Group) -> None:
+    """In virtual time, a hook that works for the whole term."""
+    election = group["a"].election("job", lock_delay=0)
+    diary, stopped = Diary(election), []
+
+    @election.on_elected
+    def work(leadership: Leadership) -> None:
+        assert leadership.stopping.wait(300.0)
+        group.run(5.0)
+        stopped.append(leadership._request.token)
+
+    election.volunteer()
+    group.after(3.0, group.lose_lock_now, "a")
+    group.run(3.5)
+    # The wait above let all that happen within the hook.
+    assert len(stopped) == 1
+    assert diary.lines[:1] == [("elected", stopped[0])]
+    group.after(1.0, election.close)
+    group.run(10.0)
+    assert diary.check()[0] == "expired"
+    tokens = [token for what, token in diary.lines if what == "elected"]
+    assert stopped == tokens
+
+
+def test_the_function_that_run_called_may_resign(group: Group) -> None:
+    election = group["a"].election("job")
+    assert election.run(lambda leadership: (election.resign(), leadership.held(), leadership.stopping.is_set())) == (
+        False,
+        True,
+        True,
+    )
+    assert election.leader() is None
+
+
+# -- jeopardy
+
+
+def test_jeopardy_is_told_once_each_time_while_the_work_runs(group: Group) -> None:
+    election = group["a"].election("job")
+    told: list[tuple[float, bool]] = []
+    election.on_jeopardy(lambda leadership: told.append((leadership.remaining(), leadership.held())))
+    diary = Diary(election)
+    election.volunteer()
+    group.wait_until(lambda: election.is_leader)
+    for count in (1, 2):
+        group.partition(["a"])
+        group.run(0.7 * TTL)
+        assert len(told) == count
+        assert election.is_leader
+        group.heal()
+        group.run(2.0)
+    assert len(told) == 2
+    assert all(0 < remaining < TTL / 2 and held for remaining, held in told)
+    group.partition(["a"])
+    group.run(TTL)
+    assert len(told) == 3
+    assert diary.check() == ["suspended"]

@@ -1,0 +1,101 @@
+"""Mistakes in two-phase commit, each as the words that put it into the product."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+
+from commits.failover import FailoverWorld
+from commits.simulation import Violation, World, protocol_2
+from coord.machine import state_snapshot
+from coord.machine import transaction_commands as rules
+from coord.machine.outcomes import Outcomes
+from coord.machine.state_machine import Machine
+from coord.machine.transaction_table import TransactionTable
+from coord.transactions.commit import Commit
+from coord.transactions.ledger import Ledger
+from coord.transactions.participants.decision_table import DecisionTable
+from coord.transactions.recovery import Branch, Resolver
+from simulation.rewrite import Edit, rewritten
+
+_NEEDED = "not table.records[id].unfinished and not is_open(state, id)"
+#: Hunted under protocol version 2, because remembered commits would hide several of them.
+_OF_PROTOCOL_2 = {
+    "an abort is forgotten while its coordinator may go on": Edit(
+        rules, "_forget", _NEEDED, f"{_NEEDED} or table.records[id].state == ABORTED"
+    ),
+    "a commit is forgotten before its branches have acknowledged": Edit(
+        rules, "_forget", "not table.records[id].unfinished", "table.records[id].state != INTENT"
+    ),
+    "a commit is forgotten before its coordinator knows": Edit(
+        rules,
+        "_forget",
+        _NEEDED,
+        f"{_NEEDED} or table.records[id].state == COMMITTED and not table.records[id].pending",
+    ),
+    "an intent ends with its session": Edit(
+        rules,
+        "session_ended",
+        "_forget(state,",
+        "[_resolve(state, 1, (0, 0, 0, 0, id, state.transactions.records[id].marker, False)) for id in "
+        "state.transactions.of_session(session.opened)]; _forget(state,",
+    ),
+    "what is forgotten is called aborted": Edit(rules, "decision_of", "else FORGOTTEN", "else ABORTED"),
+    "a commit overrules an abort": Edit(rules, "_commit", "!= UNDECIDED", "not in (UNDECIDED, ABORTED)"),
+    "an intent is aborted without its database": Edit(rules, "_resolve", " or witness != record.marker", ""),
+    "the lock is released with the decision": Edit(rules, "_keep", "not record.unfinished", "record.state != INTENT"),
+    "an intent does not keep the lock": Edit(rules, "_keep", "not record.unfinished", "not record.pending"),
+    "one acknowledgement counts for all branches": Edit(rules, "_acknowledge", "one != branch", "False"),
+    "a put ignores intents": Edit(Machine, "_put", "self.transactions.intent_bytes", "False"),
+    "a transaction ignores intents": Edit(Machine, "plan", "table.intent_bytes", "False"),
+    "closing a number closes all below it": Edit(TransactionTable, "has_closed", " and number not in exceptions", ""),
+    "a snapshot loses the pins": Edit(state_snapshot, "_read_decision", "record.id, record.pins", "record.id, ()"),
+    "a resolver rolls back without a decision": Edit(
+        Branch, "finish", "records.resolve(id)[0]", "records.status(id).state.replace('undecided', ABORTED)"
+    ),
+    "a resolver rolls back the branch of an intent": Edit(
+        Branch, "finish", "state == ABORTED", "state in (ABORTED, INTENT)"
+    ),
+    "a resolver acknowledges before it commits": Edit(
+        Branch,
+        "finish",
+        "self.participant.tpc_commit(",
+        "records.acknowledge(id, self.key); self.participant.tpc_commit(",
+    ),
+    "databases of one name are taken for the same": Edit(
+        Branch, "__init__", "{participant.identity()}", "{participant.identity() and 1}"
+    ),
+    "a row is deleted before it is mirrored": Edit(Resolver, "_sweep", "id not in unfinished and records", "records"),
+    '"abort" is forgotten': Edit(DecisionTable, "marked", "outcome = 'commit'", "id != 'identity'"),
+    '"abort" is not written': Edit(DecisionTable, "decide", 'self._write(_INSERT, id, "abort")', "return False"),
+    "a prepare that did not happen is trusted": Edit(
+        Commit, "_decide", "branch.participant.tpc_prepare()", "self._attempt(branch, branch.participant.tpc_prepare)"
+    ),
+    "after a commit that fails the others are rolled back": Edit(
+        Commit, "_finish", "return done", "self._state = self._state if done else ABORTED; return done"
+    ),
+    "a commit that fails is acknowledged": Edit(Commit, "_finish", "return done", "return True"),
+    "no answer of the group counts as an abort": Edit(Commit, "_propose", "not isinstance(error, OutcomeUnknown)", "1"),
+    "no answer of the database counts as an abort": Edit(Commit, "_commit_locally", "= _UNKNOWN", "= ABORTED"),
+    "a transaction in doubt is closed": Edit(Ledger, "doubt", "self.doubts[id] = None", "self.close(id)"),
+}
+_OF_FAILOVER = {
+    "a commit is not remembered": Edit(rules, "_forget", "state.protocol >= _OUTCOMES_SINCE", "False"),
+    "an evicted commit is presumed to have aborted": Edit(rules, "decision_of", "if evicted", "if False"),
+    "a branch of any age is presumed to have aborted": Edit(Outcomes, "covers", "2 * age < now - self.horizon", "True"),
+    "a row is deleted under the other name of its database": Edit(
+        Resolver, "_sweep", "id not in unfinished", "(id not in unfinished or unfinished[id].marker != branch.key)"
+    ),
+}
+MISTAKES = _OF_PROTOCOL_2 | _OF_FAILOVER
+
+
+def hunt(name, seeds):
+    """The first of these seeds in which an oracle sees the mistake, and what it says; None if there is none."""
+    world, protocol = (FailoverWorld, nullcontext) if name in _OF_FAILOVER else (World, protocol_2)
+    with protocol(), rewritten([MISTAKES[name]]):
+        for seed in seeds:
+            try:
+                world(seed).run()
+            except (Violation, state_snapshot.DamagedState) as error:
+                return seed, str(error)
+    return None

@@ -1,0 +1,260 @@
+"""One seed: workers commit and recover transactions on a simulated group, and die, stand still or are cut off anywhere.
+
+There are two groups of participants: databases that all hosts share, and one of each host with the same name on all.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from unittest.mock import patch
+
+import coord
+from commits.databases import Database
+from coord.api.caller import caller_of
+from coord.api.hold import give_up
+from coord.machine import transaction_commands
+from coord.machine.state_snapshot import read_state
+from coord.testing import Group
+from coord.wire import version
+from support.actors import Stage
+
+GRACE, SECONDS = 1.0, 15.0
+FAULTS = ["paused", *["killed", "slow"] * 3, *["deaf", "disconnected"] * 2]
+OPTIONS = coord.Options(
+    transaction_grace=GRACE, default_timeout=1.5, session_ttl=3.0, election_timeout=(0.75, 1.5), snapshot_entries=100
+)
+
+
+class Violation(AssertionError):
+    pass
+
+
+def demand(condition, otherwise):
+    if not condition:
+        raise Violation(otherwise)
+
+
+@contextmanager
+def protocol_2():
+    """Make transactions behave as under protocol version 2, where no commit is remembered."""
+    never = version.NEWEST + 1
+    with (
+        patch.object(transaction_commands, "_OUTCOMES_SINCE", never),
+        patch.dict(version.features, {"reported branches": never}),
+    ):
+        yield
+
+
+@dataclass
+class Attempt:
+    key: str
+    databases: list
+    tx: object
+    #: It adds one to the counter; it holds the lock, and saw these rows at its beginning.
+    counts: bool = False
+    token: int = 0
+    saw: dict = field(default_factory=dict)
+    told: set = field(default_factory=set)
+
+
+class World:
+    def __init__(self, seed):
+        self.rng = rng = random.Random(seed)
+        self.group = Group(virtual=True, seed=seed, options=OPTIONS).start()
+        self.stage = Stage(self.group)
+        self.shared = [Database("stock", "s", False), Database("bills", "b", False), Database("mail", "m", True)]
+        markable = rng.random() < 0.7
+        self.own = {name: Database("orders", name, markable) for name in self.group.names}
+        self.databases = [*self.shared, *self.own.values()]
+        self.danger = rng.choice((0.01, 0.03, 0.08))
+        mixed = (self.transact, self.transact, self.locked, self.count, self.ask)
+        self.jobs = (self.locked,) if seed % 4 == 3 else mixed
+        self.attempts, self.connections, self.seen = [], [], Counter()
+        #: The numbers that writes of the map alone have given the counter.
+        self.counted = []
+        #: (database, row) of commits that a failover lost. The next holder of the lock may miss these.
+        self.reappeared = set()
+
+    def run(self):
+        with closing(self.stage):
+            self.group.leader()
+            self.group.run(0.5)
+            for node in self.group.running:
+                self.begin(node)
+            self.group.loss = self.rng.choice((0, 0, 0.05))
+            while self.group.now < SECONDS:
+                self.group.run(0.5)
+                self.check_snapshots()
+                self.check_branches()
+            self.danger = self.group.loss = 0
+            self.group.run(15.0)
+            self.judge()
+        return self.seen
+
+    def begin(self, node):
+        self.stage.host(node)
+        for database in (*self.shared, self.own[node.name]):
+            node.transactions.register(database.name, connect=partial(self.connect, node, database, 0.1))
+        for _ in range(2):
+            self.stage.spawn(node, partial(self.work, node))
+
+    def connect(self, node, database, share=1.0):
+        connection = database.connect(partial(self.step, node, share))
+        self.connections = [(node, connection), *(pair for pair in self.connections if not pair[1].closed)]
+        return connection
+
+    def name_of(self, database):
+        return database.name
+
+    # -- faults
+
+    def step(self, node, share, connection):
+        if self.rng.random() < self.danger * share:
+            fault, seconds = self.rng.choice(FAULTS), self.rng.uniform(0.2, 4.5)
+            self.seen[fault] += 1
+            if fault == "disconnected":
+                connection.close()
+            elif fault == "slow":
+                self.stage.sleep(seconds)
+            else:
+                victim = node if self.rng.random() < 0.8 else self.rng.choice(self.group.running)
+                self.stage.spawn(None, partial(self.strike, fault, victim, seconds))
+        self.stage.sleep(self.rng.uniform(0, 0.002))
+
+    def strike(self, fault, node, seconds):
+        group, stage = self.group, self.stage
+        stage.sleep(self.rng.choice((0, self.rng.uniform(0, 0.008))))
+        if node not in group.running or node in stage.paused:
+            return
+        if fault == "killed":
+            stage.kill(node)
+            for owner, connection in self.connections:
+                if owner is node:
+                    connection.close()
+            stage.sleep(seconds / 2)
+            self.begin(group.restart(node.name))
+        elif fault == "paused":
+            group.pause(node)
+            stage.paused.add(node)
+            stage.sleep(seconds)
+            stage.paused.remove(node)
+            group.resume(node)
+        else:
+            for other in group.names:
+                if other != node.name:
+                    group.cut(other, node)
+            stage.sleep(seconds)
+            group.heal()
+
+    # -- work
+
+    def work(self, node):
+        while self.group.now < SECONDS:
+            self.stage.sleep(self.rng.uniform(0, 0.4))
+            with suppress(coord.Unavailable, coord.OutcomeUnknown, coord.LockLost, coord.Conflict, ConnectionError):
+                self.rng.choice(self.jobs)(node)
+
+    def locked(self, node):
+        if hold := node.lock("job", fenced=True).acquire(timeout=1.0):
+            if len(self.jobs) == 1:  # another thread releases it meanwhile
+                self.stage.spawn(node, lambda: (self.stage.sleep(self.rng.uniform(0, 0.05)), give_up(hold)))
+            try:
+                self.transact(node, hold)
+            finally:
+                give_up(hold)
+
+    def transact(self, node, hold=None):
+        rng = self.rng
+        chosen = rng.sample([*self.shared[:2], rng.choice((self.shared[2], self.own[node.name]))], rng.randint(1, 3))
+        attempt = Attempt(f"row/{len(self.attempts)}", chosen, node.transaction(), counts=rng.random() < 0.4)
+        self.attempts.append(attempt)
+        try:
+            with attempt.tx as tx:
+                if hold is not None:
+                    attempt.token, attempt.saw = hold.token, {one: set(one.rows) for one in self.databases}
+                    tx.require(hold)
+                for database in chosen:
+                    connection = tx.enlist(self.connect(node, database), name=self.name_of(database))
+                    connection.rows.add(attempt.key)
+                    connection.refuses = rng.random() < 0.03
+                tx.put(attempt.key, self.add_one(node, tx) if attempt.counts else 0)
+            told = "committed"
+        except coord.TransactionAborted:
+            told = "aborted"
+        except coord.HeuristicMixed as error:
+            raise Violation(str(error)) from error
+        except coord.TransactionInDoubt as error:
+            self.seen["in doubt"] += 1
+            self.stage.sleep(rng.uniform(0, 3))
+            told = node.transactions.resolve(error.id).state
+            machine = caller_of(node).loop.engine.machine
+            lives = machine.session_opened_at(int(error.id.split("-")[1]))
+            demand(told != "no longer known" or not lives or attempt.told, f"{error.id} was forgotten unheard")
+        attempt.told.add(told)
+        self.seen[told] += 1
+
+    def add_one(self, node, tx):
+        entry = node.config.entry("counter")
+        tx.require_revision("counter", entry.revision if entry else coord.ABSENT)
+        tx.put("counter", number := entry.value + 1 if entry else 1)
+        return number
+
+    def count(self, node):
+        if self.rng.random() < 0.5 and (entry := node.config.entry("counter")):
+            node.config.compare_and_set("counter", number := entry.value + 1, revision=entry.revision)
+        else:
+            with node.config.transaction() as tx:
+                number = self.add_one(node, tx)
+        self.counted.append(number)
+
+    def ask(self, node):
+        if known := [attempt for attempt in self.attempts if attempt.tx.id]:
+            attempt = self.rng.choice(known[-8:])
+            attempt.told.add(
+                self.rng.choice((node.transactions.status, node.transactions.resolve))(attempt.tx.id).state
+            )
+
+    # -- oracles
+
+    def check_snapshots(self):
+        for node in self.group.running[:1]:
+            machine = caller_of(node).loop.engine.machine
+            state = read_state(machine.cut().chunks())
+            demand(state.transactions.records == machine.transactions.records, "a snapshot has other records")
+            demand(state.locks.pins("job") == machine.locks.pins("job"), "a snapshot has other pins")
+
+    def check_branches(self):
+        """Stop at a violation that cannot heal, instead of running until `judge`."""
+        for attempt in self.attempts:
+            key = attempt.key
+            if any(key in one.rows for one in attempt.databases):
+                whole = all(key in one.rows or {key} in one.prepared.values() for one in attempt.databases)
+                demand(whole, f"{attempt.tx.id} is half done")
+                demand("aborted" not in attempt.told, f"{attempt.tx.id}: told {attempt.told}")
+
+    def judge(self):
+        self.group.wait_converged()
+        node = self.group.leader()
+        written = dict(node.config.items("row/", linearizable=True))
+        left = caller_of(node).loop.engine.machine.transactions.records
+        doubts = {id for each in self.group.running for one in caller_of(each).ledgers.values() for id in one.doubts}
+        demand(not node.transactions.in_doubt() and left.keys() <= doubts, f"records are left: {left}")
+        for database in self.databases:
+            demand(not database.prepared, f"left prepared: {database.prepared}")
+            demand("commit" not in database.decisions.values(), f"rows are left: {database.decisions}")
+        for attempt in self.attempts:
+            done = attempt.key in written
+            demand(all((attempt.key in one.rows) == done for one in attempt.databases), f"{attempt.tx.id} is half done")
+            demand(("aborted" if done else "committed") not in attempt.told, f"{attempt.tx.id}: told {attempt.told}")
+        numbers = [*filter(None, written.values()), *self.counted]
+        demand(len(set(numbers)) == len(numbers), f"an update of the counter was lost: {sorted(numbers)}")
+        holders = [attempt for attempt in self.attempts if attempt.token]
+        for later in holders:
+            for earlier in (one for one in holders if one.token < later.token and one.key in written):
+                kept = [one for one in earlier.databases if (one, earlier.key) not in self.reappeared]
+                fresh = all(earlier.key in later.saw[one] for one in kept)
+                demand(fresh, f"a holder of the lock did not see the rows of {earlier.tx.id}")

@@ -1,0 +1,165 @@
+"""`coord.paxos` alone: members with lists for disks, and frames that go where and when a test says."""
+
+from __future__ import annotations
+
+import math
+import random
+from typing import NamedTuple
+
+from coord.machine.roster import Roster
+from coord.machine.values import pack
+from coord.paxos import messages
+from coord.paxos.engine import Paxos
+from coord.paxos.operations import ANY, GET, Call
+from paxos.checker import Noted, check, demand
+
+
+class Frame(NamedTuple):
+    source: str
+    target: str
+    body: bytes
+
+    @property
+    def kinds(self):
+        return {message[0] for message in messages.unpack(self.body)[1]}
+
+
+class Member:
+    def __init__(self, lab, name):
+        self.lab, self.name = lab, name
+        self.disk, self.unsynced, self.synced, self.slow = [], [], 0, False
+        self.start()
+
+    def start(self):
+        """After a loss of power."""
+        self.unsynced = []
+        self.paxos = Paxos((self.name, 1), self, self, self.lab.rng, max_keys=10_000, max_bytes=1 << 20)
+        self.paxos.start(self.lab.now, self.disk, self.synced)
+        self.flush()
+
+    def flush(self):
+        self.paxos.post.now = self.lab.now
+        self.due = self.paxos.flush()
+
+    def sync(self):
+        self.disk += self.unsynced
+        self.synced += len(self.unsynced)
+        self.unsynced = []
+
+    def snapshot(self):
+        self.sync()
+        self.disk = list(self.paxos.cut())
+
+    def transmit(self, name, body):
+        for message in messages.unpack(body)[1]:
+            if message[0] == messages.ACCEPT:
+                demand(self.lab.proposed.setdefault(message[4], message[5:]) == message[5:], "two values in one ballot")
+        self.lab.frames.append(Frame(self.name, name, body))
+
+    def write(self, number, rows):
+        self.unsynced.append(rows)
+        if not self.slow:
+            self.sync()
+
+    def durable(self):
+        return self.synced
+
+
+class Lab:
+    def __init__(self, voters="abc", learners="", seed=0, member=Member):
+        self.rng, self.now, self.frames = random.Random(seed), 0.0, []
+        self.history, self.proposed, self.ticks = [], {}, 0
+        self.members = {name: member(self, name) for name in voters + learners}
+        self.roster = Roster()
+        self.towards(voters)
+        self.tell(self.members)
+
+    def towards(self, voters, rescanned=False):
+        """One step of the roster, which no member knows yet."""
+        self.roster = self.roster.towards([(one, 1) for one in self.members], [(one, 1) for one in voters], rescanned)
+
+    def tell(self, names):
+        for name in names:
+            self.members[name].paxos.adopt(self.roster)
+            self.members[name].flush()
+
+    def rescanned(self, by):
+        self.tell(by)
+        done = self.members[by].paxos.rescanned(self.roster.epoch)
+        self.members[by].flush()
+        return done
+
+    def call(self, name, kind, value=None, number=ANY, key="k"):
+        self.ticks += 1
+        noted = Noted(key, kind, b"" if value is None else pack(value), number, self.ticks)
+        self.history.append(noted)
+
+        def done(answer):
+            self.ticks += 1
+            noted.answer, noted.ended = answer, self.ticks
+
+        self.members[name].paxos.add(Call(kind, key, done, noted.value, number))
+        self.members[name].flush()
+        return noted
+
+    def deliver(self, frame):
+        member = self.members[frame.target]
+        member.paxos.post.now = self.now
+        member.paxos.receive((frame.source, 1), frame.body)
+        member.flush()
+
+    def run(self, among=None, but=()):
+        """Deliver what goes between these members, except frames with a message of these kinds."""
+        among = among or self.members
+        for _ in range(10_000):
+            fitting = (
+                f for f in self.frames if f.source in among and f.target in among and not (but and f.kinds & {*but})
+            )
+            if (frame := next(fitting, None)) is None:
+                return
+            self.frames.remove(frame)
+            self.deliver(frame)
+        demand(False, "the members never fall silent")
+
+    def take(self):
+        """All frames on their way, which are lost unless they are put back."""
+        taken, self.frames = self.frames, []
+        return taken
+
+    def wait(self, seconds, among=None):
+        self.now += seconds
+        for name in among or self.members:
+            if self.members[name].due <= self.now:
+                self.members[name].flush()
+
+    def settle(self, among=None):
+        """Until these members have nothing left to do."""
+        for _ in range(200):
+            self.run(among)
+            if (due := min(self.members[name].due for name in among or self.members)) == math.inf:
+                return
+            self.wait(max(0.0, due - self.now) + 1e-9, among)
+        demand(False, "the members do not come to an end")
+
+    def do(self, among, *arguments, **more):
+        """A whole call of the first of these members, which the others never hear of."""
+        before = self.take()
+        noted = self.call(among[0], *arguments, **more)
+        self.settle(among)
+        self.frames = before
+        return noted.answer
+
+    def heal(self):
+        for member in self.members.values():
+            member.slow = False
+            member.sync()
+        self.tell(self.members)
+        self.settle()
+
+    def judge(self):
+        self.heal()
+        for key in sorted({noted.key for noted in self.history}):
+            last = self.call(self.rng.choice(sorted(self.members)), GET, key=key)
+            self.settle()
+            demand(last.answer, "a read got no answer")
+            check([noted for noted in self.history if noted.key == key])

@@ -1,0 +1,185 @@
+"""Mistakes in registers and three-phase commit: the words that put each into the product, and what catches it."""
+
+from __future__ import annotations
+
+from coord.machine.roster import Roster
+from coord.paxos import synod
+from coord.paxos.acceptor import Acceptor
+from coord.paxos.engine import Paxos
+from coord.paxos.operations import State
+from coord.paxos.post import Post
+from coord.paxos.proposer import Proposer
+from coord.paxos.scans import Pages, Rescan
+from coord.paxos.sites import Sites
+from paxos import scenarios
+from paxos.checker import Violation
+from paxos.schedules import registers, three_phase
+from simulation.rewrite import Edit, rewritten
+
+_OTHER_EPOCH = "epoch != post.roster.epoch"
+#: A story, or a kind of schedule; and the edit.
+MISTAKES = {
+    "an accept ignores the promise": (registers, synod, "accept", "offered[1] < cell[0]", "offered[1] < cell[1]"),
+    "an accept does not raise the promise": (
+        scenarios.an_accept_comes_without_its_prepare,
+        synod,
+        "accept",
+        "else offered",
+        "else (cell[0], *offered[1:])",
+    ),
+    "a warm ballot is used again": (
+        registers,
+        Proposer,
+        "on_accepted",
+        "key.request[3], 0",
+        "key.warm or key.request[3], 0",
+        Proposer,
+        "_begin",
+        "key.warm, None",
+        "key.warm, key.warm",
+    ),
+    "ballots repeat after a restart": (scenarios.a_proposer_restarts, Post, "new_ballot", "self.start", "1"),
+    "a promise leaves before the sync": (
+        scenarios.an_acceptor_loses_power_after_its_promise,
+        Acceptor,
+        "on_prepare",
+        "_post.reply(",
+        "_post.send(",
+    ),
+    "an acceptance leaves before the sync": (registers, Acceptor, "on_accept", "post.reply(", "post.send("),
+    "a read takes the newest of any majority": (
+        registers,
+        Proposer,
+        "on_value",
+        "answer[3] == message[3]",
+        "answer[3] <= message[3]",
+    ),
+    "a repeated batch is applied again": (
+        registers,
+        State,
+        "apply",
+        "last is not None and last[1] == batch.id",
+        "False",
+    ),
+    "an older batch is applied again": (registers, State, "apply", "last[1] > batch.id", "False"),
+    "a tombstone is dropped after a majority": (
+        scenarios.an_acceptor_misses_a_delete,
+        Proposer,
+        "_collect",
+        "if not missing",
+        "if True",
+    ),
+    "there is no floor": (
+        scenarios.an_old_accept_comes_after_the_drop,
+        Acceptor,
+        "cell",
+        "ballot_of(self.floor, 0, 0)",
+        "ZERO",
+    ),
+    "the floor leaves the promise out": (
+        scenarios.a_promise_is_older_than_the_drop,
+        Acceptor,
+        "on_drop",
+        "parts_of(cell[0])",
+        "parts_of(cell[1])",
+    ),
+    "a retry ignores the floor": (
+        scenarios.a_write_is_repeated_after_the_drop,
+        State,
+        "__init__",
+        "(floor, ())",
+        "(0, ())",
+    ),
+    "a retry ignores the birth": (scenarios.a_write_is_repeated_in_the_next_life, State, "notes", "self.birth", "0"),
+    "a forward counts as never sent": (
+        scenarios.a_forward_comes_again_after_the_drop,
+        Proposer,
+        "_propose",
+        "_full, False)",
+        "_full, True)",
+    ),
+    "rounds ignore the epoch": (
+        scenarios.a_key_is_made_behind_the_scan,
+        Paxos,
+        "receive",
+        _OTHER_EPOCH,
+        f"{_OTHER_EPOCH} and received[0][0] in (ROSTER, messages.SCAN)",
+    ),
+    "a scan does not fence": (
+        scenarios.a_key_is_made_behind_the_scan,
+        Paxos,
+        "receive",
+        _OTHER_EPOCH,
+        f"{_OTHER_EPOCH} and received[0][0] not in (messages.SCAN, messages.KEYS)",
+    ),
+    "no joint quorums": (
+        registers,
+        Roster,
+        "is_quorum",
+        "is_majority(numbers, self.acceptors)",
+        "is_majority(numbers, self.incoming or self.acceptors)",
+    ),
+    "no rescan": (registers, Rescan, "_on_page", "self.is_done = not keys", "self.is_done = True; return"),
+    "a page goes beyond the shortest": (
+        scenarios.acceptors_have_different_pages,
+        Pages,
+        "on_keys",
+        "row[0] <= end",
+        "True",
+    ),
+    "the floor is not handed on": (
+        scenarios.all_acceptors_change_after_a_drop,
+        Rescan,
+        "_on_page",
+        "floor > self._floor",
+        "False",
+    ),
+    "an acceptor comes back with old values": (
+        scenarios.a_member_becomes_an_acceptor_again,
+        Paxos,
+        "_take",
+        "self.acceptor.clear()",
+        "pass",
+    ),
+    "a snapshot lacks the cells": (registers, Paxos, "cut", "self.acceptor.cells.copy()", "{}"),
+    "a site speaks before the sync": (
+        scenarios.a_site_loses_power_after_its_vote,
+        Sites,
+        "_say",
+        "_post.reply(",
+        "_post.send(",
+    ),
+    "a site forgets before all are done": (
+        three_phase,
+        Sites,
+        "_when_decided",
+        "not self._missing(record)",
+        "self._post.me in record.done",
+    ),
+    "a site takes a forgotten transaction up again": (
+        three_phase,
+        Sites,
+        "on_message",
+        "order <= self._floors.get(participants[0], 0)",
+        "False",
+    ),
+    "a coordinator gives up after its precommit": (
+        three_phase,
+        Sites,
+        "_time_out",
+        "record.round[0] == ASK and self",
+        "self",
+    ),
+}
+
+
+def hunt(name, seeds=range(5000)):
+    """What has caught the mistake; None: nothing."""
+    catch, *words = MISTAKES[name]
+    with rewritten([Edit(*words[start : start + 4]) for start in range(0, len(words), 4)]):
+        for seed in [()] if catch in scenarios.STORIES else zip(seeds):
+            try:
+                catch(*seed)
+            except Violation as error:
+                return catch.__name__, *seed, str(error).partition("\n")[0]
+    return None

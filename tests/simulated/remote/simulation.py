@@ -1,0 +1,407 @@
+"""Simulated members and simulated clients of theirs, in virtual time, while frames are lost, doubled and late, members
+die and come back, links are cut or reset, and clients stand still.
+
+The clients are the product's own `Remote`; what each wants is a few small machines here, driven by answers. What must
+hold is checked as it goes: it is in the assertions.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import coord
+from coord.engine.lock_requests import GRANTED, HELD, OVER, Request
+from coord.engine.proposals import Proposal
+from coord.machine import commands, replies
+from coord.machine.records import Change
+from coord.machine.values import decode_value, encode_value
+from coord.remote import side_calls
+from coord.remote.engine import Remote
+from coord.remote.member_selector import MemberSelector
+from coord.remote.queries import Query
+from coord.remote.subscriptions import BEGINNING, Mirror
+from coord.testing.hardware import Hardware, address_of
+from coord.testing.network import Conditions, between
+from coord.testing.simulation import Simulation
+from coord.testing.virtual import DiskWatcher
+from coord.transports.base import DOWN, UP, PeerEvent
+from coord.wire.client_messages import OK, Answer
+from coord.wire.frame import Identity
+from support.waiting import MAX_WAIT
+
+NAMES = ("a", "b", "c")
+OPTIONS = replace(
+    coord.Options(),
+    heartbeat=0.05,
+    election_timeout=(0.3, 0.6),
+    session_ttl=2.0,
+    session_grace=4.0,
+    snapshot_entries=400,
+    history_revisions=60,
+)
+COUNTER, LOCK = "p/counter", "lock"
+#: What the places of side connections begin with.
+SIDE = "side-"
+
+
+class World(Simulation):
+    """Three members, and clients at places of their own."""
+
+    def __init__(self, seed: int, clients: int = 3, *, rough: bool = True) -> None:
+        self.rng = random.Random(seed)
+        conditions = Conditions()
+        conditions.delay, conditions.jitter = 0.002, 0.01
+        if rough:
+            conditions.loss, conditions.duplicate, conditions.late, conditions.late_by = 0.02, 0.02, 0.02, 0.3
+        super().__init__(
+            seed,
+            NAMES,
+            dict.fromkeys(NAMES, OPTIONS),
+            conditions=conditions,
+            hardware=Hardware(sync_time=0.002, snapshot_time=0.01, segment_bytes=1 << 16),
+            watcher=DiskWatcher(),
+        )
+        self.clients = {
+            name: SimClient(self, name, rough) for name in (f"client-{number}" for number in range(clients))
+        }
+        #: Who waits at each side connection.
+        self.side_calls: dict[str, Callable[[bytes | None], None]] = {}
+        #: Every token granted, in the order of being told.
+        self.tokens: list[int] = []
+        for name in NAMES:
+            self.start(name)
+
+    def _arrived(self, target: str, source: str, frame: bytes) -> None:
+        client = self.clients.get(target)
+        if target.startswith(SIDE):
+            self.side_calls.pop(target, lambda frame: None)(frame)
+        elif client is not None:
+            client.receive(source, frame)
+        else:
+            super()._arrived(target, source, frame)
+
+    def holders(self) -> list[str]:
+        """Who relies on the lock now."""
+        return [name for name, client in self.clients.items() if client.relies()]
+
+    def disturb(self, until: float) -> None:
+        """Something goes wrong, and soon another thing."""
+        now, rng = self.timeline.now, self.rng
+        if now >= until:
+            return
+        what = rng.choice(("kill", "kill", "cut", "cut", "heal", "pause", "stand still", "break", "leave", "reset"))
+        name, client = rng.choice(NAMES), rng.choice(list(self.clients.values()))
+        if what == "kill" and len(self.alive()) == len(NAMES):
+            self.kill(name)
+            self.timeline.after(rng.uniform(0.05, 2.0), self._start, name)
+        elif what == "cut":
+            one, other = rng.choice([(client.name, name), (name, client.name), (name, rng.choice(NAMES))])
+            if one != other:
+                self.cut([(one, other)])
+                self.timeline.after(rng.uniform(0.1, 3.0), self.network.mend, [(one, other)])
+        elif what == "heal":
+            self.heal()
+        elif what == "pause":
+            self.pause(name, rng.uniform(0.1, 1.5))
+        elif what == "stand still":
+            client.stand_still(rng.choice((0.3, 1.0, 3.0)))
+        elif what == "break":
+            client.events.append(PeerEvent(DOWN, address_of(name)))
+            client.want_turn()
+        elif what == "reset":
+            self.reset(client, name)
+        elif what == "leave" and client.remote.connection.selector.home is not None:
+            client.remote.connection._lose_home("for the sake of it")
+            client.want_turn()
+        self.timeline.after(rng.uniform(0.02, 0.6), self.disturb, until)
+
+    def reset(self, client: SimClient, name: str) -> None:
+        """Reset the connections of the member `name` and of the client's home, which drops the frames in flight."""
+        self.network.reset(between([name], NAMES))
+        if (home := client.remote.connection.selector.home) is not None:
+            self.network.reset(between([client.name], NAMES))
+            # The client learns of the new connection only a little later.
+            client.later(lambda: client.events.append(PeerEvent(UP, home)), 0.3)
+
+    def _start(self, name: str) -> None:
+        if self.living(name) is None:
+            self.start(name)
+
+
+class SimClient:
+    """One client, and what it wants."""
+
+    def __init__(self, world: World, name: str, rough: bool) -> None:
+        self.world = world
+        self._stalls = 0.01 if rough else 0.0
+        self.name = name
+        self.rng = random.Random(f"{world.seed} {name}")
+        self.inbox: list[tuple[bytes, bytes]] = []
+        self.events: list[PeerEvent] = []
+        self.proposals: list[Proposal] = []
+        #: As `Loop.post`.
+        self.calls: list[Callable[[], None]] = []
+        self.still_until = 0.0
+        self._planned: float | None = None
+        self._is_overdue = False
+        self._peers: frozenset[str] = frozenset()
+        self.remote = Remote(
+            Identity(f"{name}~00000001", self.rng.getrandbits(64) | 1, 0),
+            world.group,
+            MemberSelector([address_of(member) for member in NAMES], self.rng),
+            OPTIONS,
+            send=self._send,
+            set_peers=self._set_peers,
+            rng=self.rng,
+            now=world.timeline.now,
+        )
+        # What came of it.
+        self.added = self.unknown = self.conflicts = 0
+        self.grants = self.losses = 0
+        self.request: Request | None = None
+        self.busy = False
+        self.wants = True
+        self.read_last = self.wrote_last = 0
+        #: Side calls that were answered, and that went the general way after all.
+        self.side_answers = self.sent_again = 0
+        self.watched: list[int] = []
+        self.restarts = 0
+        self.mirror = Mirror(lambda: None, lambda error: None)
+        world.timeline.after(0.0, self._begin)
+
+    # The world's side.
+
+    def _send(self, address: str, frame: bytes) -> bool:
+        place = self.world.place_at(address)
+        if place is None or address not in self._peers:
+            return False
+        self.world.network.send(self.name, place, frame)
+        return True
+
+    def _set_peers(self, peers: Any) -> None:
+        for address in peers.keys() - self._peers:
+            place = self.world.place_at(address)
+            if place is not None and self.world.living(place) is not None:
+                self.events.append(PeerEvent(UP, address))
+        self._peers = frozenset(peers)
+
+    def receive(self, source: str, frame: bytes) -> None:
+        self.inbox.append((address_of(source).encode(), frame))
+        self.want_turn()
+
+    def stand_still(self, seconds: float) -> None:
+        self.still_until = max(self.still_until, self.world.timeline.now + seconds)
+
+    def want_turn(self, at: float = 0.0) -> None:
+        at = max(at, self.world.timeline.now, self.still_until)
+        if self._planned is None or at < self._planned:
+            self._planned = at
+            self.world.timeline.at(at, self._turn, at)
+
+    def _turn(self, at: float) -> None:
+        if self._planned != at:
+            return
+        self._planned = None
+        now = self.world.timeline.now
+        if now < self.still_until:
+            self.want_turn(self.still_until)
+            return
+        while self.calls:
+            self.calls.pop(0)()
+        frames, self.inbox = self.inbox, []
+        events, self.events = self.events, []
+        proposals, self.proposals = self.proposals, []
+        due = self.remote.turn(now, frames, events, proposals)
+        # An answer may lead to a request, which the next turn sends.
+        was_overdue, self._is_overdue = self._is_overdue, due <= now - 1e-9
+        assert frames or not (was_overdue and self._is_overdue), f"{self.name} wants turns without end"
+        holders = self.world.holders()
+        assert len(holders) <= 1, f"{holders} all rely on one lock"
+        self.want_turn(max(due, now + 1e-4))
+
+    # What it wants.
+
+    def _begin(self) -> None:
+        if not self.wants:
+            return
+        self._watch(BEGINNING)
+        self.remote.subscriptions.watch("p/", BEGINNING, self.mirror)
+        self._add()
+        self._acquire()
+        self._read()
+        self.want_turn()
+
+    def later(self, function: Callable[[], None], longest: float = 0.05) -> None:
+        def act() -> None:
+            if self.world.timeline.now < self.still_until:
+                self.world.timeline.at(self.still_until, act)
+                return
+            function()
+            self.want_turn()
+
+        self.world.timeline.after(self.rng.uniform(0.0, longest), act)
+
+    # A caller's side call. The turns go on meanwhile, however long the caller stands still.
+
+    def _call(self, call: Proposal | Query) -> None:
+        home = side_calls.home_for(self.remote, call) if self.rng.random() < 0.7 else None
+        if home is None:
+            self._go_general_way(call)
+            return
+        world, place = self.world, f"{SIDE}{self.rng.getrandbits(64)}"
+
+        def came(frame: bytes | None) -> None:
+            pause = self.rng.choice((1.0, 3.0)) if not world.network.calm and self.rng.random() < self._stalls else 0.0
+            world.timeline.after(pause, self._came, call, frame)
+
+        world.side_calls[place] = came
+        world.network.send(place, world.place_at(home), side_calls.frame_of(self.remote, call, world.timeline.now))
+        world.timeline.after(MAX_WAIT, lambda: world.side_calls.pop(place, lambda frame: None)(None))
+
+    def _came(self, call: Proposal | Query, frame: bytes | None) -> None:
+        answer = None if frame is None else side_calls.answer_in(self.remote, call, frame)
+        if answer is None:
+            self.sent_again += 1
+            self._go_general_way(call)
+            return
+        self.side_answers += 1
+        self.remote.numbering.advance()
+        if not (isinstance(call, Proposal) and call.queued):  # or the turns tell it, too
+            call.done(answer)
+
+    def _go_general_way(self, call: Proposal | Query) -> None:
+        if isinstance(call, Query):
+            self.remote.queries.add(call)
+        elif side_calls.needs_sending(self.remote, call):
+            self.proposals.append(call)
+        self.want_turn()
+
+    # Adding one, again and again, by compare and set.
+
+    def _add(self) -> None:
+        if not self.wants:
+            return
+        self.busy = True
+        self._ask("get", (COUNTER,), self._found, linearizable=True)
+
+    def _found(self, answer: Any) -> None:
+        assert isinstance(answer, Answer) and answer.status == OK, answer
+        row = answer.value
+        value, revision = (0, 0) if row is None else (decode_value(row[1]), row[2])
+        assert isinstance(value, int)
+        arguments = (COUNTER, encode_value(value + 1), False, 0, revision)
+        limits = {"most": 100, "max_bytes": 1 << 20, "patience": 0.0, "expires_at": float("inf")}
+        proposal = self.remote.numbering.begin(commands.put, arguments, partial(self._put, value + 1), **limits)
+        if proposal is None:
+            self.later(self._add)
+        else:
+            self._call(proposal)
+
+    def _put(self, value: int, reply: Any) -> None:
+        self.busy = False
+        if isinstance(reply, coord.OutcomeUnknown):
+            self.unknown += 1
+        elif reply[0] == replies.CONFLICT:
+            self.conflicts += 1
+        else:
+            assert reply[0] == replies.OK, reply
+            self.added += 1
+            self.wrote_last = value
+        self.later(self._add)
+
+    # The lock.
+
+    def _acquire(self) -> None:
+        if self.wants:
+            self.request = Request(LOCK, delay=0, notify=self._granted, lost=self._lost)
+            self.remote.requests.ask(self.request)
+
+    def relies(self) -> bool:
+        request = self.request
+        return (
+            request is not None
+            and request.state == HELD
+            and request.told
+            and request.lease is not None
+            and request.lease.stands(self.world.timeline.now)
+        )
+
+    def _granted(self, request: Request) -> None:
+        assert request.outcome == GRANTED, request.error
+        assert not self.world.tokens or request.token > max(self.world.tokens), "a token that is not greater"
+        self.world.tokens.append(request.token)
+        self.grants += 1
+        self.later(partial(self._release, request), 0.3)
+
+    def _release(self, request: Request) -> None:
+        if request.state == HELD:
+            self.remote.requests.release(request, lambda reply: self.later(self._acquire))
+
+    def _lost(self, request: Request, reason: str) -> None:
+        self.losses += 1
+        self.later(self._acquire)
+
+    # Reading, which never goes back.
+
+    def _read(self) -> None:
+        if self.wants:
+            self._ask("get", (COUNTER,), partial(self._seen, self.wrote_last))
+
+    def _seen(self, wrote: int, answer: Any) -> None:
+        assert isinstance(answer, Answer), answer
+        value = 0 if answer.value is None else decode_value(answer.value[1])
+        assert isinstance(value, int)
+        assert value >= self.read_last, f"read {value} after {self.read_last}"
+        assert value >= wrote, f"read {value} after it wrote {wrote}"
+        self.read_last = value
+        self.later(self._read)
+
+    def _ask(self, question: str, arguments: tuple[Any, ...], done: Any, *, linearizable: bool = False) -> None:
+        self._call(Query(question, arguments, done, linearizable=linearizable, min_index=self.remote.seen.value))
+
+    # Being told, without a gap.
+
+    def _watch(self, place: Any) -> None:
+        self.remote.subscriptions.watch(COUNTER, place, _Watcher(self))
+
+    def told(self, changes: list[Change]) -> None:
+        for change in changes:
+            assert change.record is not None, "nobody deletes it"
+            value = decode_value(change.record.value)
+            assert isinstance(value, int)
+            assert not self.watched or value == self.watched[-1] + 1, f"told of {value} after {self.watched[-1]}"
+            self.watched.append(value)
+
+
+class _Watcher:
+    """Wants every change."""
+
+    wanted = True
+
+    def __init__(self, client: SimClient) -> None:
+        self._client = client
+
+    def begin(self, changes: list[Change], revision: int | None) -> None:
+        self._client.watched.clear()
+        self._client.told(changes)
+
+    def changed(self, changes: list[Change], revision: int | None) -> None:
+        self._client.told(changes)
+
+    def jumped(self, changes: list[Change], revision: int) -> bool:
+        return False
+
+    def end(self, error: coord.CoordError) -> None:
+        if isinstance(error, coord.Compacted):
+            self._client.restarts += 1
+            self._client.later(lambda: self._client._watch(BEGINNING))
+
+
+def settled(client: SimClient) -> bool:
+    """Nothing is under way, and it has been told everything."""
+    request = client.request
+    return not client.busy and len(client.remote.numbering) == 0 and (request is None or request.state in (OVER, HELD))

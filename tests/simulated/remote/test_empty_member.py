@@ -1,0 +1,76 @@
+"""A member without data does not answer from its empty copy while it can reach its group."""
+
+from __future__ import annotations
+
+import pytest
+
+import coord
+from coord.raft import follower
+from coord.testing import Group
+from coord.testing.network import between
+from remote.reads import ReadWorld
+from remote.simulation import NAMES
+
+MEMBER_READS = {
+    "get": lambda node: node.config.get("flag"),
+    "max_age": lambda node: node.config.get("flag", max_age=60),
+    "items": lambda node: node.config.items(),
+    "len": lambda node: len(node.config),
+    "watch": lambda node: next(node.config.watch(timeout=0), None),
+    "lock": lambda node: node.lock("l").describe().holders,
+    "election": lambda node: node.election("e").leader(),
+    "observer": lambda node: next(iter(node.election("e").observe())),
+}
+
+
+@pytest.fixture
+def group():
+    """Member c has been partitioned since its start, and the others have data."""
+    with Group(virtual=True) as made:
+        made.partition(["c"])
+        made["a"].config["flag"] = True
+        made["a"].lock("l").acquire()
+        made["a"].election("e").volunteer()
+        made.run(0.5)
+        made.kill("c")
+        made.restart("c")
+        yield made
+
+
+@pytest.mark.parametrize("read", MEMBER_READS)
+def test_a_read_waits_for_a_slow_connection(group, read):
+    group.after(2.0, group.heal)
+    assert MEMBER_READS[read](group["c"])
+
+
+def test_a_read_sees_the_empty_copy_only_until_the_group_is_reached(group, monkeypatch):
+    config = group["c"].config
+    assert config.get("flag") is None
+    monkeypatch.setattr(follower, "follow_commit", lambda *arguments: None)  # it hears its leader, and applies nothing
+    group.heal()
+    group.run(1)
+    began = group.now
+    with pytest.raises(coord.Unavailable, match="has no data yet"):
+        config.get("flag", timeout=5)
+    assert group.now - began == pytest.approx(5)
+    monkeypatch.undo()
+    assert config.get("flag") is True
+
+
+@pytest.mark.parametrize("caches", [[], [""]])
+@pytest.mark.parametrize("alone_for", [0.0, 2.0])
+def test_a_client_of_an_empty_member_waits_too(caches, alone_for):
+    world = ReadWorld(0, [caches], rough=False)
+    (reader,) = world.readers
+    world.cut(between(["c"], NAMES) + between([reader.client.name], NAMES))
+    world.put("r", True)
+    world.kill("c")
+    world.start("c")
+    world.network.mend(between([reader.client.name], ["c"]))
+    assert world.run_until(lambda: reader.client.remote.connection.address, world.timeline.now + 10)
+    world.run(alone_for)
+    # It hears its leader from now on, but its answers do not arrive, so it gets no data.
+    world.network.mend([("a", "c"), ("b", "c")])
+    world.run(0.2)
+    world.timeline.after(2.0, world.network.mend, between(["c"], NAMES))
+    assert reader.config.get("r") is True

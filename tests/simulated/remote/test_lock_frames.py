@@ -1,0 +1,108 @@
+"""The frames with which a member answers its clients' commands, and what a client keeps of them."""
+
+import math
+
+import pytest
+
+from coord.engine.lock_requests import GRANTED, Request
+from coord.machine import commands
+from coord.wire.client_messages import LockNews, Outcomes, Replies, Taken
+from coord.wire.version import NEWEST
+from remote.simulation import OPTIONS, World
+
+
+def start(clients=1, speaks=NEWEST):
+    """Return a world whose clients are attached to member "a", and a list of its (client, message type) from now on."""
+    world = World(1, clients, rough=False)
+    world.network.conditions.jitter = 0.0
+    for client in world.clients.values():
+        client.wants = False
+        client.remote.connection.identity = client.remote.identity._replace(speaks=speaks)
+        client.want_turn()
+    for client in world.clients.values():
+        wait(world, lambda client=client: client.remote.session_open)
+        client.remote.connection.go_to("a")
+        client.want_turn()
+        wait(world, lambda client=client: client.remote.can_send)
+    replica = world.processes["a"].replica
+    wait(world, lambda: replica.core.membership.protocol == NEWEST)
+    sent, send = [], replica.service.send
+
+    def record(client, message):
+        if type(message) in (LockNews, Outcomes, Replies, Taken):
+            sent.append((client.name.partition("~")[0], type(message)))
+        return send(client, message)
+
+    replica.service.send = record
+    return world, sent
+
+
+def wait(world, condition):
+    assert world.run_until(condition, world.timeline.now + 10)
+
+
+def request_lock(client):
+    request = Request("lock", notify=lambda request: None, lost=lambda request, reason: None)
+    client.remote.requests.ask(request)
+    client.want_turn()
+    return request
+
+
+def release(world, client, request):
+    replies = []
+    wait(world, lambda: request.outcome == GRANTED)
+    client.remote.requests.release(request, replies.append)
+    client.want_turn()
+    wait(world, lambda: replies)
+
+
+@pytest.mark.parametrize(("speaks", "answer"), [(NEWEST, [Outcomes]), (2, [LockNews, Replies, Taken])])
+def test_a_lock_call_is_answered_by_one_frame_if_the_client_supports_it(speaks, answer):
+    world, sent = start(speaks=speaks)
+    (client,) = world.clients.values()
+    release(world, client, request_lock(client))
+    world.run_until(lambda: False, world.timeline.now + 1)
+    assert [kind for _, kind in sent] == 2 * answer
+    assert not client.remote.outbox, "a command was not acknowledged"
+
+
+def test_pipelined_commands_are_acknowledged_with_their_replies():
+    world, sent = start()
+    (client,) = world.clients.values()
+    limits = {"most": 10, "max_bytes": 1000, "patience": 0.0, "expires_at": math.inf}
+    for _ in range(3):
+        put = client.remote.numbering.begin(commands.put, ("k", b"\x01"), lambda reply: None, **limits)
+        client.remote.turn(world.timeline.now, proposals=[put])
+    wait(world, lambda: not client.remote.unanswered)
+    assert {kind for _, kind in sent} == {Outcomes}
+    assert not client.remote.outbox, "a command was not acknowledged"
+
+
+def test_a_command_without_a_reply_is_acknowledged_before_the_client_retries():
+    world, sent = start()
+    (client,) = world.clients.values()
+    world.kill("b")
+    world.kill("c")
+    request_lock(client)
+    world.run_until(lambda: False, world.timeline.now + 3 * OPTIONS.heartbeat)
+    assert sent == [(client.name, Taken)]
+
+
+def test_the_next_holder_is_notified_before_the_client_that_released():
+    world, sent = start(clients=2)
+    first, second = world.clients.values()
+    held = request_lock(first)
+    wait(world, lambda: held.outcome == GRANTED)
+    request_lock(second)
+    wait(world, lambda: not second.remote.unanswered)
+    sent.clear()
+    release(world, first, held)
+    assert sent == [(second.name, LockNews), (first.name, Outcomes)]
+
+
+def test_a_client_forgets_released_locks():
+    world, _ = start()
+    (client,) = world.clients.values()
+    request = request_lock(client)
+    release(world, client, request)
+    assert not client.remote.machine.locks.is_known(request.id)

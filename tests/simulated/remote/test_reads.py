@@ -1,0 +1,261 @@
+"""A client's reads never go back and are as fresh as `age()` and `max_age` promise, whatever it caches."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.api.remote_view import RemoteReader, RemoteView
+from coord.machine import commands
+from coord.member.clients.renewals import Renewals
+from coord.member.freshness import Freshness
+from coord.remote.caches import Caches
+from coord.remote.connection import HomeConnection
+from coord.testing.hardware import address_of
+from coord.testing.network import between
+from coord.wire.client_messages import Changes
+from remote.reads import BEYOND_MAX_AGE, GOES_BACK, TOO_OLD, ReadWorld, read_under_faults
+from remote.simulation import NAMES
+from simulation.rewrite import Edit, rewritten
+from support.sample_sizes import histories
+
+
+@pytest.mark.parametrize("seed", range(histories(2)))
+def test_reads_under_faults(seed):
+    outcomes = read_under_faults(seed).outcomes
+    assert min(outcomes["cached"], outcomes["asked"]) > 20, outcomes
+
+
+def steady(*caches):
+    """A world with one client, whose home is a follower, after its caches have loaded some keys."""
+    world = ReadWorld(0, [caches], rough=False)
+    (reader,) = world.readers
+    world.run(1)
+    reader.client.remote.connection.go_to(
+        next(name for name in NAMES if name != reader.client.remote.connection.leader)
+    )
+    for key in ("p/a", "p/b/x", "q/a", "r"):
+        world.put(key)
+    world.run(1)
+    return world, reader
+
+
+def starve(reader, prefix):
+    """From now on, drop the changes for the cache of `prefix`, and only those."""
+    subscriptions = reader.client.remote.subscriptions
+    on_changes = subscriptions.on_changes
+    cache = next(cache for cache in reader.config._caller.view.caches._caches if cache.prefix == prefix)
+
+    def filtered(message: Changes) -> None:
+        if message.number != cache.subscription.number:
+            on_changes(message)
+
+    subscriptions.on_changes = filtered
+
+
+@pytest.mark.parametrize("caches", [["p/"], ["p/", "q/"]])
+def test_a_cache_serves_an_outage_that_follows_a_read_of_other_keys(caches):
+    world, reader = steady(*caches)
+    cached = reader.config["p/a"]
+    world.put("q/a")
+    world.run(0.03)
+    reader.config["q/a"]
+    world.run(0.03)
+    world.cut(between([reader.client.name], NAMES))
+    assert reader.config.get("p/a", timeout=1) == cached
+
+
+def cache_without_changes(max_age=None):
+    world, reader = steady("p/")
+    starve(reader, "p/")
+    world.put("p/a")
+    world.run(2)
+    world.read(reader, "p/a", max_age=max_age)
+
+
+def cache_without_changes_and_max_age():
+    cache_without_changes(max_age=1.0)
+
+
+def nested_caches():
+    world, reader = steady("p/b/", "p/")
+    starve(reader, "p/b/")
+    world.put("p/b/x")
+    world.run(0.1)
+    world.read(reader, "p/", whole_prefix=True)
+    world.read(reader, "p/b/x")
+
+
+def two_caches():
+    world, reader = steady("p/", "q/")
+    starve(reader, "p/")
+    world.put("p/a")
+    world.put("q/a")
+    world.run(0.1)
+    world.read(reader, "q/a")
+    world.read(reader, "p/a")
+
+
+def uncached_then_cached():
+    world, reader = steady("p/")
+    starve(reader, "p/")
+    world.put("p/a")
+    world.put("r")
+    world.run(0.1)
+    world.read(reader, "r")
+    world.read(reader, "p/a")
+
+
+def absent_then_cached():
+    world, reader = steady("p/")
+    world.read(reader, "r")
+    starve(reader, "p/")
+    world.put("p/a")
+    world.alive()[0].propose(commands.delete_prefix, ("r",), lambda reply: None)
+    world.run(0.2)
+    world.read(reader, "r")
+    world.read(reader, "p/a")
+
+
+def paused_client():
+    """The answers to its pings wait in its socket."""
+    world, reader = steady()
+    client, remote = reader.client, reader.client.remote
+    world.put("r")
+    assert world.run_until(lambda: remote.connection._pings, world.timeline.now + 1)
+    client.stand_still(1.5)
+    world.run(0.1)
+    leave_home_behind(world, reader)
+    world.run(1.5)
+    world.read(reader, "r")
+
+
+def paused_home():
+    """The answer to its renewal waits in its socket."""
+    world, reader = steady()
+    home = reader.client.remote.connection.home_name
+    freshness = world.processes[home].replica.freshness
+    assert world.run_until(lambda: freshness._sent, world.timeline.now + 1)
+    world.pause(home, 0.4)
+    world.run(0.15)
+    leave_home_behind(world, reader)
+    world.run(0.5)
+    world.read(reader, "r")
+
+
+def leave_home_behind(world, reader, name=""):
+    """Partition the client's home, or the member `name`, from the other members, which then write."""
+    name = name or reader.client.remote.connection.home_name
+    world.cut(between([name], NAMES))
+    world.put("r", member=reader.client.remote.connection.leader)
+
+
+def move_to_a_member_that_is_behind():
+    world, reader = steady()
+    remote = reader.client.remote
+    (behind,) = set(NAMES) - {remote.connection.home_name, remote.connection.leader}
+    leave_home_behind(world, reader, behind)
+    world.run(1)
+    remote.connection._lose_home("for the test", first=address_of(behind))
+    reader.client.want_turn()
+    world.read(reader, "r")
+
+
+SCENARIOS = (
+    *(cache_without_changes, cache_without_changes_and_max_age, nested_caches, two_caches, uncached_then_cached),
+    *(absent_then_cached, paused_client, paused_home, move_to_a_member_that_is_behind),
+)
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_scenario(scenario):
+    scenario()
+
+
+def random_faults():
+    for seed in range(20):
+        read_under_faults(seed)
+
+
+MUTANTS = {
+    "a cached read does not raise the floor": (
+        (two_caches,),
+        GOES_BACK,
+        Edit(RemoteReader, "_shown", "self._view.caches.saw(mirror.changed_at)", "pass"),
+    ),
+    "an uncached read does not raise the floor": (
+        (uncached_then_cached,),
+        GOES_BACK,
+        Edit(RemoteReader, "get", "self._view.caches.saw(row[2])", "pass"),
+    ),
+    "caches ignore the floor": (
+        (random_faults,),
+        GOES_BACK,
+        Edit(Caches, "copy_of", "max(revision, self._floor.value)", "revision"),
+    ),
+    "an absent key leaves no doubt": (
+        (absent_then_cached,),
+        GOES_BACK,
+        Edit(RemoteReader, "get", "self._view.caches.doubt()", "pass"),
+    ),
+    "a cache is as fresh as the home": (
+        (random_faults, cache_without_changes),
+        TOO_OLD,
+        Edit(Caches, "_confirmed", "cache.age.expect(revision,", "cache.age.expect(-1,"),
+    ),
+    "max_age is checked at the home, and the cache is read": (
+        (random_faults, cache_without_changes_and_max_age),
+        BEYOND_MAX_AGE,
+        Edit(RemoteView, "config_as_of", "min_index = max(min_index, self._fresh", "max(min_index, self._fresh"),
+    ),
+    "a client counts from the arrival of the answer": (
+        (paused_client,),
+        TOO_OLD,
+        Edit(HomeConnection, "_note_age", "asked_at - age", "self._owner.now - age"),
+    ),
+    "a follower counts from the arrival of the answer": (
+        (paused_home,),
+        TOO_OLD,
+        Edit(Freshness, "renewal_answered", "message.index, sent_at", "message.index, self._replica.now"),
+    ),
+    "the next home may be older than the age": (
+        (move_to_a_member_that_is_behind,),
+        TOO_OLD,
+        Edit(HomeConnection, "confirm", "self._owner.seen.raise_to(revision)", "pass"),
+    ),
+    "a renewal has an age although the map has changed": (
+        (cache_without_changes,),
+        TOO_OLD,
+        Edit(Renewals, "_tell", " and client.pinged_revision >= self._replica.machine.store.revision", ""),
+    ),
+}
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_the_mutant_is_caught(name):
+    scenarios, failure, edit = MUTANTS[name]
+    for scenario in scenarios:
+        with rewritten([edit]), pytest.raises(AssertionError, match=failure.replace("()", "..")):
+            scenario()
+
+
+def test_caches_are_read_again_after_reads_of_other_keys():
+    world, reader = steady("p/", "q/")
+    for key in ("q/a", "r"):
+        world.put(key)
+        world.run(0.05)
+        world.read(reader, key)
+        world.read(reader, "p/a")
+        world.run(0.05)
+        world.outcomes.clear()
+        world.read(reader, "p/a")
+        assert world.outcomes == {"cached": 1}
+
+
+def test_max_age_succeeds_on_a_healthy_group_and_an_idle_client_sends_no_pings():
+    world, reader = steady("p/")
+    pings = reader.client.remote.connection._ping_number
+    for number in range(30):
+        world.run(0.07)
+        world.read(reader, "p/a", max_age=(1.0, 0.1)[number % 2])
+    assert world.outcomes.keys() == {"cached", "asked"}
+    assert reader.client.remote.connection._ping_number == pings

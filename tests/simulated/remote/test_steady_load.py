@@ -1,0 +1,67 @@
+"""Clients that keep writing get a reply to every earlier write soon after frames are no longer dropped."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+
+from coord.engine.proposals import Outbox
+from coord.machine import commands
+from coord.remote.engine import Remote
+from coord.testing.network import between
+from remote.simulation import NAMES, SimClient, World
+from simulation.rewrite import Edit, rewritten
+
+SEEDS = range(3)
+FAULTS_FROM, FAULTS_UNTIL = 2.0, 4.0
+#: Seconds after the last fault. A lost reply is requested after 1 s, and that request may have been dropped too.
+BOUND = 3.0
+MUTANTS = {
+    "new writes postpone the retry of a lost one": Edit(Outbox, "remote", "if not self._on_the_way:", "if True:"),
+    "later replies postpone the request for a lost one": Edit(
+        Remote, "_on_replies", "known = self.machine", "known, self._awaited = self.machine, (0, self.now)"
+    ),
+}
+
+
+def keep_writing(client: SimClient) -> None:
+    limits = {"most": 1000, "max_bytes": 1000, "patience": 0.0, "expires_at": math.inf}
+    client.proposals.append(client.remote.numbering.begin(commands.put, ("load", b"1"), lambda reply: None, **limits))
+    client.later(lambda: keep_writing(client), 0.1)
+
+
+def drop_frames(world: World) -> None:
+    if world.timeline.now < FAULTS_UNTIL:
+        world.network.reset(between(NAMES, [*NAMES, *world.clients]))
+        world.timeline.after(world.rng.uniform(0.1, 0.3), drop_frames, world)
+
+
+def run(*seeds: int) -> None:
+    for seed in seeds:
+        run_one(seed)
+
+
+def run_one(seed: int) -> None:
+    world = World(seed, clients=2, rough=False)
+    for client in world.clients.values():
+        client.wants = False
+        client.later(lambda client=client: keep_writing(client))
+    world.timeline.at(FAULTS_FROM, drop_frames, world)
+    world.run_until(lambda: False, FAULTS_UNTIL)
+    numberings = [client.remote.numbering for client in world.clients.values()]
+    pending = [(numbering, proposal.sequence) for numbering in numberings for proposal in numbering.unanswered()]
+    assert world.network.lost
+    world.run_until(lambda: False, FAULTS_UNTIL + BOUND)
+    assert not [sequence for numbering, sequence in pending if numbering.find(sequence)], "writes are stalled"
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_writes_resume_under_steady_load(seed: int) -> None:
+    run_one(seed)
+
+
+@pytest.mark.parametrize("edit", MUTANTS.values(), ids=MUTANTS)
+def test_a_postponed_retry_is_caught(edit: Edit) -> None:
+    with rewritten([edit]), pytest.raises(AssertionError, match="writes are stalled"):
+        run(*range(20))

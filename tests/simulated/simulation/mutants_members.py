@@ -1,0 +1,442 @@
+"""Mistakes in who is a member: what changes that, what comes into force when, who counts, who is listened to.
+
+"trap N" is the number under which a mistake is known in the code's own comments.
+"""
+
+from __future__ import annotations
+
+from coord.member import joining
+from coord.member.joining import Joining
+from coord.member.membership_requests import MembershipRequests
+from coord.member.refusals import Refusals
+from coord.raft import election, follower, leader, membership_changes, quorum, sender_check, state
+from coord.raft.core import Core
+from coord.raft.membership import Membership
+from coord.wire import peer_codec
+from simulation.mutation import (
+    changing_members,
+    cut_off_changes,
+    founders_of_one_mind,
+    mutant,
+    quickly_changing_members,
+    slow_joiners,
+)
+from simulation.scenarios_changes import (
+    a_late_answer_of_one_that_was_removed,
+    a_lost_disk_is_refused_and_then_replaced,
+    a_membership_is_taken_back,
+    a_removed_name_comes_back,
+    all_are_replaced_one_after_the_other,
+    an_old_directory_runs_on,
+    an_old_directory_where_a_new_one_is_awaited,
+    another_groups_leader_introduces_itself,
+    not_all_are_there_to_found_a_group,
+    one_slept_while_its_leader_got_another_disk,
+    refused_by_one_that_lags,
+    removed_and_not_told,
+    replaced_while_it_runs,
+    the_leader_is_removed_under_load,
+    three_of_four_and_each_lacks_something,
+    two_changes_asked_for_at_once,
+    two_of_one_name_ask_for_one_vote,
+    who_waits_to_be_taken_in_founds_nothing,
+)
+from simulation.scenarios_members import refused_by_one_after_the_other
+
+_MIN = "return min(held_by_quorum(voters, value) for voters in quorums)"
+_ONE_AT_A_TIME = "leading.asked_for = {change: core.now}; asked_at = leading.heartbeat_due = core.now"
+_AWAITED = " and is_awaited(core, leading, sender, incarnation, message)"
+_HAS = "each.has(core.name, core.incarnation) and "
+
+BOTH_HALVES = [
+    mutant(
+        "commits are counted in the new half only",
+        "dissertation 4.3",
+        (quorum, "held_by_all", _MIN, "return held_by_quorum(quorums[0], value)"),
+        world=cut_off_changes,
+    ),
+    mutant(
+        "commits are counted in the old half only",
+        "dissertation 4.3",
+        (quorum, "held_by_all", _MIN, "return held_by_quorum(quorums[-1], value)"),
+        world=cut_off_changes,
+    ),
+    mutant(
+        "votes are counted in the new half only",
+        "dissertation 4.3",
+        (quorum, "joint_result", "for voters in quorums}", "for voters in quorums[:1]}"),
+        world=cut_off_changes,
+    ),
+    mutant(
+        "votes are counted in the old half only",
+        "dissertation 4.3",
+        (quorum, "joint_result", "for voters in quorums}", "for voters in quorums[-1:]}"),
+        world=cut_off_changes,
+    ),
+    mutant(
+        "both halves are thrown together",
+        "raft-rs's early joint quorums",
+        (
+            quorum,
+            "held_by_all",
+            _MIN,
+            "return held_by_quorum(sorted({name for voters in quorums for name in voters}), value)",
+        ),
+        world=cut_off_changes,
+    ),
+    mutant(
+        "the old half is never left behind",
+        "etcd's explicit joint consensus",
+        (membership_changes, "advance", "core.append_membership(settled(membership))", "pass"),
+        world=changing_members,
+    ),
+    mutant(
+        "a new voter is added without both halves",
+        "trap 22, dissertation 4.3",
+        (membership_changes, "promoted", "ghosts=ghosts, outgoing=membership.voters)", "ghosts=ghosts)"),
+        world=quickly_changing_members,
+    ),
+    mutant(
+        "learners are counted",
+        "dissertation 4.2.1",
+        (Membership, "__post_init__", "if member.voter)", "if True)"),
+        world=changing_members,
+    ),
+]
+
+IN_FORCE = [
+    mutant(
+        "a membership comes into force when it commits",
+        "trap 23, etcd #7280",
+        (Core, "voters", "return self.membership.voters", "return self.history.at(self.commit)[1].voters"),
+        (Core, "quorums", "return self.membership.quorums", "return self.history.at(self.commit)[1].quorums"),
+        world=changing_members,
+    ),
+    mutant(
+        "what was cut off the log stays in force",
+        "trap 24, canonical/raft #250",
+        (Core, "truncate_from", "if self.history.truncate_from(index):", "if False:"),
+        story=a_membership_is_taken_back,
+    ),
+    mutant(
+        "a snapshot leaves what it replaced in force",
+        "trap 25, openraft #1808",
+        (Core, "reset_log", "self.history.reset(meta.membership_index, meta.membership)", "pass"),
+        world=slow_joiners,
+    ),
+    mutant(
+        "a change is begun before the leader's first commit",
+        "trap 22, Copycat #23",
+        (membership_changes, "begin", "if not core.leads_surely or leading.transfer_state is not None:", "if False:"),
+        (membership_changes, "begin", "if index > core.commit or membership.outgoing:", "if False:"),
+        world=cut_off_changes,
+    ),
+    mutant(
+        "a change is begun while another is under way",
+        "trap 22, hashicorp configurationChangeChIfStable",
+        (membership_changes, "begin", "if index > core.commit or membership.outgoing:", "if False:"),
+        (membership_changes, "begin", "if change.expected != index:", "if False:"),
+        world=cut_off_changes,
+    ),
+    mutant(
+        "the next step does not wait for the last",
+        "trap 22",
+        (membership_changes, "advance", "index > core.commit or ", ""),
+        world=quickly_changing_members,
+    ),
+    mutant(
+        "what is learned of members is written before the last change commits",
+        "trap 22",
+        (leader, "membership_to_pin", "index > core.commit or ", ""),
+        world=changing_members,
+    ),
+    mutant(
+        "it does not matter what a change was decided on",
+        "trap 29, dragonboat OrderedConfigChange",
+        (membership_changes, "begin", "if change.expected != index:", "if False:"),
+        world=quickly_changing_members,
+    ),
+]
+
+NEW_VOTERS = [
+    mutant(
+        "a new member votes before it has caught up",
+        "trap 27, redisraft #125",
+        (membership_changes, "_caught_up", "if progress.caught_up and ", "if "),
+        world=slow_joiners,
+    ),
+    mutant(
+        "a round of catching up may take for ever",
+        "trap 27",
+        (
+            membership_changes,
+            "note_catch_up",
+            "core.now - progress.round_began <= core.settings.election_timeout[0]",
+            "True",
+        ),
+        (membership_changes, "note_catch_up", "progress.match >= progress.round_target", "progress.match > 0"),
+        world=slow_joiners,
+    ),
+    mutant(
+        "a new member votes before anybody knows which disk it is",
+        "trap 46",
+        (membership_changes, "_caught_up", "and record.incarnation and speaks", "and speaks"),
+        (leader, "membership_to_pin", "if known != record:", "if known != record and record.voter:"),
+        world=quickly_changing_members,
+    ),
+    mutant(
+        "a learner becomes a voter by itself",
+        "dissertation 4.2.1",
+        (
+            membership_changes,
+            "_caught_up",
+            "if not record.promote or progress is None:",
+            "if record.voter or progress is None:",
+        ),
+        world=quickly_changing_members,
+    ),
+    mutant(
+        "members wait in vain for their leader to introduce itself",
+        "found here",
+        (leader, "_introduce", "core.command(Introduce(name))", "pass"),
+        world=quickly_changing_members,
+    ),
+]
+
+LOST_DISKS = [
+    mutant(
+        "nobody keeps the place of a lost disk",
+        "trap 46, openraft's FAQ",
+        (membership_changes, "changed_by", "if record.voter else membership.ghosts", "if False else membership.ghosts"),
+        story=a_lost_disk_is_refused_and_then_replaced,
+    ),
+    mutant(
+        "the place of a lost disk is kept for ever",
+        "found here",
+        (membership_changes, "promoted", "if ghost_name(ghost) != name)", ")"),
+        story=a_lost_disk_is_refused_and_then_replaced,
+    ),
+    mutant(
+        "the old disk is taken for its successor",
+        "trap 46",
+        (Membership, "has", "ghost_of(name, incarnation) in (*self.ghosts, *self.outgoing)", "False"),
+        (sender_check, "_expected", _AWAITED, ""),
+        (state, "came_into_force", "core.seen.pop(name, None)", "pass"),
+        world=quickly_changing_members,
+    ),
+    mutant(
+        "a late word of the old disk names its successor",
+        "found here",
+        (sender_check, "is_awaited", "or core.history.names(sender, incarnation)", ""),
+        (sender_check, "is_awaited", "if message.round <= newest:", "if False:"),
+        story=a_late_answer_of_one_that_was_removed,
+    ),
+    mutant(
+        "whoever speaks first is taken for the one that was added",
+        "found here",
+        (sender_check, "_expected", _AWAITED, ""),
+        story=an_old_directory_runs_on,
+    ),
+    mutant(
+        "whoever answers is taken for the one that was added",
+        "found here",
+        (sender_check, "is_awaited", "if held < core.history.latest_index or ", "if "),
+        (sender_check, "is_awaited", "return answers == _ANSWERS", "return True"),
+        story=an_old_directory_where_a_new_one_is_awaited,
+    ),
+    mutant(
+        "who lost its place waits to be taken for its successor",
+        "found here",
+        (state, "note_membership", "(not core.belonged or _names(core.membership, core))", "True"),
+        story=an_old_directory_where_a_new_one_is_awaited,
+    ),
+    mutant(
+        "a leader counts what the old disk had for its successor",
+        "trap 16, openraft cecb5de8",
+        (membership_changes, "begin", "leading.progress.pop(change.name, None)", "pass"),
+        (sender_check, "_expected", "if leading.progress[sender].match:", "if False:"),
+        world=quickly_changing_members,
+    ),
+    mutant(
+        "a vote is for a name, whichever disk that is",
+        "trap 46",
+        (election, "candidate", "return sender if is_member else ghost_of(sender, incarnation)", "return sender"),
+        story=two_of_one_name_ask_for_one_vote,
+    ),
+    mutant(
+        "one with a new disk stands because its name had a vote",
+        "trap 47, openraft #2002",
+        (election, "_is_voter", _HAS, ""),
+        story=a_removed_name_comes_back,
+    ),
+]
+
+WHO_IS_LISTENED_TO = [
+    mutant(
+        "only leaders that it knows are followed",
+        "found here",
+        (election, "is_ahead", "return core.role != LEADER and message.term >= core.term", "return False"),
+        story=one_slept_while_its_leader_got_another_disk,
+    ),
+    mutant(
+        "only candidates that it knows get its vote",
+        "trap 12, etcd #10998",
+        (election, "is_ahead", "return isinstance(message, VoteRequest) and ", "return False and "),
+        story=three_of_four_and_each_lacks_something,
+    ),
+    mutant(
+        "whoever was removed may disturb",
+        "trap 7, dissertation 4.2.3",
+        (election, "is_ahead", "could_win(core, message)", "True"),
+        (election, "_hears_a_leader", "if message.transfer:", "if True:"),
+        story=removed_and_not_told,
+    ),
+    mutant(
+        "whoever is removed is not told",
+        "found here",
+        (sender_check, "known", "if not isinstance(message, Unknown):", "if False:"),
+        story=removed_and_not_told,
+    ),
+    mutant(
+        "whoever is refused by all goes on",
+        "found here",
+        (sender_check, "refused_by", "if core.belonged and all(", "if False and all("),
+        story=removed_and_not_told,
+    ),
+    mutant(
+        "one refusal is enough to stop a member",
+        "found here",
+        (sender_check, "refused_by", ">= majority(len(voters))", ">= 1"),
+        story=refused_by_one_that_lags,
+    ),
+    mutant(
+        "who is refused by what may be taken back stops itself",
+        "found here",
+        (Refusals, "meant", "return ANY if core.history.at(core.commit)[1].has(name, incarnation) else", "return"),
+    ),
+    mutant(
+        "what refused a member once refuses it for ever",
+        "found here",
+        (follower, "follow", "core.refusing.clear()", "pass"),
+        (sender_check, "refused_by", "if core.leader is not None:", "if False:"),
+        story=refused_by_one_after_the_other,
+    ),
+    mutant(
+        "one with a new disk stops before it can be replaced",
+        "found here",
+        (sender_check, "refused_by", "core.belonged and ", ""),
+        story=a_lost_disk_is_refused_and_then_replaced,
+    ),
+    mutant(
+        "one that was replaced follows in the name of the next",
+        "found here",
+        (sender_check, "_follows_for_another", "return awaited and ", "return False and "),
+        story=replaced_while_it_runs,
+    ),
+    mutant(
+        "whoever reads that it is removed goes on",
+        "trap 28",
+        (state, "note_membership", "elif core.belonged:", "elif False:"),
+        world=quickly_changing_members,
+    ),
+    mutant(
+        "whoever reads of times without it stops",
+        "trap 47",
+        (state, "note_membership", "elif core.belonged:", "else:"),
+        world=quickly_changing_members,
+    ),
+    mutant(
+        "a removed leader leads on",
+        "trap 28, etcd #79",
+        (membership_changes, "advance", "elif core.name not in membership.voters:", "elif False:"),
+        story=the_leader_is_removed_under_load,
+    ),
+    mutant(
+        "a removed leader counts itself",
+        "trap 28, dissertation 4.2.2",
+        (
+            leader,
+            "advance_commit",
+            "held_by_all(core.quorums, core.match)",
+            "held_by_all([{*voters, core.name} for voters in core.quorums], core.match)",
+        ),
+        world=cut_off_changes,
+    ),
+    mutant(
+        "a removed leader leaves without handing over",
+        "trap 28, etcd #83",
+        (membership_changes, "_resign", "if leadership_transfer.begin(core, None):", "if True:"),
+        story=the_leader_is_removed_under_load,
+    ),
+]
+
+GROUPS = [
+    mutant(
+        "a majority founds a group whatever it was told",
+        "trap 50, openraft #1535",
+        (election, "_result", "if len(core.election.granted) >= wanted else PENDING", "if True else PENDING"),
+        story=not_all_are_there_to_found_a_group,
+    ),
+    mutant(
+        "a majority founds a group, and disks were lost",
+        "trap 50, openraft #1535",
+        (election, "_result", "if len(core.election.granted) >= wanted else PENDING", "if True else PENDING"),
+        world=founders_of_one_mind,
+    ),
+    mutant(
+        "whoever waits to be taken in helps to found",
+        "trap 50",
+        (election, "_may_vote_for", "or core.role == LEADER or waits", "or core.role == LEADER"),
+        story=who_waits_to_be_taken_in_founds_nothing,
+    ),
+    mutant(
+        "whoever waits to be taken in takes itself for a founder",
+        "trap 50",
+        (joining, "start_of", "addresses if founding else others(addresses, identity.name)", "addresses"),
+        world=quickly_changing_members,
+    ),
+    mutant(
+        "a member goes over to another group",
+        "trap 48, openziti #576",
+        (peer_codec, "_check_parties", "not receiver.group_number and sender.group_number != 0", "sender.group_number"),
+        (Joining, "introduced", "if not replica.identity.group_number and sender.group_number:", "if True:"),
+        (Joining, "_join", "if core.log.last_index > 0 or core.role == LEADER:", "if False:"),
+        story=another_groups_leader_introduces_itself,
+    ),
+    mutant(
+        "where a member once was, it is looked for for ever",
+        "found here",
+        (
+            Joining,
+            "address_of",
+            "if name != self._replica.identity.name and self._first.get(name) != record.address:",
+            "if False:",
+        ),
+        world=quickly_changing_members,
+    ),
+    mutant(
+        "who introduced itself is found there though it is somebody else by now",
+        "found here",
+        (Joining, "address_of", "if address and self._listens_to(name, incarnation):", "if address:"),
+        world=quickly_changing_members,
+    ),
+    mutant(
+        "a change that was made is asked for again",
+        "trap 29",
+        (MembershipRequests, "_is_in_log", "if after[1] == changed_by(before, change):", "if False:"),
+        story=all_are_replaced_one_after_the_other,
+    ),
+    mutant(
+        "changes that are wanted at once wait for each other",
+        "found here",
+        (
+            membership_changes,
+            "begin",
+            "asked_at = leading.asked_for[change] = leading.heartbeat_due = core.now",
+            _ONE_AT_A_TIME,
+        ),
+        story=two_changes_asked_for_at_once,
+    ),
+]
+
+MEMBERS = [*BOTH_HALVES, *IN_FORCE, *NEW_VOTERS, *LOST_DISKS, *WHO_IS_LISTENED_TO, *GROUPS]

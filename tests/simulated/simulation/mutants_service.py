@@ -1,0 +1,414 @@
+"""Mistakes around the replicated state: the machine, sessions and exactly-once, replies, watches, frames, identities.
+
+"trap N" is the number under which a mistake is known in the code's own comments.
+"""
+
+from __future__ import annotations
+
+from coord.engine.proposals import Numbering, Outbox, Proposal
+from coord.engine.reads import Reads
+from coord.engine.session import OwnSession
+from coord.engine.watches import Watch
+from coord.machine.config_store import ConfigStore
+from coord.machine.expiry import Expiry
+from coord.machine.history import Difference, History
+from coord.machine.sessions import Session
+from coord.machine.state_machine import Machine
+from coord.machine.state_snapshot import Cut
+from coord.member.applying import Applier
+from coord.member.freshness import Freshness
+from coord.member.leader_tasks import LeaderTasks
+from coord.member.replica import Replica
+from coord.member.snapshots import Snapshots
+from coord.raft import batch, leader, sender_check, snapshot_transfer
+from coord.raft.core import Core
+from coord.wire import peer_codec
+from coord.wire.ways import Way
+from simulation.mutation import (
+    damaged_frames,
+    fickle_leaders,
+    impatient_callers,
+    late_pieces,
+    many_terms,
+    moving_watches,
+    mutant,
+    narrow_windows,
+    paused_members,
+    pulled_snapshots,
+    resets_under_load,
+    restarts,
+    silent_members,
+    snapshots,
+    stale_leaders,
+    watched_snapshots,
+    wiped_disks,
+)
+from simulation.scenarios import (
+    falls_due_in_an_idle_group,
+)
+from simulation.scenarios_members import (
+    a_delete_of_nothing,
+    a_session_ends_while_its_member_is_away,
+    a_session_lost_in_a_snapshot,
+    a_stranger_at_a_members_address,
+    frames_go_astray,
+    waits_for_its_first_commit,
+)
+
+EXACTLY_ONCE = [
+    mutant(
+        "a command that comes twice is done twice",
+        "trap 51, curvine #676",
+        (Machine, "_apply_in_session", "if remembered is not None:", "if False:"),
+        world=fickle_leaders,
+    ),
+    mutant(
+        "snapshots leave out the replies that are remembered",
+        "trap 51, dissertation 6.3",
+        (Cut, "__init__", "session.replies.copy()", "{}"),
+        (Session, "compute_digest", "sorted(self.replies.items())", "[]"),
+        world=pulled_snapshots,
+    ),
+    mutant(
+        "every leader is given the writes under new numbers",
+        "trap 51, etcd #4691",
+        (
+            Replica,
+            "_flush",
+            "self.restart_outbox()",
+            'self.own.renew("expired")',
+        ),
+        world=fickle_leaders,
+    ),
+    mutant(
+        "a session says it took replies it still waits for",
+        "trap 51",
+        (Numbering, "advance", "in self._ended", "<= self._drawn"),
+        world=fickle_leaders,
+    ),
+    mutant(
+        "a new leader is not given what the old one lost",
+        "trap 54, etcd #8975",
+        (
+            Replica,
+            "_flush",
+            "if self._outbox_term != core.term:",
+            "if self._outbox_term != core.term and (not self._outbox_term or core.role == LEADER):",
+        ),
+    ),
+    mutant(
+        "what was lost on the way to the leader is not sent again",
+        "trap 54, etcd #5214",
+        (Outbox, "remote", "if now >= self._retry_at:", "if False:"),
+        (Outbox, "deadline", "return self._retry_at", 'return float("inf")'),
+        world=narrow_windows,
+    ),
+    mutant(
+        "every new proposal postpones the retry of a lost one",
+        "found here",
+        (Outbox, "remote", "if not self._on_the_way:", "if True:"),
+        world=resets_under_load,
+    ),
+    mutant(
+        "an append that a connection reset dropped is not sent again",
+        "trap 20",
+        (leader, "_refused", "progress.become_probe(", "bool("),
+        (leader, "on_heartbeat_response", "progress.lost_since(message.round, message.verified)", "False"),
+        world=resets_under_load,
+    ),
+    mutant(
+        "a follower counts its age from the arrival of the leader's answer",
+        "found here",
+        (Freshness, "renewal_answered", "message.index, sent_at,", "message.index, self._replica.now,"),
+        world=paused_members,
+    ),
+    mutant(
+        "a follower is fresh before it has applied what the leader confirmed",
+        "found here",
+        (Freshness, "renewal_answered", "self.expect(message.index,", "self.expect(0,"),
+        world=narrow_windows,
+    ),
+    mutant(
+        "a leader is fresh without an answer from a quorum",
+        "found here",
+        (Freshness, "note_quorum", "core.quorum_contact()", "core.now"),
+        world=stale_leaders,
+    ),
+    mutant(
+        "a member whose session was ended does not open another",
+        "trap 51, atomix #466",
+        (OwnSession, "applied", "self.renew(ended[-1] if ended else sessions.ENDED)", "self.is_open = False"),
+        story=a_session_ends_while_its_member_is_away,
+    ),
+    mutant(
+        "nobody looks for replies in a snapshot",
+        "trap 54",
+        (
+            Applier,
+            "on_install",
+            "if (reply := self._machine.remembered_reply(self._numbering.session, proposal.sequence)) is not None:",
+            "if False:",
+        ),
+        world=pulled_snapshots,
+    ),
+]
+
+OUTCOMES = [
+    mutant(
+        "a withdrawn write is sent all the same",
+        "trap 54",
+        (Proposal, "may_be_sent", "if self.abandoned:\n        return False", "pass"),
+        (Proposal, "may_be_sent", "return False\n        self.sent = True", "pass\n        self.sent = True"),
+        world=impatient_callers,
+    ),
+    mutant(
+        "a write whose time is up is said never to happen",
+        "trap 54",
+        (
+            Replica,
+            "_expire_proposals",
+            "answer = WITHDRAWN if proposal.give_up() else EXPIRED",
+            "answer = WITHDRAWN; proposal.give_up()",
+        ),
+        world=impatient_callers,
+    ),
+    mutant(
+        "what was sent in a lost session is sent again in the next",
+        "trap 51",
+        (OwnSession, "lose_sent", "if proposal.sent:", "if False:"),
+        story=a_session_lost_in_a_snapshot,
+    ),
+    mutant(
+        "a member that stops calls its unanswered writes failed",
+        "trap 54, openraft #2096",
+        (Replica, "end", "proposal.error_at_end(error)", "error"),
+    ),
+    mutant(
+        "reads are answered before the state is as new as they need",
+        "Raft section 8",
+        (Reads, "applied", "and self.ready[0][0] <= index", ""),
+    ),
+    mutant(
+        "reads that nobody could confirm are forgotten",
+        "trap 54, etcd #5214",
+        (Reads, "refused", "self.gathered.append(read)", "pass"),
+    ),
+]
+
+SESSIONS = [
+    mutant(
+        "a new leader counts silence from before its election",
+        "dissertation 6.3",
+        (
+            LeaderTasks,
+            "expire_sessions",
+            "self._due[session] = core.now + found.ttl / NANOSECONDS",
+            "self._due[session] = core.now",
+        ),
+        world=silent_members,
+    ),
+    mutant(
+        "a session lasts half its time",
+        "dissertation 6.3",
+        (
+            LeaderTasks,
+            "_renewed",
+            "received_at + found.ttl / NANOSECONDS",
+            "received_at + found.ttl / 2 / NANOSECONDS",
+        ),
+        world=silent_members,
+    ),
+    mutant(
+        "ephemeral keys outlive their session",
+        "ZooKeeper ZOOKEEPER-1208",
+        (Machine, "_end_session", "for key in sorted(session.keys)", "for key in ()"),
+        (Machine, "_commit", "if owned_before:", "if owned_before in self._sessions.live:"),
+        world=restarts,
+    ),
+    mutant(
+        "a new leader looks without pause at what it may not yet act on",
+        "found here",
+        (LeaderTasks, "deadline", "not core.leads_surely or ", ""),
+        story=waits_for_its_first_commit,
+    ),
+    mutant(
+        "what falls due is looked at by a clock that stands still",
+        "found here",
+        (Replica, "turn", "core.set_time(now)", "pass"),
+        story=falls_due_in_an_idle_group,
+    ),
+]
+
+THE_MACHINE = [
+    mutant(
+        "compare-and-set does not compare",
+        "textbook",
+        (
+            Machine,
+            "_put",
+            "if expected != commands.ANY and",
+            "if False and",
+        ),
+    ),
+    mutant(
+        "a transaction does its first write before it compares",
+        "Redis MULTI",
+        (
+            Machine,
+            "plan",
+            "return self._conflict(session, key, before)",
+            "first = operations[0]; row = self.store.row(first[1])\n"
+            "            if first[0] == commands.PUT and len(operations) > 1:\n"
+            "                self._write(index, session, [self._plan_put(index, session, first[1], row, *first[2:])])\n"
+            "            return self._conflict(session, key, before)",
+        ),
+    ),
+    mutant(
+        "a delete of nothing makes a revision",
+        "textbook",
+        (Machine, "_commit", "if not writes:\n        return", "pass"),
+        story=a_delete_of_nothing,
+    ),
+    mutant(
+        "a plain put keeps the old time to live",
+        "textbook",
+        (Machine, "_plan_put", "if ttl else 0\n", "if ttl else 0 if before is None else before[5]\n"),
+    ),
+    mutant(
+        "a key that was written again falls due when it first was to",
+        "textbook",
+        (ConfigStore, "commit", "if before[5] != after[5]:", "if not before[5] and after[5]:"),
+    ),
+    mutant(
+        "keys end a little early",
+        "textbook",
+        (Expiry, "take_due", "due > now:", "due > now + 200_000_000:"),
+    ),
+    mutant(
+        "the time to live is counted by each member's own clock",
+        "trap 52, etcd #12535",
+        (
+            Machine,
+            "_plan_put",
+            "self._clock.after(ttl) if ttl",
+            '__import__("time").monotonic_ns() + ttl if ttl',
+        ),
+    ),
+    mutant(
+        "entries are stamped by the leader's own clock",
+        "trap 52, dissertation 6.3",
+        (
+            Core,
+            "cluster_time",
+            "return max(self.clock_base + running, self.log.last_time)",
+            "return int(self.now * _NANOSECONDS)",
+        ),
+        world=many_terms,
+    ),
+    mutant(
+        "an installed snapshot does not set the clock",
+        "trap 44",
+        (Machine, "install", "ClusterClock(state.time)", "ClusterClock(self._clock.now)"),
+        world=snapshots,
+    ),
+]
+
+WATCHES = [
+    mutant(
+        "a watch resumes across what is forgotten",
+        "etcd #18089",
+        (History, "since", "if revision < self.compacted:", "if False:"),
+        world=moving_watches,
+    ),
+    mutant(
+        "a watch resumes a change too late",
+        "off by one",
+        (History, "since", "if entry[0] <= revision:", "if entry[0] <= revision + 1:"),
+        world=moving_watches,
+    ),
+    mutant(
+        "a watch that resumes at a member that lags is told again",
+        "etcd #15271",
+        (Watch, "put", "if change.revision < self.first_revision:", "if False:"),
+        world=moving_watches,
+    ),
+    mutant(
+        "a watch is not told what a snapshot changed",
+        "etcd's watch guarantees: reliable",
+        (Snapshots, "_install", "self._untold.append(ready.difference)", "pass"),
+        world=watched_snapshots,
+    ),
+    mutant(
+        "a watch is not told what a snapshot deleted",
+        "etcd's watch guarantees: reliable",
+        (Difference, "compare", "if after.get(key) is None]", "if False]"),
+        world=watched_snapshots,
+    ),
+    mutant(
+        "a watch resumes across what a snapshot skipped",
+        "etcd #18089",
+        (Machine, "install", "self.history.begin_anew(max(self.store.revision, state.store.revision))", "pass"),
+        world=pulled_snapshots,
+    ),
+    mutant(
+        "a watch of newest values tells an old change before a new one",
+        "etcd's watch guarantees: ordered",
+        (Watch, "put", "self._latest.pop(change.key, None)", "pass"),
+    ),
+]
+
+FRAMES_AND_IDENTITIES = [
+    mutant(
+        "checksums of frames cover their headers only",
+        "Amazon S3 in 2008",
+        (peer_codec, "_check_crc", "memoryview(frame)[CRC_END:end]", "memoryview(frame)[CRC_END:body]"),
+        (Way, "write", "zlib.crc32(summed,", "zlib.crc32(summed[: -len(fixed)],"),
+        (Way, "is_whole", "frame[CRC_END:end]", "frame[CRC_END : self.body]"),
+        world=damaged_frames,
+    ),
+    mutant(
+        "checksums of batches are not checked",
+        "Amazon S3 in 2008",
+        (batch, "read_batch", "!= crc:", "!= crc and False:"),
+        world=damaged_frames,
+    ),
+    mutant(
+        "frames for another member are taken in",
+        "trap 48, CockroachDB #37907",
+        (peer_codec, "_check_parties", "recipient != receiver.name or ", ""),
+        story=frames_go_astray,
+    ),
+    mutant(
+        "frames of another group are taken in",
+        "trap 48, openziti/fabric #576",
+        (peer_codec, "same_cluster", "one.group_number == other.group_number or", "True or"),
+        story=a_stranger_at_a_members_address,
+    ),
+    mutant(
+        "a member that lost its disk is believed",
+        "trap 46, CockroachDB #10266",
+        (sender_check, "known", "core.membership.has(sender, incarnation)", "sender in core.membership.members"),
+        (sender_check, "known", "if expected == incarnation:", "if True:"),
+        (Replica, "send", "sender_check.incarnation_of(core, to)", "0"),
+        world=wiped_disks,
+    ),
+    mutant(
+        "members are known by the leader's incarnation",
+        "trap 46",
+        (
+            leader,
+            "_as_heard",
+            "replace(record, incarnation=incarnation)",
+            "replace(record, incarnation=core.incarnation)",
+        ),
+    ),
+    mutant(
+        "a member that has no snapshot is asked for it for ever",
+        "found here",
+        (snapshot_transfer, "tick", "pull.without.add(pull.source)", "pass"),
+        (snapshot_transfer, "on_chunk", "pull.without.add(sender)", "pass"),
+        world=late_pieces,
+    ),
+]
+
+SERVICE = [*EXACTLY_ONCE, *OUTCOMES, *SESSIONS, *THE_MACHINE, *WATCHES, *FRAMES_AND_IDENTITIES]

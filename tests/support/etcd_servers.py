@@ -1,0 +1,201 @@
+"""Real etcd servers on loopback, private to a test: `with Etcd() as etcd: etcd.connect()`."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import threading
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+
+import pytest
+
+import coord
+from coord.etcd.address import parse
+from coord.etcd.gateway import Gateway
+from coord.system.clock import clock
+from support.node_group import STEADY
+from support.ports import free_port
+from support.waiting import MAX_WAIT, until
+
+
+def program(name, package):
+    return shutil.which(name) or pytest.skip(f"there is no {name} here: apt-get install {package}")
+
+
+def soon():
+    """The deadline for a request."""
+    return clock() + MAX_WAIT
+
+
+class Relay:
+    """A port that passes connections on to another. `judge(sent, upward)` is asked about each piece, with all that the
+    dialler has sent since the last answer, or for it; it may block, and False drops the piece without a word."""
+
+    def __init__(self, to):
+        self.port, self._to = free_port(), to
+        self.address = f"etcd://127.0.0.1:{self.port}"
+        self.judge = lambda sent, upward: True
+        #: Returns what to pass back for a piece of the response to `sent`. It must keep the length.
+        self.rewrite = lambda sent, piece: piece
+        self._listener = socket.create_server(("127.0.0.1", self.port))
+        self._sockets, self._threads, self._closed = [], [], False
+        self._spawn(self._accept)
+
+    def cut(self):
+        self.judge = lambda sent, upward: False
+
+    def heal(self):
+        self.judge = lambda sent, upward: True
+        self.reset()
+
+    def reset(self):
+        _shut(*self._sockets)
+
+    def close(self):
+        self._closed = True
+        socket.create_connection(("127.0.0.1", self.port)).close()
+        self._threads[0].join(MAX_WAIT)
+        self.reset()
+        for thread in self._threads:
+            thread.join(MAX_WAIT)
+        self._listener.close()
+
+    def _spawn(self, work, *arguments):
+        thread = threading.Thread(target=work, args=arguments, daemon=True)
+        thread.start()
+        self._threads.append(thread)
+        return thread
+
+    def _accept(self):
+        while not self._closed:
+            near, _ = self._listener.accept()
+            self._sockets.append(near)
+            self._spawn(self._serve, near)
+
+    def _serve(self, near):
+        with near, suppress(OSError), socket.create_connection(("127.0.0.1", self._to)) as far:
+            sent = bytearray()
+            back = self._spawn(self._pass, far, near, sent, False)
+            self._pass(near, far, sent, True)
+            back.join()
+
+    def _pass(self, source, sink, sent, upward):
+        with suppress(OSError):
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while piece := source.recv(1 << 16):
+                if upward:
+                    sent[:] = piece if piece.startswith((b"POST ", b"GET ")) else sent + piece
+                if self.judge(bytes(sent), upward):
+                    sink.sendall(piece if upward else self.rewrite(sent, piece))
+        _shut(source, sink)
+
+
+def _shut(*sockets):
+    for one in sockets:
+        with suppress(OSError):
+            one.shutdown(socket.SHUT_RDWR)
+
+
+class Server:
+    def __init__(self, name, folder, relayed):
+        self.name, self.data, self.log = name, folder / name, folder / f"{name}.log"
+        self.port, self.peer_port = free_port(), free_port()
+        self.relay = Relay(self.peer_port) if relayed else None
+        self.peer_url = f"http://127.0.0.1:{self.relay.port if relayed else self.peer_port}"
+        self.address = f"etcd://127.0.0.1:{self.port}"
+        self.command, self.process = [], None
+
+    def start(self):
+        with self.log.open("ab") as log:
+            # No ETCD_ variable of the environment may configure it.
+            self.process = subprocess.Popen(self.command, stdout=log, stderr=log, env={"GOMAXPROCS": "2"})
+
+    def kill(self):
+        if self.process is not None:
+            self.process.kill()
+            self.process.wait()
+
+    def freeze(self):
+        self.process.send_signal(signal.SIGSTOP)
+
+    def status(self):
+        with closing(Gateway(parse(self.address))) as gateway:
+            return gateway.ask("maintenance/status", {}, soon())
+
+
+class Etcd(ExitStack):
+    """A cluster. Its clients and relays end with it. flags: for each server. tls: what follows "?" in an address."""
+
+    def __init__(self, size=1, *flags, tls=""):
+        super().__init__()
+        self._program, self._size, self._flags, self._tls = program("etcd", "etcd-server"), size, flags, tls
+
+    def __enter__(self):
+        try:
+            self._start()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def _start(self):
+        self.folder = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="coord-etcd-")))
+        self.servers = [Server(f"e{number}", self.folder, self._size > 1) for number in range(self._size)]
+        secure = "s" * bool(self._tls)
+        hosts = ",".join(f"127.0.0.1:{server.port}" for server in self.servers)
+        self.address = f"etcd{secure}://{hosts}" + (self._tls and f"?{self._tls}")
+        for server in self.servers:
+            url = f"http{secure}://127.0.0.1:{server.port}"
+            server.command = [
+                *(self._program, *self.founding(server), f"--listen-peer-urls=http://127.0.0.1:{server.peer_port}"),
+                *(f"--listen-client-urls={url}", f"--advertise-client-urls={url}", "--pre-vote"),
+                *(() if self._size > 1 else ("--heartbeat-interval=20", "--election-timeout=200")),
+                *self._flags,
+            ]
+            if server.relay is not None:
+                self.callback(server.relay.close)
+            self.callback(server.kill)
+            server.start()
+        self.gateway = self.enter_context(closing(Gateway(parse(self.address))))
+        self.ask("kv/range", key="AA==")
+
+    def founding(self, server):
+        """The flags that say who a server is."""
+        peers = ",".join(f"{one.name}={one.peer_url}" for one in self.servers)
+        own = f"--name={server.name}", f"--data-dir={server.data}", f"--initial-advertise-peer-urls={server.peer_url}"
+        return *own, f"--initial-cluster={peers}"
+
+    def ask(self, path, **request):
+        return self.gateway.ask(path, request, soon())
+
+    def connect(self, address=None, **arguments):
+        arguments = {"options": STEADY, "timeout": MAX_WAIT, **arguments}
+        client = coord.connect(address or self.address, **arguments)
+        self.callback(client.stop, 1.0)
+        return client
+
+    def relay(self):
+        """Another way to the first server."""
+        return self.enter_context(closing(Relay(self.servers[0].port)))
+
+    def leader(self):
+        def leads(server):
+            status = server.status()
+            return status.get("leader") == status["header"]["member_id"]
+
+        return until(lambda: next(filter(leads, self.servers), None), "a leader of etcd")
+
+    def isolate(self, server):
+        """Cut it off from the other servers. Its clients still reach it."""
+        own = b"X-Server-From: %x\r" % int(server.status()["header"]["member_id"])
+        for other in self.servers:
+            other.relay.judge = lambda sent, upward: own not in sent
+        server.relay.cut()
+
+    def heal(self):
+        for server in self.servers:
+            server.relay.heal()

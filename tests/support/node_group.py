@@ -1,0 +1,171 @@
+"""Groups of members in this process, over real sockets, that can be cut off from each other."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Any
+
+import coord
+from coord.raft.election import HURRIED_ROUNDS
+from coord.runtime.member import MemberBackend
+from coord.system.clock import clock
+from coord.transports.zeromq import ZeroMQTransport
+from support.safety import check_states
+from support.waiting import MAX_WAIT, until
+
+#: Who falls silent is soon missed. What a busy machine makes of that are more elections and lost sessions, never wrong
+#: answers.
+QUICK = coord.Options(heartbeat=0.05, election_timeout=(0.3, 0.6), session_ttl=2.0, default_timeout=MAX_WAIT)
+#: No leader is deposed and no session lost because the machine is busy.
+STEADY = replace(QUICK, election_timeout=(5.0, 10.0), session_ttl=60.0)
+
+
+def await_renewal(hold: coord.Hold) -> None:
+    """Until its session has been renewed once more. Its end is compared, not how long it is until then: a renewal that
+    takes longer than the one before never makes that longer. What comes between two looks at the clock makes it seem
+    later here, and sooner below."""
+    ends_at = hold.remaining() + clock()
+    until(lambda: clock() + hold.remaining() > ends_at, "a renewal")
+
+
+class CuttableTransport(ZeroMQTransport):
+    """Loses what it is told to lose, without a word, like a network."""
+
+    deaf = False
+    mute = False
+
+    def send(self, peer: str, frame: bytes) -> bool:
+        return True if self.mute else super().send(peer, frame)
+
+    def receive(self, limit: int) -> list[tuple[bytes, bytes]]:
+        frames = super().receive(limit)
+        return [] if self.deaf else frames
+
+
+class CuttableMember(MemberBackend):
+    def _transport(self) -> CuttableTransport:
+        self.network = CuttableTransport(self.config.bind, max_frame_bytes=self.options.max_frame_bytes, clock=clock)
+        return self.network
+
+
+class LabNode(coord.Node):
+    """A node one can cut off."""
+
+    def __init__(self, *arguments, **settings):
+        super().__init__(*arguments, **settings)
+        self._backend = CuttableMember(self, self._backend.config, settings.get("healthcheck"))
+
+    @property
+    def network(self) -> CuttableTransport:
+        return self._backend.network
+
+    def cut_off(self) -> None:
+        self.network.deaf = self.network.mute = True
+
+    def reconnect(self) -> None:
+        self.network.deaf = self.network.mute = False
+        self.network.wake()
+
+    @property
+    def session_id(self) -> int:
+        """The id of its present session, 0 while none is open."""
+        replica = self._caller.running_loop().engine
+        return replica.numbering.session if replica.session_open else 0
+
+
+def stand_now(node: coord.Node) -> None:
+    """If it knows no leader, have it stand now, and soon again, rather than wait for an election timeout."""
+    loop = node._caller.running_loop()
+
+    def stand() -> None:
+        core = loop.engine.core
+        if core.leader is None and core.election.haste == 0:
+            core.election.haste, core.election.due = HURRIED_ROUNDS, loop.clock()
+            core.tick(core.election.due)
+
+    loop.post(stand)
+
+
+class Group:
+    """Members a, b and c. Stopped members start again as new nodes, with their data if the group is durable."""
+
+    def __init__(
+        self, directory: str, *, durable: bool = False, options: coord.Options = QUICK, **changes: Any
+    ) -> None:
+        self._directory = directory
+        self._durable = durable
+        self.options = replace(options, **changes)
+        self.peers = {name: f"ipc://{directory}/{name}" for name in "abc"}
+        #: Those that run.
+        self.nodes: dict[str, LabNode] = {}
+
+    def make(self, name: str) -> LabNode:
+        return LabNode(
+            name,
+            bind=self.peers[name],
+            peers=self.peers,
+            data_dir=os.path.join(self._directory, f"{name}.data") if self._durable else None,
+            options=self.options,
+            registry=None,
+        )
+
+    def start(self, *names: str) -> None:
+        for name in names or self.peers:
+            self.nodes[name] = self.make(name)
+            self.nodes[name].start()
+        stand_now(next(iter(self.nodes.values())))
+
+    def stop(self, *names: str) -> None:
+        for name in names or tuple(self.nodes):
+            self.nodes.pop(name).stop()
+
+    def leader(self, among: Iterable[str] = ()) -> LabNode:
+        """The leader, once it is ready to serve and the other running members, or those given, follow it."""
+
+        def agreed() -> LabNode | None:
+            found = [self.nodes[name].status() for name in (among or self.nodes)]
+            names = {status.leader for status in found}
+            if len(names) != 1 or len({status.term for status in found}) != 1:
+                return None
+            leader = self.nodes.get(names.pop() or "")
+            return leader if leader is not None and leader.status().quorum_ok else None
+
+        node: LabNode = until(agreed, "a leader all agree on")
+        return node
+
+    def followers(self) -> list[LabNode]:
+        leader = self.leader()
+        return [node for node in self.nodes.values() if node is not leader]
+
+    def close(self) -> None:
+        for node in self.nodes.values():
+            if hasattr(node, "network"):
+                node.reconnect()
+        # At once: to hand leadership over they would wait for each other.
+        threads = [threading.Thread(target=_end, args=(node,)) for node in self.nodes.values()]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        self.nodes = {}
+
+
+def _end(node: LabNode) -> None:
+    node.stop(0.0)
+    if node._caller.loop is not None:
+        node._caller.loop._thread.join(MAX_WAIT)
+
+
+def converged(*nodes: coord.Node) -> str:
+    """The state hash all these share, once they do at one index."""
+
+    def shared() -> str:
+        found = [node.status() for node in nodes]
+        check_states({"applied_index": status.applied_index, "state_hash": status.state_hash} for status in found)
+        return found[0].state_hash if len({status.applied_index for status in found}) == 1 else ""
+
+    state_hash: str = until(shared, "equal states")
+    return state_hash

@@ -1,0 +1,88 @@
+"""The pages of the documentation, and what a test needs to run their code as it is written."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import coord
+from support.checkout import ROOT
+from support.waiting import LONG_WAIT
+
+DOCS = ROOT / "docs"
+#: The path of each page by its file name without the suffix, which is unique.
+PAGES = {path.stem: path for path in sorted(DOCS.rglob("*.md"))}
+#: What coord warns of where others leave it no processor. Nothing is wrong with who said it.
+_BUSY = re.compile(
+    r".*: (the background thread woke [\d.]+ s late\. .*the application holds the GIL or the CPU is overloaded\."
+    r"|its session is JEOPARDY: .*)\n?"
+)
+
+
+def read(name: str) -> str:
+    """Return the text of the page `name`."""
+    return PAGES[name].read_text(encoding="utf-8")
+
+
+def blocks(text: str, language: str = "python") -> list[str]:
+    """The blocks of code in that language, in order."""
+    return re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+
+
+def functions(text: str) -> Iterator[tuple[str, str]]:
+    """Module and name of each function that is named as `Class.method()`: it is in the file that was linked last."""
+    module = ""
+    for path, name in re.findall(r"\]\((?:\.\./)*([\w/]+)\.py\)|`([\w.]+)\(\)`", text):
+        if path:
+            module = ("" if path.startswith("coord/") else "coord.") + path.replace("/", ".")
+        else:
+            yield module, name
+
+
+def output(code: str, folder: Path) -> str:
+    """What a reader sees who saves the code in `folder`, and runs it. It has to end well and without a warning."""
+    (folder / "main.py").write_text(code)
+    return typed("python -W error main.py", folder)
+
+
+def typed(block: str, folder: Path) -> str:
+    """What a reader sees who types the block into a shell, in `folder`. Every line has to end well."""
+    done = subprocess.run(
+        ["/bin/sh", "-e"],
+        input=block,
+        capture_output=True,
+        text=True,
+        env=shell_variables(folder),
+        cwd=folder,
+        timeout=LONG_WAIT,
+        check=False,
+    )
+    assert done.returncode == 0 and not complaints(done.stderr), (
+        f"{block}\nended with {done.returncode}:\n{done.stderr}"
+    )
+    return done.stdout
+
+
+def complaints(errors: str) -> str:
+    """What was written on stderr, but for how busy this machine is."""
+    return "".join(line for line in errors.splitlines(keepends=True) if not _BUSY.fullmatch(line))
+
+
+def shell_variables(folder: Path) -> dict[str, str]:
+    """The environment of a shell that finds the `coord` and the `python` under test, put into `folder`."""
+    programs = folder / ".programs"
+    programs.mkdir(exist_ok=True)
+    for name, arguments in (("python", ""), ("coord", "-m coord.cli")):
+        (programs / name).write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} {arguments} "$@"\n')
+        (programs / name).chmod(0o755)
+    plain = {name: value for name, value in os.environ.items() if not name.startswith("COORD_")}
+    return {
+        **plain,
+        "PATH": f"{programs}:{os.environ['PATH']}",
+        "PYTHONPATH": str(Path(coord.__file__).parent.parent),
+    }

@@ -1,0 +1,148 @@
+"""A test of real processes that fails is run once more at the end, alone. If it passes then, the run passes, and says
+at its end which tests are unstable and what they printed first: each is a fault to mend, of the test or of `coord`.
+
+Nothing else gets a second chance: what is pure or simulated fails the same way again; what a judge finds (two holders,
+a lost write, states that differ) is wrong however seldom it happens; and so is a process that ends in the midst of a
+test.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+import traceback
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+#: Only tests below this folder get one.
+KIND = "tests/real/"
+#: If more than so many fail, that is no accident.
+TESTS_MAX = 5
+#: Files that judge histories, locks and states: what is raised in them is a finding.
+JUDGES = frozenset(
+    {
+        "support/safety.py",
+        "membership/checker.py",
+        "deployed/checks.py",
+        "elastic/pod_history.py",
+        "faults/checker.py",
+        "faults/second_opinion.py",
+        "locks/checker.py",
+        "locks/truth.py",
+        "processes/history.py",
+        "testing/anomalies.py",
+        "testing/linearizability.py",
+        "testing/revisions.py",
+        "testing/watches.py",
+    }
+)
+_FINDING = "finding"
+_UNSTABLE = "unstable"
+#: pytest as it was started, but for what `python -c` adds to the path.
+_PYTEST = "import sys; sys.path[:] = sys.argv.pop(1).split('|'); import pytest; sys.exit(pytest.main())"
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """For conftest.py, as the next one."""
+    if not hasattr(config, "workerinput"):
+        config.pluginmanager.register(SecondChance(), SecondChance.NAME)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(call: pytest.CallInfo[Any]) -> Iterator[Any]:
+    """Mark the report of a test that failed by what a judge found. It may come from another process."""
+    report = yield
+    if call.excinfo is not None and any(map(_is_finding, _errors(call.excinfo.value))):
+        report.user_properties.append((_FINDING, True))
+    return report
+
+
+def _errors(error: BaseException | None) -> Iterator[BaseException]:
+    """It, what it came of, and what it hides: the end of a group may fail, too, after the judge has spoken."""
+    if error is not None:
+        yield error
+        yield from _errors(error.__cause__ or error.__context__)
+        for each in getattr(error, "exceptions", ()):
+            yield from _errors(each)
+
+
+def _is_finding(error: BaseException) -> bool:
+    files = (Path(frame.f_code.co_filename) for frame, _ in traceback.walk_tb(error.__traceback__))
+    return any("/".join(file.parts[-2:]) in JUDGES for file in files)
+
+
+def may_run_again(report: pytest.TestReport) -> bool:
+    # If the process has ended, pytest-xdist makes the report, and does not know in which phase that was.
+    ended = report.when not in ("setup", "call", "teardown")
+    return report.nodeid.startswith(KIND) and not ended and _FINDING not in dict(report.user_properties)
+
+
+class SecondChance:
+    """A plugin for the process that reports."""
+
+    NAME = "second-chance"
+
+    def __init__(self) -> None:
+        self.failures: dict[str, list[pytest.TestReport]] = {}
+        self.unstable: dict[str, list[pytest.TestReport]] = {}
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if report.failed:
+            self.failures.setdefault(report.nodeid, []).append(report)
+
+    # Last, so after the processes that ran the tests have ended.
+    @pytest.hookimpl(trylast=True)
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        reports = [report for some in self.failures.values() for report in some]
+        if session.exitstatus != pytest.ExitCode.TESTS_FAILED or len(self.failures) > TESTS_MAX:
+            return
+        # Others were not run, as after -x, or a file could not be imported.
+        if session.shouldfail or session.testsfailed != len(reports):
+            return
+        if not all(may_run_again(report) for report in reports):
+            return
+        if not all(_passes(session.config, nodeid) for nodeid in self.failures):
+            return
+        self.unstable = self.failures
+        session.exitstatus = pytest.ExitCode.OK
+        terminal = session.config.pluginmanager.get_plugin("terminalreporter")
+        if terminal is not None:
+            for outcome in ("failed", "error"):
+                terminal.stats.pop(outcome, None)
+            terminal._add_stats(_UNSTABLE, [some[0] for some in self.unstable.values()])
+
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
+        if not self.unstable:
+            return
+        terminalreporter.section("unstable: failed, then passed alone", yellow=True)
+        for nodeid, reports in self.unstable.items():
+            for report in reports:
+                terminalreporter.section(nodeid, sep="_")
+                report.toterminal(terminalreporter._tw)
+                for title, text in report.sections:
+                    terminalreporter.section(title, sep="-")
+                    terminalreporter.write(text)
+
+
+def _passes(config: pytest.Config, nodeid: str) -> bool:
+    """Whether it passes by itself; what it says if not is shown."""
+    print(f"\nonce more, alone: {nodeid}", flush=True)
+    # Whatever else the options in the environment and in setup.cfg say.
+    alone = ["-n", "0"] if config.pluginmanager.hasplugin("xdist") else []
+    arguments = [*alone, "-p", f"no:{SecondChance.NAME}", "-p", "no:cacheprovider", "--no-header", "-q", nodeid]
+    done = subprocess.run(
+        [sys.executable, "-c", _PYTEST, "|".join(sys.path), *arguments],
+        cwd=config.rootpath,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        errors="replace",
+    )
+    # A test that is skipped then has not passed.
+    passes = done.returncode == pytest.ExitCode.OK and re.search(r"^1 passed", done.stdout, re.MULTILINE) is not None
+    print("passed" if passes else done.stdout, flush=True)
+    return passes

@@ -46,7 +46,9 @@ def parse(text: str) -> Address:
     pairs = [pair.partition("=") for pair in query.split("&") if pair]
     files = {name: expand_path(unquote(path)) for name, _, path in pairs}
     if files.keys() - _TLS_FILES - {"password_file"} or not all(files.values()):
-        raise _refused("the only query parameters are ca=, cert=, key= and password_file=, each with a path")
+        raise _refused(
+            "only the query parameters ca=, cert=, key= and password_file= are allowed, and each needs a path"
+        )
     if scheme == "etcd" and files.keys() & _TLS_FILES:
         raise _refused("ca=, cert= and key= require TLS, so the address must start with etcds://")
     if "key" in files and "cert" not in files:

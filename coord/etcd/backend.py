@@ -58,8 +58,8 @@ class EtcdBackend(ClientBackend):
         self._caller.writes_serially = True
 
     def status(self) -> Status:
-        """Return a status with etcd's term, its revision as every index, and no leader or members. Raises Unavailable
-        if etcd has no quorum."""
+        """Return a status that contains etcd's term, and etcd's revision in place of the log indexes. The status lists
+        no leader and no members. Raises Unavailable if etcd has no quorum."""
         loop, view = self._caller.running_loop(), cast(EtcdView, self._caller.view)
         with view.asking(None) as deadline:
             answer = view.probe(deadline)

@@ -38,7 +38,7 @@ def _changes_in(command: Command) -> tuple[Sequence[Command], Sequence[Command]]
 
 
 class Write:
-    """One put, delete or transaction."""
+    """A single write to the config map: a put, a delete or a transaction."""
 
     def __init__(self, session: EtcdSession, command: Command) -> None:
         self._session, self._layout = session, session.layout
@@ -93,7 +93,8 @@ class Write:
             return {name: self._session.read(span)[1][0] for name, span in spans.items()}
 
     def _judge(self, seen: Seen) -> Reply | list[Json]:
-        """Return a reply that rejects the write, or else the compares that etcd must check, one per key."""
+        """Evaluate the write's conditions. Return a rejection reply if a condition fails. Otherwise return the
+        comparisons that etcd must check, one per key."""
         layout = self._layout
         guards: dict[str | Command, Json] = {}
         for compare in self._compares:
@@ -127,7 +128,7 @@ class Write:
         if session and ttl:
             raise Unsupported(
                 f"{key!r} cannot be ephemeral and have a ttl, because an etcd key has only one lease. Nothing was "
-                "changed. Use one or the other."
+                "changed. Pass either ephemeral=True or ttl=, but not both."
             )
         return _grant(self._session, ttl) if ttl else session
 
@@ -173,7 +174,7 @@ def renew(session: EtcdSession, key: str, ttl: int, expected: int) -> Reply:
 
 
 def _has_length(session: EtcdSession, lease: int, ttl: int) -> bool:
-    """Return whether `lease` has the duration that etcd would grant for `ttl`, or no longer exists."""
+    """Return True if `lease` has the duration that etcd would grant for `ttl`, or if the lease no longer exists."""
     granted = kv.lifetime(session.gateway, lease, NEVER)[1]
     if granted in (0, _seconds(ttl)):
         return True
@@ -208,7 +209,8 @@ def _holds(compare: Command, found: list[kv.Pair]) -> bool:
 
 
 def _pair(found: list[kv.Pair]) -> kv.Pair:
-    """Return the pair that was found, or a pair of zeros for a missing key, as in etcd's compares."""
+    """Return the key-value pair that was found. For a missing key, return a pair whose fields are all zero, which is
+    how etcd's comparisons treat such a key."""
     return found[0] if found else kv.Pair(b"", b"", 0, 0, 0, 0)
 
 

@@ -36,7 +36,7 @@ class Reloading(Generic[T]):
         except (OSError, ValueError) as error:
             names = ", ".join(map(str, self._paths))
             _log.warning(
-                "Cannot reload the credentials for etcd from %s: %s. Using the previous ones.", names, str(error)
+                "Cannot reload the credentials for etcd from %s: %s. Using the previous credentials.", names, str(error)
             )
         return value
 

@@ -70,7 +70,7 @@ class _SessionIds(random.Random):
 
 
 class _WriteQueue(deque[Proposal]):
-    """The proposals that wait for the writer, oldest first."""
+    """The proposals that are waiting for the writer thread, oldest first."""
 
     def add(self, proposal: Proposal) -> None:
         proposal.queued = True
@@ -78,8 +78,8 @@ class _WriteQueue(deque[Proposal]):
 
 
 class EtcdEngine(Turn):
-    """Implements `coord.engine.engine.Engine`. The session is replaced only while the writer is idle, so every pending
-    command is known to have had no effect at that point."""
+    """Implements `coord.engine.engine.Engine` for etcd. The session is replaced only while the writer thread is idle,
+    which guarantees that no pending command has taken effect."""
 
     #: Every read goes to etcd, and is therefore linearizable.
     reads_until = math.inf
@@ -206,7 +206,8 @@ class EtcdEngine(Turn):
     def follow_lock(
         self, name: str, part: bytes, news: Callable[[LockState], None], ended: Callable[[CoordError], None]
     ) -> Feed:
-        """Call `news` with the state of that `part` of a lock's keys, initially and after each change."""
+        """Watch the lock's keys under the sub-prefix `part`. Call `news` with the initial lock state, and again after
+        each change."""
         prefix = self.layout.lock(name)
         pairs: dict[bytes, kv.Pair] = {}
 
@@ -266,7 +267,7 @@ class EtcdEngine(Turn):
             if self.heard_at == -math.inf:
                 self.end(error)
                 return
-            _log.warning("%s: Cannot open a session, and will retry: %s", self._loop.name, error)
+            _log.warning("%s: Cannot open a session and will retry: %s", self._loop.name, error)
         elif not isinstance(error, Ended | OutcomeUnknown):
             raise error
         self._failed_opens += 1
@@ -293,7 +294,7 @@ class EtcdEngine(Turn):
             self._answers.append((proposal.done, reply))
 
     def _take_news(self, result: Any) -> None:
-        """Apply the changes that the writer's last task made to the session and its lock requests."""
+        """Apply the changes that the writer thread's last task made to the session and its lock requests."""
         self.now = self._loop.clock()
         if isinstance(result, Ended | OutcomeUnknown):
             self._give_session_up()
@@ -324,7 +325,7 @@ class EtcdEngine(Turn):
 
     def _take_pulse(self) -> None:
         """Renew or check the session. This runs even if no renewal is due, because only a request can detect a hung
-        server and move the watches to another one."""
+        server and move the watches to another server."""
         number, self._renewal = self._renewal, 0
         if self._standing or self._writes_on_lease:
             self._pace.use(self.now)

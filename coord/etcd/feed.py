@@ -106,11 +106,13 @@ class Feed:
     # -- silent connections
 
     def is_silent(self, since: float) -> bool:
-        """Return whether `jumps` is set and the connection has been open without any message since the time `since`."""
+        """Return whether the connection has been open and silent since the time `since`. Always False unless `jumps` is
+        set."""
         return self._jumps and self._stream is not None and max(self._opened_at, self._heard_at) < since
 
     def missed_changes_query(self) -> Json:
-        """Return a range request that counts the keys and finds at most one that changed since the last message."""
+        """Return a range request that counts the keys, and fetches at most one key that has changed since the last
+        message."""
         return {**self._span, "keys_only": True, "limit": 1, "min_mod_revision": str(self._revision + 1)}
 
     def reconnect_if_behind(self, answer: Json) -> None:
@@ -165,7 +167,7 @@ class Feed:
             self._post(first - 1, [])
 
     def _catch_up(self) -> None:
-        """Deliver the difference between the known keys and the current ones."""
+        """List the keys again, and deliver the changes since the last known state."""
         revision, keys = self._scan(keys_only=True)
         count = sum(pair.revision > self._revision for pair in keys)
         changes: list[kv.Pair] = []
@@ -182,7 +184,7 @@ class Feed:
         return kv.scan(self._gateway, {**self._span, **options}, clock() + READ_SECONDS)
 
     def _probe(self, revision: int) -> int:
-        """Check that the keys can be read at `revision` (0: now), and return etcd's current revision."""
+        """Check that the keys can be read at `revision` (0 for the latest), and return etcd's current revision."""
         request = {**self._span, "count_only": True, "revision": str(revision)}
         return kv.revision_of(self._gateway.ask("kv/range", request, clock() + READ_SECONDS))
 
@@ -256,8 +258,8 @@ class Feed:
     def _cancelled(self, compacted: int) -> None:
         if compacted and not self._jumps:
             raise Compacted(
-                f"etcd has compacted its history up to revision {compacted}, and this watch is at {self._revision}. "
-                "Read the current state, then watch from its revision.",
+                f"etcd has compacted its history up to revision {compacted}, but this watch has only reached revision "
+                f"{self._revision}. Read the current state, then watch from its revision.",
                 revision=compacted + 1,
             )
         # etcd reports an expired login and a revoked permission in the same way. A read logs in again in the first

@@ -68,7 +68,7 @@ class NoLease(CoordError):
 
 
 class LeaseExists(CoordError):
-    """A lease with this id was granted before."""
+    """A lease with this id already exists."""
 
 
 class FutureRevision(CoordError):
@@ -80,13 +80,13 @@ class _LoggedOut(Unavailable):
 
 
 class _AuthenticationDisabled(AuthenticationError):
-    """etcd has authentication disabled, and so refuses a login."""
+    """etcd rejected the login because authentication is disabled."""
 
 
 _LOGIN = "Check the user and password in the address, and that the user's role can read and write the group's prefix."
 _NO_GATEWAY = (
-    "the server has no JSON gateway (404 page not found). etcd's gRPC proxy and peer port have none. Use the client "
-    "ports of etcd's own servers, and set `enable-grpc-gateway: true` if they are configured by a file"
+    "the server has no JSON gateway (404 page not found). etcd's gRPC proxy and peer port do not provide it. Connect "
+    "to the client ports of the etcd servers, and set `enable-grpc-gateway: true` if they use a configuration file"
 )
 _LESS = "Nothing was changed. Send smaller requests, or raise etcd's"
 #: Errors are matched by message, because etcd's codes are too coarse. After any other error, a write may still apply.
@@ -189,8 +189,8 @@ class Gateway:
         return answer
 
     def watch(self, request: Json) -> Stream:
-        """Send a watch request, without waiting for the response. The stream ends when this gateway leaves the server.
-        Raises Unavailable if the request cannot be sent."""
+        """Send a watch request, without waiting for the response. The stream ends when the client fails over to another
+        server. Raises Unavailable if the request cannot be sent."""
         token = self._log_in(math.inf)
         server, until = self._server, clock() + self._patience
         connection = self._connect(server, until)
@@ -210,7 +210,8 @@ class Gateway:
         self._check_open()
 
     def retries(self, action: str, deadline: float = math.inf) -> Retries:
-        """Return the backoff and bound for one retry loop. `action` completes the error message "Could not ..."."""
+        """Return an object that applies backoff and an attempt limit to one retry loop. `action` describes the
+        operation for the error message, which starts with "Could not"."""
         return Retries(self.sleep, action, deadline)
 
     def close(self) -> None:
@@ -256,7 +257,7 @@ class Gateway:
             raise ConfigurationError(f"Cannot use {self.address.shown}: {_NO_GATEWAY}.") from None
 
     def _log_in(self, deadline: float) -> str:
-        """Return the token for one request, after waiting for the client's login if there is none."""
+        """Return the auth token for a request. If the client has no token, wait for it to log in first."""
         if (token := self._login.await_token(deadline)) is None:
             raise _LoggedOut(self._login.problem)
         return token
@@ -280,7 +281,8 @@ class Gateway:
     def _exchange_logged_in(
         self, path: str, request: Json, deadline: float, timeout: float, leaving: Callable[[], None] | None
     ) -> Json:
-        """Send a request to the current server, which has `timeout` seconds to answer once the client is logged in."""
+        """Log in if necessary, then send a request to the current server and wait up to `timeout` seconds for the
+        response."""
         server, token = self._server, None
         try:
             if path == "lease/keepalive" and self._login.token is None:

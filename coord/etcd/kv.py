@@ -1,4 +1,7 @@
-"""Builds JSON requests for etcd's key and lease APIs, and sends the idempotent ones. A span is a range of keys."""
+"""Builds JSON requests for etcd's key and lease APIs, and sends those requests that are idempotent.
+
+In this module, a *span* is a range of keys.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +59,7 @@ def under(prefix: bytes) -> Json:
 
 
 def compare(span: Json, target: str, number: int, result: str = "EQUAL") -> Json:
-    """Return a compare of one field of every key in `span` with `number`.
+    """Build a transaction condition that compares one field of every key in `span` with `number`.
 
     `target` is "MOD", "CREATE", "VERSION" or "LEASE", and `result` is "EQUAL", "LESS" or "GREATER". An empty span is
     treated as one key whose fields are all zero.
@@ -73,7 +76,8 @@ def delete(span: Json) -> Json:
 
 
 def txn(compares: Sequence[Json], operations: Sequence[Json], otherwise: Sequence[Json] = ()) -> Json:
-    """Build a "kv/txn" request. If a compare fails, etcd reads the spans in `otherwise` and omits "succeeded"."""
+    """Build a "kv/txn" request. If a comparison fails, etcd reads the key ranges in `otherwise`, and the response has
+    no "succeeded" field."""
     return {"compare": compares, "success": operations, "failure": [{"request_range": span} for span in otherwise]}
 
 
@@ -92,16 +96,16 @@ def _text(data: bytes) -> str:
 def read(gateway: Gateway, spans: Sequence[Json], deadline: float) -> tuple[int, list[list[Pair]]]:
     """Read all `spans` at one revision. Return that revision and the keys in each span."""
     # A server handles an empty transaction locally, and may return a stale revision.
-    assert spans, "A read with no spans is not linearizable."
+    assert spans, "A read must include at least one key range, or it is not linearizable."
     answer = gateway.ask("kv/txn", txn((), [{"request_range": span} for span in spans]), deadline)
     return revision_of(answer), ranges_of(answer)
 
 
 def scan(gateway: Gateway, span: Json, deadline: float) -> tuple[int, list[Pair]]:
-    """Read one span of any size at one revision, using pagination. Return that revision and the keys."""
+    """Read a key range of any size at a single revision, using pagination. Return that revision and the keys."""
     found: list[Pair] = []
     revision, limit = 0, _PAGE_KEYS
-    retries = gateway.retries("list keys at one revision", deadline)
+    retries = gateway.retries("list the keys at a single revision", deadline)
     while True:
         after = one(found[-1].key + b"\0") if found else {}
         try:
@@ -147,7 +151,7 @@ def keep_alive(gateway: Gateway, leases: Sequence[int], key: bytes, deadline: fl
     renewal therefore counts only if a subsequent linearizable read returns the same term. Any later leader restarts the
     lease's TTL.
     """
-    retries = gateway.retries("renew a lease within one term", deadline)
+    retries = gateway.retries("renew a lease within a single leader term", deadline)
     while True:
         renewals = [gateway.ask("lease/keepalive", {"ID": str(lease)}, deadline) for lease in leases]
         answer = gateway.ask("kv/range", one(key), deadline)

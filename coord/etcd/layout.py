@@ -25,7 +25,7 @@ _PACKED = b"msgpack:"
 
 
 class Layout:
-    """The keys of one group."""
+    """The etcd keys and key prefixes of one group."""
 
     def __init__(self, group: str) -> None:
         self.group = group
@@ -84,7 +84,8 @@ def to_etcd(encoded: bytes) -> bytes:
 
 
 def from_etcd(stored: bytes) -> bytes:
-    """Reverse `to_etcd`. A value that another program wrote in any other format becomes a str if possible, or bytes."""
+    """Convert a stored value back from the format of `to_etcd`. If another program wrote the value in a different
+    format, it is decoded as a str if possible, and as bytes otherwise."""
     with suppress(ValueError, RecursionError):
         if stored.startswith(_PACKED):
             return encode_value(decode_value(b64decode(stored[len(_PACKED) :], validate=True)))

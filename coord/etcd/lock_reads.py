@@ -1,4 +1,5 @@
-"""Reads only the keys that decide whether a request can acquire a lock, so that a long queue adds no client cost.
+"""Reads only the keys that determine whether a request can acquire a lock, so that the client's work does not grow with
+the length of the queue.
 
 etcd sorts a range by value or by creation, and returns only the first keys. Sorting by value sorts by `Claim.rank`.
 """
@@ -20,7 +21,9 @@ _BY_RANK = {"sort_target": "VALUE", "sort_order": "ASCEND"}
 
 
 def read_for(read: Read, prefix: bytes, claim: Claim, created: int, extra: Sequence[bytes] = ()) -> LockState:
-    """Return a partial state in which `claim` is blocked, or else one with every waiter that is ahead of `claim`.
+    """Read enough of the lock's keys to decide whether `claim` can acquire the lock, and return that partial state.
+
+    The state either shows that `claim` is blocked, or includes every waiter that is ahead of `claim`.
 
     Waiters that were not read can only block a request further, so `slot_for(claim)` is the same as for the whole lock.
 

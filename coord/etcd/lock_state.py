@@ -29,7 +29,7 @@ _RANKED = b'{"rank":"'
 
 
 class Claim(NamedTuple):
-    """The value of a request's keys."""
+    """The description of a lock request, which is stored as the value of the request's etcd keys."""
 
     owner: str = ""
     session: int = 0
@@ -56,7 +56,8 @@ class Claim(NamedTuple):
 
     @property
     def rank(self) -> str:
-        """A string that sorts higher priorities first; "" for a named successor, which precedes all priorities."""
+        """A sort key that puts higher priorities first. It is "" for a request that the holder named as its successor,
+        so that such a request sorts before all others."""
         return "" if self.named else f"{PRIORITY_MAX - self.priority:04d}"
 
     def key(self, prefix: bytes, kind: bytes) -> bytes:
@@ -88,8 +89,8 @@ class Found(NamedTuple):
 
 
 class LockState:
-    """A lock's holders, delays and queue. Each is keyed by (session, request), with the oldest hold or the next waiter
-    first.
+    """A lock's holders, lock-delays and queue of waiters. Each is a dict keyed by (session, request). Holders are
+    ordered oldest first, and waiters are in queue order.
 
     A state may be built from only some of the lock's keys: see `coord.etcd.lock_reads`."""
 
@@ -133,7 +134,7 @@ class LockState:
         return [one for one in self.delays.values() if one.claim.slot == min(slots, default=-1)]
 
     def blockers(self, claim: Claim) -> list[Found]:
-        """Return the keys that a blocked waiter must watch in addition to its own.
+        """Return the keys of other requests that a blocked waiter must watch.
 
         The waiter stays blocked while these keys are unchanged (see `WATCHED_MAX` for the exception). The nearest
         waiters are preferred, so that a release wakes only the first one.
@@ -164,7 +165,7 @@ class LockState:
 
 
 def rank_of(pair: Pair) -> str:
-    """Return the rank by which etcd sorts this key's value; "" if the value has none."""
+    """Return the rank by which etcd sorts this key's value, or "" if the value has no rank."""
     return (
         pair.value[len(_RANKED) :].partition(b'"')[0].decode(errors="replace") if pair.value.startswith(_RANKED) else ""
     )

@@ -86,8 +86,8 @@ class SessionLocks:
         return replies.PERMITS_DIFFER, state.permits
 
     def serve(self, request: int) -> None:
-        """Acquire the lock for a waiting request, or record the keys that block it. End the request if its key was
-        deleted or its TTL has expired."""
+        """Try to acquire the lock for a waiting request. If the request is still blocked, record the keys that block
+        it. End the request if its key was deleted or its TTL has expired."""
         standing = self._requests.get(request)
         if standing is None:
             return
@@ -118,7 +118,7 @@ class SessionLocks:
         return self._delete(*command[4:6])
 
     def close(self, command: Command) -> Reply:
-        """End the session. First delete the holds with a TTL, because they may be on separate leases."""
+        """End the session. Locks that are held with a TTL are released first, because they may use separate leases."""
         for request, standing in list(self._requests.items()):
             if standing.ends_at < math.inf:
                 self._delete(standing.name, request)
@@ -127,7 +127,7 @@ class SessionLocks:
 
     def renew(self, command: Command) -> Reply:
         name, request, ttl = command[4], command[5], command[6] / NANOSECONDS
-        id, retries = (self._session.id, request), self._session.gateway.retries(f"renew the hold of {name!r}")
+        id, retries = (self._session.id, request), self._session.gateway.retries(f"renew lock {name!r}")
         while (hold := self._read(name, TAKEN).holders.get(id)) and request in self._requests:
             if revision := self._session.commit([still_there(hold)], self._puts(name, hold.claim, ttl)):
                 self._note(request, Standing(name, hold.claim, hold.token, ttl, clock() + ttl))
@@ -167,7 +167,7 @@ class SessionLocks:
 
     def _while_held(self, command: Command, write: Callable[[LockState, Found], Reply | None]) -> Reply:
         name, request, token = command[4:7]
-        retries = self._session.gateway.retries(f"change the hold of {name!r}")
+        retries = self._session.gateway.retries(f"update the held lock {name!r}")
         while True:
             state = self._read(name, TAKEN)
             hold = state.holders.get((self._session.id, request))
@@ -192,15 +192,16 @@ class SessionLocks:
         return bool(created)
 
     def _watched(self, name: str, state: LockState, claim: Claim) -> Mapping[bytes, Sequence[kv.Pair]]:
-        """Return `state.watched(claim)`, under one prefix for all items of a set of shards. A worker may wait for a
-        thousand items, and each watched prefix needs a connection."""
+        """Return the keys that the waiter must watch, grouped by prefix. All items of a shard set share one prefix,
+        because a worker may wait for a thousand items and each watched prefix needs its own connection."""
         watched, (shards, slash, _) = state.watched(claim), name.partition("/")
         if not (watched and slash and shards.startswith(shard_layout.LOCK)):
             return watched
         return {self._session.layout.lock(shards + slash)[:-1]: [pair for pairs in watched.values() for pair in pairs]}
 
     def _take(self, name: str, state: LockState, claim: Claim, replaced: Sequence[Found], ttl: float) -> int:
-        """Turn `claim` into a hold that replaces the `replaced` keys. Return its token, or 0 if `state` is stale."""
+        """Acquire the lock for `claim`, and delete the keys in `replaced`. Return the fencing token, or 0 if `state` is
+        stale."""
         session, prefix = self._session, state.prefix
         joined = [one for one in state.holders.values() if one.claim.shared][:1]
         claim = claim._replace(epoch=session.epoch.number, joined=joined[0].token if joined else 0)
@@ -223,7 +224,7 @@ class SessionLocks:
         return claim.token(revision)
 
     def _puts(self, name: str, claim: Claim, ttl: float) -> list[Json]:
-        """Return the put operations that write the keys of a hold."""
+        """Return the put operations that record `claim` as a holder of the lock."""
         session, prefix = self._session, self._session.layout.lock(name)
         is_short = ttl < session.options.session_ttl
         puts = [kv.put(claim.held_key(prefix), claim.encode(), self._lease(ttl) if is_short else session.id)]
@@ -248,9 +249,9 @@ class SessionLocks:
             retries.failed()
 
     def _lose(self, name: str, claim: Claim) -> None:
-        """End a request that was lost instead of released. Its lock-delay moves to a new lease that starts now, because
-        the current lease may be renewed indefinitely."""
-        retries = self._session.gateway.retries(f"end the lost hold of {name!r}")
+        """End a request that lost its lock without releasing it. The lock-delay key moves to a new lease that starts
+        now, because the current lease may be renewed indefinitely."""
+        retries = self._session.gateway.retries(f"clean up the lost lock {name!r}")
         while claim.id in (state := self._read(name, TAKEN)).holders or claim.id in state.delays:
             writes = [kv.delete(kv.one(claim.held_key(state.prefix)))]
             if claim.delay:
@@ -266,7 +267,8 @@ class SessionLocks:
         return LockState(prefix, revision, pairs)
 
     def _read_for(self, name: str, claim: Claim, created: int) -> LockState:
-        """Call `read_for`, and also read this session's previous waiting request, which `LockState.watched` prefers."""
+        """Read the lock state that `claim` depends on. Include this session's previous waiting request, because
+        `LockState.watched` prefers to watch that request's key."""
         prefix = self._session.layout.lock(name)
         earlier = (
             one.claim.key(prefix, WAITING)

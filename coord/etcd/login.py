@@ -41,7 +41,7 @@ class _Attempt:
 
 
 class Login:
-    """Holds a client's auth token, and logs in when a new one is needed. Thread-safe."""
+    """Stores a client's auth token, and logs in when a new token is needed. Thread-safe."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class Login:
         self._rejected, self._resend_at, self._give_up_at = "", -math.inf, math.inf
 
     def expire(self, token: str) -> None:
-        """Record that etcd rejected `token`. A late rejection of an older token does not affect the current one."""
+        """Record that etcd rejected `token`. A late rejection of an older token does not affect the current token."""
         with self._lock:
             if self.token == token:
                 self.token, self.problem = None, "the login is in progress"
@@ -82,7 +82,8 @@ class Login:
         return self.token
 
     def _begin(self) -> _Attempt | None:
-        """Return the attempt in flight, after starting one if necessary, or None if no login is needed."""
+        """Return the login attempt that is in flight, starting a new attempt if necessary. Return None if no login is
+        needed."""
         with self._lock:
             if self.token is not None:
                 return None
@@ -146,14 +147,16 @@ class Login:
         return token
 
     def _may_be_rotating(self, rejected: str) -> bool:
-        """Record a rejected password, and return whether to wait for the password file or for etcd to change."""
+        """Record a rejected password. Return True if a password rotation may be in progress, in which case the client
+        keeps retrying."""
         now = clock()
         self._give_up_at = min(self._give_up_at, now + ROTATION_SECONDS)
         if self._address.password_file is None or not self._has_worked or now >= self._give_up_at:
             return False
         self._rejected, self._resend_at = rejected, now + backoff(1, RESEND_SECONDS, RESEND_SECONDS)
         _log.warning(
-            "etcd rejected the password of user %r. The client stops in %.0f s unless password_file and etcd agree.",
+            "etcd rejected the password of user %r. The client will stop in %.0f s unless etcd accepts the password "
+            "in password_file by then.",
             self._address.user,
             self._give_up_at - now,
         )

@@ -44,7 +44,7 @@ class Pace:
         return self._idle_interval if self.idle else self._options.keepalive
 
     def use(self, now: float) -> bool:
-        """Record that something depends on the lease, or is about to. Returns whether the lease is verified."""
+        """Record that the lease is in use, or is about to be used. Return whether its last renewal was verified."""
         self.waking, self.idle = self.waking or self.idle, False
         # With this delay, a client that takes locks in quick succession needs no extra renewal before each one.
         self._check_at = now + self._idle_interval
@@ -56,7 +56,7 @@ class Pace:
         return Plan(verifies=True, checks_use=not self.waking and now >= self._check_at)
 
     def renewed(self, plan: Plan, began: float, unused: bool) -> None:
-        """Record a successful renewal. `unused` is whether the renewal found that nothing depends on the lease."""
+        """Record a successful renewal. `unused` is True if the renewal found that nothing depends on the lease."""
         if plan.verifies:
             self.waking, self._verify_at = False, began + _VERIFY_SECONDS
         if plan.checks_use and self._check_at <= began:  # otherwise a command has used the lease since
@@ -64,7 +64,8 @@ class Pace:
 
 
 def uses_lease(proposal: Proposal) -> bool:
-    """Return whether the command may create a hold, a waiter or an ephemeral key."""
+    """Return whether the command may attach a key to the session's lease, by requesting a lock or by writing an
+    ephemeral key."""
     if proposal.kind == commands.PUT:
         return any(proposal.arguments[2:3])
     if proposal.kind == commands.TRANSACTION:

@@ -1,4 +1,4 @@
-"""Renews a session, and checks that the session and its holds still exist. Runs on a worker thread."""
+"""Renews a session, and checks that the session and its held locks still exist in etcd. Runs on a worker thread."""
 
 from __future__ import annotations
 

@@ -19,8 +19,11 @@ _CONFLICT_FIRST, _CONFLICT_LONGEST = 0.002, 0.25
 
 
 def backoff(failures: int, first: float = 0.05, longest: float = 0.5) -> float:
-    """Return the seconds to wait after `failures` consecutive failures. The limit starts at `first` and doubles up to
-    `longest`; the result is random within the upper half of that limit, so that clients do not retry in step."""
+    """Return the number of seconds to wait after `failures` consecutive failures.
+
+    The upper limit starts at `first` and doubles up to `longest`. The result is a random value between half of that
+    limit and the limit, so that clients do not all retry at the same time.
+    """
     if failures <= 0:
         return 0.0
     # SystemRandom, because forked workers would share the state of any other generator.
@@ -35,8 +38,8 @@ class Retries:
         self._failures = 0
 
     def failed(self) -> None:
-        """Record a failed attempt and wait for the next one. Raises Unavailable after `ATTEMPTS_MAX` attempts, or at
-        the deadline."""
+        """Record a failed attempt, and sleep before the next attempt. Raises Unavailable after `ATTEMPTS_MAX` attempts,
+        or at the deadline."""
         self._failures += 1
         left = self._deadline - clock()
         if self._failures >= ATTEMPTS_MAX or left <= 0:

@@ -1,9 +1,8 @@
 """An etcd session, which consists of a lease and a session key that deduplicates and orders writes.
 
 Every write compares the version of the session key, and stores its own sequence number in that key. As a result, at
-most
-one copy of a retried write is applied, and never after a later write or after the session has ended. If a response is
-lost, the key shows whether the write was applied.
+most one copy of a retried write is applied, and never after a later write or after the session has ended. If a
+response is lost, the key shows whether the write was applied.
 """
 
 from __future__ import annotations
@@ -33,7 +32,8 @@ class GivenUp(Exception):
 
 
 class EtcdSession:
-    """One session in etcd. Its requests block. Only the writer uses it, except for `renew` and `drop_delay_leases`."""
+    """A session in etcd. Its methods block. Only the writer thread calls them, except for `renew` and
+    `drop_delay_leases`."""
 
     def __init__(self, gateway: Gateway, layout: Layout, options: Options, owner: str, id: int) -> None:
         self.gateway, self.layout, self.options, self.owner = gateway, layout, options, owner
@@ -78,7 +78,7 @@ class EtcdSession:
         return kv.keep_alive(self.gateway, [self.id, *self._delays.copy().values()], self._key, deadline) is not None
 
     def drop_delay_leases(self) -> None:
-        """Let the leases for lock-delays expire. No hold may exist or be requested."""
+        """Stop renewing the lock-delay leases. The session must not hold or be waiting for any lock."""
         self._delays = {}
 
     def close(self) -> None:

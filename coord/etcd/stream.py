@@ -86,7 +86,7 @@ class LineDecoder:
         size = _CHUNK_SIZE.match(self._input)
         if size is None:
             if self._input.find(b"\n", 2) >= 0:
-                raise ValueError(f"a malformed chunk: {bytes(self._input[:40])!r}")
+                raise ValueError(f"the HTTP response contains a malformed chunk: {bytes(self._input[:40])!r}")
             self._check_framing()
             return False
         self._remaining = int(size[1], 16)
@@ -99,7 +99,7 @@ class LineDecoder:
 
 
 class Stream:
-    """The messages of one watch request. One thread at a time may use it."""
+    """The stream of responses to a watch request. Only one thread at a time may use it."""
 
     def __init__(
         self, wire: socket.socket, parse: Callable[[bytearray], dict[str, Any]], close: Callable[[], None]

@@ -243,7 +243,8 @@ class EtcdReader:
             return next((self._with_end(pair, deadline) for pair in self._find(key, deadline)), None)
 
     def entries(self, prefix: str) -> list[Entry]:
-        """Return the entries with their expiry times, unlike `range`. This costs one request per key that has a TTL."""
+        """Return the entries under `prefix`, including their expiry times, which `range` omits. This costs one extra
+        request for each key that has a TTL."""
         with self._asking() as deadline:
             pairs = self._scan(prefix, keys_only=False)[1]
             records = [(self._layout.name(pair.key), self._with_end(pair, deadline)) for pair in pairs]

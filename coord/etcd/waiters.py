@@ -1,4 +1,5 @@
-"""Watches the keys that a session's waiting requests depend on, and records which requests the writer must serve.
+"""Watches the keys that a session's waiting lock requests depend on, and tracks which requests the writer thread must
+process next.
 
 All of this module runs on the loop thread.
 """
@@ -37,7 +38,7 @@ class _Watch:
         )
 
     def is_behind(self, request: int) -> bool:
-        """Return whether the watch has started, but has not reported a key that the writer read."""
+        """Return whether the watch has started, but has not yet reported a key that the writer thread has read."""
         return any(0 < self.revision < pair.revision for pair in self.expected[request])
 
 
@@ -74,7 +75,8 @@ class Waiters:
             self.remove(request)
 
     def retry(self) -> None:
-        """Restart failed watches. Add a request to `due` if serving it failed or one of its watches is behind."""
+        """Restart failed watches. Add a request to `due` if its last attempt failed, or if one of its watches is
+        lagging."""
         for watch in self._watches.values():
             if watch.feed.closed:
                 self._start(watch)

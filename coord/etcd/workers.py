@@ -24,7 +24,7 @@ Done = Callable[[Any], None]
 
 
 class Workers:
-    """The worker threads of one client: one for each running task. Only the loop's thread calls these methods."""
+    """A client's pool of worker threads, with one thread per running task. Only the loop thread calls these methods."""
 
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
@@ -80,8 +80,8 @@ class Workers:
             return
         if not self._failed_starts:
             _log.warning(
-                "%s: cannot start a thread for a request to etcd: %s. The request waits for a free thread. Raise the "
-                "limit on threads (ulimit -u, or pids.max of the container).",
+                "%s: cannot start a thread for a request to etcd: %s. The request will wait for a free thread. Raise "
+                "the thread limit (ulimit -u, or pids.max of the container).",
                 self._loop.name,
                 error,
             )
@@ -116,7 +116,8 @@ class Workers:
 
 
 class Lane:
-    """Runs one kind of task on `Workers`, in order and at most `width` at a time. Lanes do not wait for each other."""
+    """A queue that runs one kind of task on the worker threads, in order and at most `width` at a time. Lanes do not
+    wait for each other."""
 
     def __init__(self, workers: Workers, width: int = 1) -> None:
         self._workers, self._free = workers, width
@@ -149,8 +150,8 @@ class Lane:
 
 
 class Wakeups:
-    """The part of a `Transport` that a `Loop` uses. No frame ever arrives: workers post their results, and feeds
-    register their sockets with `poller`."""
+    """Implements the part of the `Transport` interface that a `Loop` uses. It never receives frames. Instead, worker
+    threads post their results, and watches register their sockets with `poller`."""
 
     def __init__(self, gateway: Gateway) -> None:
         self._gateway, self.poller = gateway, Poller()

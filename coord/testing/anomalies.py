@@ -10,7 +10,7 @@ from coord.testing.history import Operation
 #: A read missed a write that had been acknowledged, or seen by another read, before this read started.
 STALE_READ = "stale read"
 #: A read returned a write that had not been invoked yet, or that the replica had not applied yet.
-FUTURE_READ = "read of the future"
+FUTURE_READ = "read from the future"
 #: A read returned the value of a write that had failed or was rejected with a conflict.
 DIRTY_READ = "dirty read of a failed write"
 #: A value, a delete or a revision that no recorded write explains.
@@ -36,16 +36,16 @@ LOST_WRITE = "lost write"
 #: `created` or `version` is inconsistent with the history.
 WRONG_VERSION = "wrong version"
 #: A delete reported that its key existed when it did not, or the other way round.
-WRONG_DELETE = "wrong answer to a delete"
+WRONG_DELETE = "wrong result of a delete"
 #: A local read returned older state than an earlier read in the same process.
-WENT_BACK = "copy went back"
+WENT_BACK = "non-monotonic local read"
 #: A local read missed an earlier write by the same process.
 OWN_WRITE_NOT_SEEN = "own write not seen"
 WATCH_GAP = "watch gap"
 WATCH_DUPLICATE = "watch duplicate"
 WATCH_REORDER = "watch reorder"
 #: A watch reported a change that is outside its range, or that never happened.
-WATCH_FOREIGN = "watch of something foreign"
+WATCH_FOREIGN = "unexpected watch event"
 
 #: How many anomalies a report prints.
 _SHOWN = 10

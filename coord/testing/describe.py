@@ -96,7 +96,7 @@ def describe_membership(membership: Membership) -> str:
 
 
 def _standing(member: MemberRecord) -> str:
-    """Describe whether a member is a voter, a learner or leaving, and whether it has been seen yet."""
+    """Describe a member's status (voter, learner or leaving), and whether the group has had contact with it yet."""
     if member.voter:
         text = ""
     else:
@@ -134,7 +134,7 @@ def describe_send(sender: str, send: Send) -> str:
 
 
 def describe_command(command: Command) -> str:
-    """Describe a command from the Raft core to its driver. Messages omit the sender, which the driver knows."""
+    """Describe a command that the Raft core issues to its driver. Messages are shown without their sender."""
     return _COMMANDS[type(command)](command)
 
 

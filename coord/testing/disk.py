@@ -1,5 +1,5 @@
-"""An in-memory disk for simulated members that can misdirect writes and corrupt data, and the real storage on top of
-it.
+"""An in-memory disk for simulated members, which can misdirect writes and corrupt data. The real storage code runs on
+top of this disk.
 
 `SimDisk.view` tracks the data that is actually durable, so that checkers can compare it with what the storage reported.
 `SimStorage` is `DiskStorage` without its thread. The simulation decides when each sync completes.
@@ -53,7 +53,7 @@ class View:
         self.commit = max(self.commit, persist.commit)
 
     def append(self, batch: Batch) -> None:
-        assert batch.first == self.last + 1, f"{batch!r} written after {self.last}"
+        assert batch.first == self.last + 1, f"{batch!r} does not follow the last index, {self.last}"
         self.batches.append(batch)
         self._firsts.append(batch.first)
 
@@ -74,8 +74,8 @@ class View:
         return self.batches[bisect_right(self._firsts, index) - 1].term
 
     def holds(self, index: int, term: int) -> bool:
-        """Return whether the entry exists. Entries below `base` always do, because snapshots cover only committed
-        data."""
+        """Return whether the entry exists. Entries below `base` are assumed to exist, because snapshots cover only
+        committed data."""
         return index < self.base or self.term_at(index) == term
 
 
@@ -110,7 +110,7 @@ class SimDisk(MemoryDisk):
         rng = self.misdirect
         if rng is not None and offset >= 2 * SECTOR_BYTES:
             self.misdirect, self._lied = None, True
-            self.harm, self.lying = "a write went elsewhere", True
+            self.harm, self.lying = "a write was misdirected", True
             # Move it back by whole sectors, over earlier data.
             offset -= SECTOR_BYTES * (1 + rng.randrange(offset // SECTOR_BYTES))
         super().write(handle, offset, buffers)
@@ -140,7 +140,8 @@ class SimDisk(MemoryDisk):
         return ""
 
     def log_is_synced(self) -> bool:
-        """Return whether all log data and file names are synced. Marks are ignored, because they guarantee nothing."""
+        """Return whether all log data and file names are synced. Header-only marker records are ignored, because
+        durability does not depend on them."""
         names: set[str] = set()
         files = {id(file): name for entries in self._names.values() for name, file in entries.items()}
         for change in self._pending:
@@ -151,7 +152,8 @@ class SimDisk(MemoryDisk):
         return not any(is_segment_name(name) for name in names)
 
     def settle(self, seq: int) -> None:
-        """Add the writes up to `seq`, which the storage reports as durable, to `view` if they really are synced."""
+        """Update `view` with the writes up to `seq`, which the storage has reported as durable. Do nothing unless the
+        log is actually synced."""
         if self.log_is_synced():
             while self.asked and self.asked[0].seq <= seq:
                 self.view.apply(self.asked.pop(0))
@@ -164,7 +166,7 @@ class SimDisk(MemoryDisk):
         return sum(files.values())
 
     def clear_failures(self) -> None:
-        """Cancel all failures that are planned."""
+        """Cancel all scheduled failures."""
         self._failures.clear()
 
     def lose(self, rng: random.Random, *, power: bool) -> SimDisk:
@@ -195,7 +197,7 @@ class SimDisk(MemoryDisk):
         held = len(self._names[DATA][name].data)
         offset = rng.randrange(min(size, held) or 1)
         self.flip(f"{DATA}/{name}", offset, 1 << rng.randrange(8))
-        self.harm = f"a bit of {name} changed"
+        self.harm = f"a bit in {name} was flipped"
         return f"{name} at {offset}"
 
     def compare(self, recovered: Recovered) -> str:
@@ -236,8 +238,8 @@ def _same(found: View, expected: View, snapshot: SnapshotMeta | None) -> bool:
 
 
 class SimStorage(DiskStorage):
-    """The real storage without its thread. It calls `ask` when work is pending, and `work` performs it. With `inline`,
-    writes complete immediately, and `work` is needed only after the disk was full."""
+    """The real storage without its sync thread. It calls `ask` when writes are pending, and the simulation then calls
+    `work`. With `inline`, writes complete immediately, and `work` is needed only after the disk was full."""
 
     def __init__(
         self,

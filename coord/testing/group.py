@@ -34,7 +34,7 @@ Link = tuple[str, str]
 
 
 class World(Protocol):
-    """Runs the members in real or virtual time. `Group` validates every request before passing it on."""
+    """Runs the members in real or virtual time. `Group` validates all arguments before calling these methods."""
 
     virtual: bool
 
@@ -53,7 +53,7 @@ class World(Protocol):
     def resume(self, name: str) -> None: ...
 
     def cut(self, links: Collection[Link]) -> None:
-        """Cut these links, in addition to any that are already cut."""
+        """Cut the given network links, in addition to any links that are already cut."""
         ...
 
     def partition(self, sides: Sequence[Collection[str]]) -> None:
@@ -131,7 +131,8 @@ class Group:
     # -- lifecycle
 
     def start(self) -> Group:
-        """Start all members and return this group. There may be no leader yet, in which case calls wait for one."""
+        """Start all members and return this group. A leader may not have been elected yet, in which case calls to the
+        nodes wait for the election."""
         if self._nodes or self._state == _CLOSED:
             raise RuntimeError(f"This group was {'closed' if self._state else 'started already'}. Create a new one.")
         self._state = ""
@@ -144,7 +145,7 @@ class Group:
         return self
 
     def close(self) -> None:
-        """Stop all members as if they were killed. Idempotent, and never hangs."""
+        """Stop all members as if they were killed. This method is idempotent and never hangs."""
         if self._state != _CLOSED:
             self._state = _CLOSED
             self._world.close()
@@ -176,7 +177,7 @@ class Group:
 
     @property
     def running(self) -> list[Node]:
-        """The running nodes, including paused ones."""
+        """The running nodes, including nodes that are paused."""
         self._check_open()
         return [self._nodes[name] for name in self.names if self._runs(name)]
 
@@ -187,7 +188,7 @@ class Group:
         return self._nodes[self._found]
 
     def followers(self, timeout: float = PATIENCE) -> list[Node]:
-        """Wait for a `leader`, and return the nodes that follow it."""
+        """Wait until there is a leader, and return the nodes that follow it."""
         leader = self.leader(timeout)
         return [self._nodes[name] for name in self._awake() if self._core(name).leader == leader.name != name]
 
@@ -249,7 +250,9 @@ class Group:
                 raise ValueError(f"Member {twice[0]!r} is listed twice. Each member must be on exactly one side.")
             groups = [side for side in (*named, [name for name in self.names if name not in flat]) if side]
             if len(groups) < 2:
-                raise ValueError("All members are on one side, so there is no partition. To end one, call heal().")
+                raise ValueError(
+                    "All members are on one side, so there is no partition. To end a partition, call heal()."
+                )
             self._world.partition(groups)
             side_of = {name: number for number, side in enumerate(groups) for name in side}
             self._cuts = {(one, other) for one in self.names for other in self.names if side_of[one] != side_of[other]}
@@ -342,7 +345,7 @@ class Group:
         """Advance virtual time by `seconds`. Can replace `time.sleep` in the code under test."""
         self._virtual_only("run()", "wait for a specific condition with wait_until()")
         if not seconds >= 0:
-            raise ValueError(f"Invalid seconds={seconds!r}: time can only move forward.")
+            raise ValueError(f"seconds must not be negative, because time can only move forward; got {seconds!r}.")
         self._world.wait(lambda: False, seconds)
 
     def after(self, seconds: float, action: Callable[..., Any], *arguments: Any) -> None:
@@ -362,7 +365,7 @@ class Group:
         if self._cuts:
             lines.append("  cut: " + ", ".join(f"{source} -> {target}" for source, target in sorted(self._cuts)))
         if self._loss or self._delay:
-            lines.append(f"  the network loses {self._loss:.0%} and takes {1000 * self._delay:g} ms")
+            lines.append(f"  the network loses {self._loss:.0%} of messages, with a delay of {1000 * self._delay:g} ms")
         return "\n".join(lines)
 
     # -- internals
@@ -377,9 +380,9 @@ class Group:
 
     def _condition(self, loss: float, delay: float) -> None:
         if not 0 <= loss <= 1:
-            raise ValueError(f"Invalid loss={loss!r}: expected a fraction from 0 to 1.")
+            raise ValueError(f"loss must be a fraction from 0 to 1, got {loss!r}.")
         if not 0 <= delay < float("inf"):
-            raise ValueError(f"Invalid delay={delay!r}: expected a non-negative number of seconds.")
+            raise ValueError(f"delay must be a non-negative number of seconds, got {delay!r}.")
         self._world.set_conditions(loss=loss, delay=delay)
         self._loss, self._delay = loss, delay
 
@@ -435,7 +438,8 @@ class Group:
         return [name for name in self._awake() if (name, source) not in self._cuts and (source, name) not in self._cuts]
 
     def _find_leader(self) -> bool:
-        """Return whether a leader reaches a majority and is followed by every member that it reaches. Sets `_found`."""
+        """Return whether there is a leader that can reach a majority, and that every reachable member follows. Store
+        the leader's name as a side effect."""
         awake = self._awake()
         leading = [name for name in awake if self._core(name).leads_surely]
         if not leading:
@@ -469,8 +473,8 @@ class Group:
         return hashes.pop()
 
     def _everywhere(self, replica: Replica, index: int, timeout: float) -> bool:
-        """Wait until the leader and every member that it reaches have applied `index`, or until it steps down. Return
-        whether the leader itself has applied `index`."""
+        """Wait until the leader and every member that it can reach have applied `index`, or until the leader steps
+        down. Return whether the leader itself has applied `index`."""
         name = replica.identity.name
 
         def known() -> bool:
@@ -494,13 +498,13 @@ def _names(names: Iterable[str] | None, members: int | None) -> tuple[str, ...]:
     if names is None:
         count = 3 if members is None else members
         if not isinstance(count, int) or not 1 <= count <= 25 or count % 2 == 0:
-            raise ValueError(f"Invalid members={count!r}: expected an odd number from 1 to 25.")
+            raise ValueError(f"members must be an odd number from 1 to 25, got {count!r}.")
         return tuple("abcdefghijklmnopqrstuvwxyz"[:count])
     if isinstance(names, str):
-        raise ValueError(f"Invalid names={names!r}: expected a sequence of names, such as ('a', 'b', 'c').")
+        raise ValueError(f"names must be a sequence of names, such as ('a', 'b', 'c'), got {names!r}.")
     given = tuple(names)
     if len(set(given)) != len(given) or len(given) % 2 == 0:
-        raise ValueError(f"Invalid names={given!r}: expected an odd number of different names.")
+        raise ValueError(f"names must contain an odd number of different names, got {given!r}.")
     if members is not None and members != len(given):
         raise ValueError(f"members={members}, but there are {len(given)} names. Pass either members or names.")
     return given
@@ -542,7 +546,7 @@ def _end_session(replica: Replica, owner: str) -> int | None:
 
 
 def _on_its_thread(node: Node, function: Callable[[], int | None]) -> int | None:
-    """Call `function` on the node's background thread; returns 0 when the member has just stopped."""
+    """Call `function` on the node's background thread. Return its result, or 0 if the member has just stopped."""
     try:
         done: int | None = caller_of(node).running_loop().call(function, PATIENCE)
     except CoordError:

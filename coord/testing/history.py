@@ -56,7 +56,7 @@ class Found:
 
 @dataclass(slots=True, frozen=True)
 class Change:
-    """One change of one key, from the log or as a watch reported it."""
+    """A change to a single key, either taken from the log or reported by a watch."""
 
     revision: int
     key: str
@@ -69,7 +69,7 @@ class Change:
 
 @dataclass(slots=True, eq=False)
 class Operation:
-    """One operation of one client."""
+    """A single operation that a client performed, with its timing and its outcome."""
 
     number: int
     #: The coordinator whose local copy and session the operation used. Several clients may share one.
@@ -180,8 +180,7 @@ class History:
         """Create an empty history.
 
         process: the default process of operations, usually the coordinator's name and incarnation. If empty, each
-        client
-            counts as a separate process.
+            client counts as a separate process.
         path: a file to which every event is also appended.
         """
         self._process = process
@@ -298,7 +297,8 @@ class History:
         self._end(operation, FAILED, FOREVER, {})
 
     def unknown(self, operation: Operation) -> None:
-        """Record that the outcome is unknown. Unless the operation was a read, its client then needs a new name."""
+        """Record that the outcome is unknown. Unless the operation was a read, the client must then continue under a
+        new name from `name_for`."""
         self._end(operation, UNKNOWN, FOREVER, {})
 
     def watch(
@@ -376,9 +376,9 @@ class History:
         with self._lock:
             name = (operation.process, operation.client)
             if self._busy.get(name) is not operation:
-                raise HistoryError(f"{operation} has ended already")
+                raise HistoryError(f"{operation} has already ended")
             if now < operation.invoked:
-                raise HistoryError(f"{operation} cannot have returned at {now}")
+                raise HistoryError(f"{operation} cannot have returned at {now}, which is before it was invoked")
             del self._busy[name]
             if outcome == UNKNOWN and operation.kind not in (GET, LOOK, HOLDER):
                 self._retired.add(name)

@@ -47,8 +47,8 @@ def _redirected(handle: Coordinator, address: str) -> Iterator[None]:
     caller, backend = caller_of(handle), backend_of(handle)
     if caller.loop is not None and caller.loop.running:
         _log.warning(
-            "%r was already running in its real group. It is stopped now, and its watches have ended. To keep tests "
-            "away from that group, pass lazy=True and make no calls at import.",
+            "%r was already running in its real group. It has now been stopped, and its watches have ended. To keep "
+            "tests away from the real group, pass lazy=True and do not use the coordinator at import time.",
             handle,
         )
     handle.stop()

@@ -51,7 +51,7 @@ _DELETED = _Deleted()
 
 
 def _show(value: Hashable) -> str:
-    """Format the result of `identity` for display."""
+    """Format a value that `identity` returned, for use in a report."""
     return str(value[1]) if isinstance(value, tuple) else repr(value)
 
 
@@ -168,7 +168,9 @@ class KnownLog:
             if operation.revision:
                 other = self._authors.setdefault(operation.revision, operation)
                 if other is not operation:
-                    self._report.add(REVISION_REUSED, f"two writes at {operation.revision}", [other, operation])
+                    self._report.add(
+                        REVISION_REUSED, f"two writes have revision {operation.revision}", [other, operation]
+                    )
                 continue
             for key, value in operation.puts.items():
                 self._unplaced[key, identity(value)].append(operation)
@@ -196,7 +198,8 @@ class KnownLog:
                 self._report.add(WRONG_VALUE, text, [op for op in (known[1], operation) if op is not None])
 
     def _attribute(self, key: str, revision: int, value: Hashable, who: Operation | None) -> None:
-        """Find the write that set `key` to `value` at `revision`, as reported by the log or by the read `who`."""
+        """Find the write that set `key` to `value` at `revision`. `who` is the read that reported this change, or None
+        if the change comes from the log."""
         author = self._authors.get(revision)
         if author is not None:
             put = identity(author.puts[key]) if key in author.puts else _DELETED if key in author.deletes else None
@@ -228,27 +231,31 @@ class KnownLog:
             self._authors[revision] = operation
         elif self._told.get((key, place)) is None:
             # Another key of this transaction changed at `place`, and `key` did not.
-            self._report.add(SPLIT_TRANSACTION, f"part was applied at {place}, but {key} at {revision}", [operation])
+            self._report.add(
+                SPLIT_TRANSACTION,
+                f"part of the transaction was applied at revision {place}, but {key} changed at revision {revision}",
+                [operation],
+            )
         else:
-            self._report.add(WRITTEN_TWICE, f"{key} at {place} and at {revision}", [operation])
+            self._report.add(WRITTEN_TWICE, f"{key} was written at revisions {place} and {revision}", [operation])
 
     def _report_foreign(
         self, key: str, revision: int, value: Hashable, who: Operation | None, author: Operation | None
     ) -> None:
-        """Report that `key` was `value` at `revision`, which no write explains. `author`: the operation that wrote
-        something else at that revision, if there is one."""
+        """Report that `key` had `value` at `revision`, although no write explains that value. `author` is the operation
+        that wrote something else at that revision, if any."""
         wrote = [op for op in self._operations if key in op.puts and identity(op.puts[key]) == value]
         shown = _show(value)
         told = [who] if who is not None else []
         failed = [op for op in wrote if op.outcome in (FAILED, CONFLICT)]
         if failed and len(failed) == len(wrote):
-            text = f"{key} was {shown} at {revision}, but the write was reported to have had no effect"
+            text = f"{key} was {shown} at revision {revision}, but the write was reported to have had no effect"
             self._report.add(DIRTY_READ, text, [*failed, *told])
         elif author is not None:
             text = f"{key} was {shown} at {revision}, but a different value was written at that revision"
             self._report.add(WRONG_VALUE, text, [author, *told])
         elif placed := [op for op in wrote if op.outcome == OK and op.revision]:
-            text = f"{key} was {shown} at {revision}, but that value was written at {placed[0].revision}"
+            text = f"{key} was {shown} at revision {revision}, but that value was written at {placed[0].revision}"
             self._report.add(WRITTEN_TWICE, text, [placed[0], *told])
         else:
             self._report.add(NEVER_WRITTEN, f"{key} = {shown} was read at {revision} but never written", told)
@@ -272,7 +279,8 @@ class KnownLog:
         return self._by_value.get((key, value), [])
 
     def _place_required(self) -> None:
-        """Infer revisions from successful conditions, each of which shows that the key was put at that revision."""
+        """Infer the revisions of writes from successful conditions. Each such condition proves that its key was written
+        at the required revision."""
         for operation in list(self._authors.values()):
             for key, required in operation.requires.items():
                 if not required or required in self._authors or (key, required) in self._told:
@@ -286,7 +294,10 @@ class KnownLog:
         for (key, value), revisions in self._ambiguous.items():
             candidates = self._unplaced[key, value]
             if len(revisions) > len(candidates):
-                text = f"{key} = {_show(value)} at {sorted(revisions)}, but requested only {len(candidates)} times"
+                text = (
+                    f"{key} = {_show(value)} was written at revisions {sorted(revisions)}, but was requested only "
+                    f"{len(candidates)} times"
+                )
                 self._report.add(WRITTEN_TWICE, text, candidates)
 
     def _build_states(self) -> dict[str, dict[int, Hashable]]:
@@ -312,16 +323,18 @@ class KnownLog:
             there = by_revision.get(revision, set())
             missing = set(operation.puts) - there
             if missing and there:
-                text = f"only {sorted(there)} at {revision}, without {sorted(missing)}"
+                text = f"revision {revision} changed only {sorted(there)}, but not {sorted(missing)}"
                 self._report.add(SPLIT_TRANSACTION, text, [operation])
             elif missing:
-                self._report.add(LOST_WRITE, f"acknowledged at {revision}, which is not in the log", [operation])
+                self._report.add(
+                    LOST_WRITE, f"a write acknowledged at revision {revision} is not in the log", [operation]
+                )
             elif operation.kind == DELETE and operation.existed and not there:
                 self._report.add(LOST_WRITE, f"a delete acknowledged at {revision} is not in the log", [operation])
             for key in set(operation.deletes) - there:
                 last = self.last_change(key, revision)
                 if last and not self.is_deleted(key, last) and operation.kind != DELETE:
-                    text = f"{sorted(there)} at {revision}, and {key} was not deleted"
+                    text = f"revision {revision} changed {sorted(there)}, but did not delete {key}"
                     self._report.add(SPLIT_TRANSACTION, text, [operation])
         for operation in self._operations:
             acknowledged = operation.kind in WRITES and operation.outcome == OK and not self.place_of(operation)

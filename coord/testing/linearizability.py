@@ -5,8 +5,7 @@ search removes ("lifts") a call that precedes every remaining return if the mode
 lifted calls with the resulting state. It backtracks when it reaches a return whose call could not be lifted.
 
 The problem is NP-complete, so the number of steps is limited. Beyond the limit, the result is UNDECIDED, which counts
-as
-a failure. Keep histories small, at about ten clients per key and a few hundred operations. `coord.testing.revisions`
+as a failure. Keep histories small, at about ten clients per key and a few hundred operations. `coord.testing.revisions`
 has checks that need no search.
 """
 
@@ -79,7 +78,7 @@ class Judgement:
         lines = [f"not linearizable: {where}; these operations have no valid order:"]
         left_out = len(self.window) - _SHOWN
         if left_out > 0:
-            lines.append(f"  ({left_out} earlier ones)")
+            lines.append(f"  ({left_out} earlier operations omitted)")
         mark = self.stuck
         lines += [f"{'>' if operation is mark else ' '} {operation}" for operation in self.window[-_SHOWN:]]
         return "\n".join(lines)
@@ -96,7 +95,7 @@ def check_config(operations: Iterable[Operation], *, steps_max: int = STEPS_MAX)
 
 
 def check_locks(operations: Iterable[Operation], *, steps_max: int = STEPS_MAX) -> Judgement:
-    """Check each lock separately."""
+    """Check the linearizability of lock operations, one lock at a time."""
     by_lock: dict[tuple[str, ...], list[Operation]] = defaultdict(list)
     for operation in operations:
         if operation.kind in LOCKS:
@@ -121,7 +120,8 @@ def check(
 def _check_parts(
     parts: dict[tuple[str, ...], list[Operation]], model: Callable[[Sequence[str]], Model], steps_max: int
 ) -> Judgement:
-    """Return the result of the first non-linearizable part, or else of the first undecided part, or else the total."""
+    """Check each part separately. Return the first violation if there is any, then the first undecided result, and
+    otherwise the combined result."""
     whole, undecided = Judgement(), None
     for names, operations in sorted(parts.items()):
         judgement = check(operations, model(names), partition=names, steps_max=steps_max)
@@ -282,8 +282,8 @@ def _search(items: list[_Item], model: Model, steps_max: int) -> tuple[str, int,
 
 
 class _Search:
-    """One search. The linked list holds the calls and returns of completed operations. An open operation may never have
-    taken effect, so the search tries it only when it is blocked at a return."""
+    """A single search for a valid order. The linked list holds the calls and returns of completed operations. An
+    operation that never returned may not have taken effect, so it is tried only when the search is blocked."""
 
     def __init__(self, items: list[_Item], model: Model) -> None:
         self._model = model
@@ -369,7 +369,8 @@ class _Search:
     def _try_open(
         self, at: int, state: Any, taken: int, first: int, seen: set[tuple[int, Any]]
     ) -> tuple[int, Any, int] | None:
-        """Find the first open operation that was called before the return at `at` and that changes the state."""
+        """Find the first operation that never returned, was invoked before the event at position `at`, and changes the
+        state."""
         for position in range(first, len(self._open)):
             place, number = self._open[position]
             if place > at:
@@ -452,12 +453,13 @@ class _Budget:
 
 
 def _may_go(item: _Item) -> bool:
-    """Return whether removing the item cannot introduce a violation. A write must also pass `_nobody_misses`."""
+    """Return whether the item is a candidate for removal from a counterexample. A write can be removed only if no
+    remaining operation observes it, which the caller must check."""
     return _only_looks(item.operation) or item.operation.kind in WRITES
 
 
 def _nobody_misses(gone: set[_Item], rest: list[_Item]) -> bool:
-    """Return whether no operation in `rest` can observe the writes in `gone`."""
+    """Return True if none of the operations in `rest` can observe the writes in `gone`."""
     writes = [item.operation for item in gone if not _only_looks(item.operation)]
     seen = _Seen([item.operation for item in rest]) if writes else None
     return seen is None or all(seen.can_be_left_out(operation) for operation in writes)

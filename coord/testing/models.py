@@ -91,8 +91,11 @@ class ConfigKeys:
         return (0, ((ABSENT, 0),) * len(self._slots))
 
     def prepare(self, operation: Operation) -> Any:
-        """Returns (the read: slot, value and revision; conditions; conditions of which at least one failed; writes;
-        revision; whether the deleted key was there)."""
+        """Convert the operation into the input for `step`.
+
+        The tuple contains the read (slot, value and revision), the conditions that held, the conditions of which at
+        least one failed, the writes, the revision, and whether the deleted key existed.
+        """
         slots = self._slots
         found = operation.found
         reads = None
@@ -149,7 +152,8 @@ class ConfigKeys:
 
 
 def _learn(state: State, slot: int, revision: int) -> State | None:
-    """Return the state with the entry in `slot` fixed at `revision` (0 if unknown), or None if that is impossible."""
+    """Return a new state in which the entry in `slot` has the given `revision`, or None if that is impossible. A
+    revision of 0 means unknown, and leaves the state unchanged."""
     position, entries = state
     _, known = entries[slot]
     if revision == 0 or known == revision:

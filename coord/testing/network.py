@@ -42,7 +42,8 @@ class Conditions:
 
 
 class Network:
-    """Calls `deliver(target, source, frame)` for each frame that arrives. While `calm`, cuts are the only faults."""
+    """A simulated network that calls `deliver(target, source, frame)` for each frame that arrives. While `calm` is set,
+    all faults except cut links are disabled."""
 
     def __init__(
         self,
@@ -68,8 +69,8 @@ class Network:
         self._resets: Counter[Link] = Counter()
 
     def send(self, source: str, target: str, frame: bytes) -> None:
-        """Send a frame. Every call draws the same count of random numbers, so frames do not affect each other's
-        faults."""
+        """Send a frame. Every call consumes the same amount of randomness, so the faults of one frame do not affect
+        later frames."""
         link = (source, target)
         conditions, timeline = self.conditions, self._timeline
         rng = self._chances.get(link)
@@ -139,7 +140,7 @@ class Network:
         self.mend(sorted(self._cut))
 
     def mend(self, links: Iterable[Link]) -> None:
-        """Restore these links."""
+        """Restore the given links after a cut, and deliver any frames that were queued on them."""
         for link in links:
             self._cut.discard(link)
             for frame in self._held.pop(link, ()):

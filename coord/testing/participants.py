@@ -1,5 +1,5 @@
-"""`check_participant`, which tests that a participant keeps transactions atomic under a fault before or after each
-call.
+"""Implements `check_participant`, which injects a fault before and after each call to a participant, and checks that
+transactions stay atomic.
 
 The check uses the real resource, and a group that runs in virtual time.
 """
@@ -59,7 +59,8 @@ def check_participant(
     read: Callable[[Any, str], object],
     mode: Mode = None,
 ) -> None:
-    """Check that a participant keeps its guarantee, or raise AssertionError with the step and the fault that broke it.
+    """Check that a participant keeps its guarantee under faults. If it does not, raise an AssertionError that names the
+    step and the fault.
 
     The check takes a few seconds, plus any time that the resource waits for its own locks. Use a resource that nothing
     else is using.
@@ -98,7 +99,8 @@ def check_participant(
 
 @contextmanager
 def _event_loop() -> Iterator[Await]:
-    """Yield a function that waits for an awaitable, which runs on another thread. It returns other values unchanged."""
+    """Start an event loop on another thread. Yield a function that runs an awaitable on that loop and returns its
+    result. The function returns any other value unchanged."""
     with closing(asyncio.new_event_loop()) as loop:
         thread = threading.Thread(target=loop.run_forever, name="coord-check-participant", daemon=True)
         thread.start()
@@ -159,14 +161,14 @@ class _Kit:
         return [xid[1] for xid in self.adapt(connection).tpc_recover()]
 
     def check_without_group(self) -> str:
-        """Check the identity, and the calls for an unknown transaction. Return the guarantee."""
+        """Check the participant's identity, and how it handles an unknown transaction. Return its guarantee."""
         with self.connected() as one, self.connected() as other:
             first, second = (Branch(_NAME, self.adapt(connection)) for connection in (one, other))
             _demand(first.key == second.key, "two connections to one resource have different identities")
             never = first.xid(secrets.token_hex(8))
             if first.guarantee == MARKABLE:
                 _demand(not first.table.decide(never.gtrid), "an unmarked transaction is reported as committed")
-                _demand(never.gtrid not in first.table.marked(), 'a row "abort" is offered for deletion')
+                _demand(never.gtrid not in first.table.marked(), 'marked() returned an "abort" row for deletion')
             else:
                 first.participant.tpc_commit(never)
                 first.participant.tpc_rollback(never)
@@ -231,15 +233,15 @@ class _Kit:
         with self.connected() as connection:
             prepared = self.prepared(connection)
             for where, id, key, reported in outcomes:
-                _demand(not in_doubt, f"{where}: the transaction stays in doubt")
-                _demand(id not in prepared, f"{where}: its branch stays prepared")
+                _demand(not in_doubt, f"{where}: the transaction is still in doubt")
+                _demand(id not in prepared, f"{where}: the transaction's branch is still prepared")
                 in_map = group["b"].config.get(key, False, linearizable=True)
                 only = "config map" if in_map else "resource"
                 _demand(in_map == bool(self.read(connection, key)), f"{where}: only the {only} has the write")
                 _demand(reported in (None, in_map), f"{where}: the caller got the wrong outcome")
 
     def cause(self, fault: str, group: Group) -> bool:
-        """Cause the fault, and return whether the connection ends with it."""
+        """Inject the fault, and return whether the fault also closes the connection."""
         dies, paused, lost, unreachable = (fault == each for each in _FAULTS)
         if dies:
             group.kill("a")

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 _MARKER = (
     "coord(members=3, names=None, options=None, seed=None, loss=0.0, delay=None): configure the coord_group, "
-    "coord_node and coord_virtual_group fixtures of a test. The arguments are those of coord.testing.Group."
+    "coord_node and coord_virtual_group fixtures of a test. The arguments are the same as for coord.testing.Group."
 )
 _GROUPS: pytest.StashKey[list[Group]] = pytest.StashKey()
 

@@ -38,7 +38,7 @@ class Crash(BaseException):
 
 
 class Watcher:
-    """Receives a callback for every action of a member, as it happens. This base class ignores them all."""
+    """Receives a callback for every action of a member, as it happens. The methods of this base class do nothing."""
 
     def started(self, process: Process) -> None:
         """Called after the process has recovered."""
@@ -65,7 +65,7 @@ class Watcher:
         """Called after the process has installed a snapshot."""
 
     def settling(self, process: Process, sequence: int, reply: Any) -> None:
-        """Called when the process has the reply to a command of its own session."""
+        """Called when the process receives the reply to a command from its own session."""
 
     def after_turn(self, process: Process) -> None:
         """Called at the end of each loop iteration."""
@@ -170,13 +170,15 @@ class Surroundings(Protocol):
 
 
 class Process:
-    """A process from its start until it crashes or stops itself. `Simulation` starts the next one on the same disk."""
+    """A simulated process, from its start until it crashes or stops itself. `Simulation` can then start a new process
+    on the same disk."""
 
     #: Whether a pause simulates an application that holds the GIL instead of a SIGSTOP. libzmq then still handshakes.
     busy = False
 
     def __init__(self, simulation: Surroundings, name: str, life: int, fuse: int = -1) -> None:
-        """Recover from disk. Raises StorageError, IdentityError or ConfigurationError as a real node does, or Crash."""
+        """Recover the state from disk. Like a real node, this may raise StorageError, IdentityError or
+        ConfigurationError. It raises Crash if a simulated crash occurs."""
         self.simulation = simulation
         self.watcher = simulation.watcher
         #: The place where it runs, and which member it is.
@@ -303,7 +305,7 @@ class Process:
         return proposal
 
     def read(self, read: Read) -> None:
-        """Simulate `Loop.read`."""
+        """Queue a read for the next loop iteration, as `Loop.read` does."""
         self.reads.append(read)
         self.wake()
 
@@ -311,7 +313,7 @@ class Process:
         self.simulation.want_turn(self, self.simulation.timeline.now)
 
     def _disk_progressed(self) -> None:
-        """Simulate `Loop.disk_progressed`."""
+        """Wake the process if it needs to handle its disk's progress, as the real loop does."""
         if self.replica.disk_progressed():
             self.wake()
 
@@ -332,7 +334,7 @@ class Process:
     # One loop iteration.
 
     def turn(self) -> None:
-        """Simulate `Loop._turn`. Raises Crash when `fuse` reaches zero."""
+        """Run one loop iteration. Raises Crash when the countdown to a scheduled crash reaches zero."""
         if self.calls:
             self.replica.enqueue(self.proposals)
             self.proposals = []
@@ -355,7 +357,7 @@ class Process:
         self.wake()
 
     def _has_left(self, deadline: float) -> bool:
-        """Run one step of the simulated `Loop._leave`. If more steps remain, schedule the next one and return False."""
+        """Run one step of a graceful shutdown. If more steps remain, schedule the next step and return False."""
         replica = self.replica
         waits = replica.may_decide() and self.local() < deadline
         if not self._handing_over:

@@ -109,7 +109,7 @@ class Disk:
 
 
 class GroupTransport(MemoryTransport):
-    """A transport that can pause the member's thread, which calls it in every loop iteration."""
+    """A transport that can pause the member's thread, by blocking the call that the thread makes in every iteration."""
 
     def __init__(self, network: MemoryNetwork, name: str, turned: Callable[[], None]) -> None:
         super().__init__(network, name, clock)
@@ -139,8 +139,7 @@ class GroupTransport(MemoryTransport):
         self._turned()
 
     def pause(self) -> bool:
-        """Pause the member's thread. Return False if it never calls this transport, because it is hung or has
-        exited."""
+        """Pause the member's thread. Return False if the thread does not respond, because it is hung or has exited."""
         with self._gate:
             self._paused = True
         self.wake()
@@ -215,7 +214,8 @@ class RealWorld:
         self._end(name, ClosedError(f"member {name!r} was killed by the test"))
 
     def _end(self, name: str, error: ClosedError) -> None:
-        """Kill the member. Any later activity of its thread is invisible to other members and to its next process."""
+        """Kill the member. Anything that its thread does afterwards is invisible to the other members, and is not
+        visible after a restart."""
         member = self._members[name]
         loop, transport = caller_of(member.coordinator).running_loop(), member.network
         assert transport is not None
@@ -268,7 +268,8 @@ class RealWorld:
                 self._changed.notify_all()
 
     def wait(self, condition: Callable[[], object], seconds: float) -> bool:
-        """Wait for `condition`. It is called without holding any lock, because it may block on a member's thread."""
+        """Wait until `condition()` is true. The condition is called without holding any lock, because it may block on a
+        member's thread."""
         deadline = clock() + seconds
         with self._changed:
             self._waiting += 1

@@ -71,7 +71,8 @@ def check_revisions(
 
 
 def _place_found(log: KnownLog, operation: Operation, found: Found, floor: int) -> tuple[int, int]:
-    """Return the position at which `found` was written, and the first later change that the operation missed, or 0."""
+    """Return the log position at which `found` was written, and the revision of the first later change that the
+    operation missed. The second value is 0 if no change was missed."""
     revision = found.revision or log.revision_of(operation.key, identity(found.value))
     if not revision:
         return 0, 0
@@ -80,8 +81,8 @@ def _place_found(log: KnownLog, operation: Operation, found: Found, floor: int) 
 
 
 def _place_absent(log: KnownLog, operation: Operation, floor: int) -> tuple[int, int]:
-    """Return the same as `_place_found` for an absent key, using the first position from `floor` at which it was
-    absent."""
+    """Locate a read that found its key absent. Return the log position of the state that it observed, searching from
+    `floor`, and the revision of a change that it missed (0 if it missed no change)."""
     key = operation.key
     least = max(floor, operation.at)
     last = log.last_change(key, least)
@@ -161,7 +162,9 @@ def _check_order(operations: list[Operation], log: KnownLog, report: Report) -> 
 
 def _check_served(operation: Operation, stands: int, report: Report) -> None:
     if operation.at and stands > operation.at:
-        report.add(FUTURE_READ, f"read revision {stands} from a replica at index {operation.at}", [operation])
+        report.add(
+            FUTURE_READ, f"revision {stands} was read from a replica that was at index {operation.at}", [operation]
+        )
 
 
 def _report_missed(operation: Operation, missed: int, floor: _Floor, log: KnownLog, report: Report) -> None:
@@ -174,7 +177,11 @@ def _report_missed(operation: Operation, missed: int, floor: _Floor, log: KnownL
         if floor.place == missed and witness.key != operation.key:
             name = SPLIT_TRANSACTION
     unique = list(dict.fromkeys(involved))
-    report.add(name, f"missed the change to {operation.key} at {missed} after {floor.place} was observed", unique)
+    report.add(
+        name,
+        f"the read missed the change to {operation.key} at {missed} after revision {floor.place} was observed",
+        unique,
+    )
 
 
 def _report_disorder(operation: Operation, revision: int, floor: _Floor, report: Report) -> None:
@@ -182,7 +189,7 @@ def _report_disorder(operation: Operation, revision: int, floor: _Floor, report:
     assert witness is not None
     read = witness.outcome == CONFLICT or witness.kind in (GET, LOOK)
     if read and isinstance(witness.found, Found) and floor.place == revision:
-        report.add(FUTURE_READ, f"{revision} was read before its write was invoked", [witness, operation])
+        report.add(FUTURE_READ, f"revision {revision} was read before its write was invoked", [witness, operation])
     else:
         text = f"revision {floor.place} was returned before the write at {revision} was invoked"
         report.add(OUT_OF_ORDER, text, [witness, operation])
@@ -218,7 +225,11 @@ def _check_look(operation: Operation, stands: int, missed: int, floor: _Floor, l
     involved = [op for op in dict.fromkeys((author, witness, operation)) if op is not None]
     own = author is not None and author.process == operation.process and author.returned < operation.invoked
     name = OWN_WRITE_NOT_SEEN if own else WENT_BACK
-    report.add(name, f"missed the change to {operation.key} at {missed} after {floor.place} was observed", involved)
+    report.add(
+        name,
+        f"the read missed the change to {operation.key} at {missed} after revision {floor.place} was observed",
+        involved,
+    )
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -239,7 +250,7 @@ def _check_conditions(log: KnownLog, report: Report) -> None:
             if required > last and log.may_be_put(key):
                 continue
             author = log.author(last)
-            text = f"the write at {place} required {key} at {required}, but the key was at {there}"
+            text = f"the write at {place} required {key} to be at revision {required}, but the key was at {there}"
             involved = [op for op in (author, operation) if op is not None]
             if required > last:
                 report.add(NEVER_WRITTEN, text, involved)
@@ -250,7 +261,7 @@ def _check_conditions(log: KnownLog, report: Report) -> None:
 
 
 def _check_conflicts(operations: list[Operation], report: Report) -> None:
-    """Check that each conflict returned a state that differs from the required one."""
+    """Check that each conflict returned a state that differs from the state that the operation required."""
     for operation in operations:
         if operation.outcome != CONFLICT or not operation.key:
             continue
@@ -270,7 +281,7 @@ def _check_deletes(operations: list[Operation], log: KnownLog, report: Report) -
         there = last != 0 and not log.is_deleted(key, last)
         if there == operation.existed or (log.may_be_deleted(key) if there else log.may_be_put(key)):
             continue
-        text = f"{key} was {'' if there else 'not '}there before {operation.revision}"
+        text = f"{key} was {'' if there else 'not '}present before revision {operation.revision}"
         author = log.author(last)
         report.add(WRONG_DELETE, text, [op for op in (author, operation) if op is not None])
 
@@ -302,19 +313,22 @@ def _differ(one: int, other: int) -> bool:
 def _wrong_version(log: KnownLog, key: str, found: Found, before: Found | None) -> str:
     created, version, revision = found.created, found.version, found.revision
     if created and created > revision:
-        return f"created at {created}, after it was written"
+        return f"the key was reportedly created at revision {created}, which is after this write"
     if created and version and (version == 1) != (created == revision):
-        return f"version {version}, and created at {created}"
+        return f"version {version} is inconsistent with creation at revision {created}"
     if created:
         deleted = log.next_delete(key, created - 1)
         if 0 < deleted < revision:
-            return f"created at {created}, but deleted at {deleted}"
+            return f"the key was reportedly created at revision {created}, but it was deleted at revision {deleted}"
         puts = log.count_changes(key, created, revision)
         if version and (version < puts or (log.is_whole and version != puts)):
-            return f"version {version} after {puts} known puts since {created}"
+            return f"the key has version {version}, but {puts} puts are known since its creation at revision {created}"
         last = log.last_change(key, created - 1)
         if last and not log.is_deleted(key, last) and not log.may_be_deleted(key):
-            return f"created at {created}, but it was there already at {last}"
+            return f"the key was reportedly created at revision {created}, but it already existed at revision {last}"
     if before is not None and before.created and created and before.created < created <= before.revision:
-        return f"created at {created}, but at {before.revision} it was the one created at {before.created}"
+        return (
+            f"the key was reportedly created at revision {created}, but at revision {before.revision} its creation "
+            f"revision was {before.created}"
+        )
     return ""

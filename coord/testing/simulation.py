@@ -1,8 +1,7 @@
 """Simulates a whole group in one thread and in virtual time, including its processes, disks, clocks and network.
 
 A process runs at a *place*, which is a machine with one disk, one clock and one address. Each initial member has a
-place
-of the same name. More places can be added, including a second place for the same member.
+place of the same name. More places can be added, including a second place for the same member.
 
 A run is fully determined by its seed. The caller supplies the faults, the workload and the checks.
 """
@@ -36,7 +35,7 @@ _NOTICE_SECONDS = (0.005, 0.05)
 
 
 class Simulation:
-    """A simulated group of the members `names`. Time advances only through `run_until` and `timeline`."""
+    """A simulated group whose members are listed in `names`. Time advances only through `run_until` and `timeline`."""
 
     def __init__(
         self,
@@ -88,7 +87,7 @@ class Simulation:
             self._furnish(name, (rates or {}).get(name, 1.0))
 
     def add_place(self, place: str, member: str, options: Options, start: Start, rate: float = 1.0) -> None:
-        """Add a place with an empty disk for a process of `member`, without starting the process."""
+        """Add a simulated machine (a place) with an empty disk for `member`, without starting its process."""
         assert place not in self.members, place
         self.names = (*self.names, place)
         self.members[place], self.starts[place] = member, start
@@ -103,7 +102,7 @@ class Simulation:
         self._disk_chances[place], self._turn_chances[place] = stream(seed, "sync", place), stream(seed, "turn", place)
 
     def place_at(self, address: str) -> str | None:
-        """Return the place with that address, or None."""
+        """Return the name of the simulated machine that has this address, or None."""
         place = address.removeprefix("ipc://")
         return place if place in self.members else None
 
@@ -114,7 +113,7 @@ class Simulation:
         return self.clocks[name].at(self.timeline.now)
 
     def wall_time(self, name: str) -> float:
-        """Return the Unix time on the wall clock of the place `name`."""
+        """Return the Unix time on the wall clock of the simulated machine `name`."""
         return 1_800_000_000 + self.timeline.now
 
     def time_of(self, name: str, local: float) -> float:
@@ -131,7 +130,7 @@ class Simulation:
         return True
 
     def jump(self, name: str, seconds: float) -> None:
-        """Let the clock of `name` jump ahead, as after a suspend that no program noticed."""
+        """Advance the clock of `name` abruptly, as happens when a machine resumes from an unnoticed suspend."""
         self.say(name, f"its clock jumps {seconds:.2f} seconds ahead")
         self.clocks[name].offset += seconds
         process = self.living(name)
@@ -149,8 +148,9 @@ class Simulation:
         return process if process is not None and not process.dead else None
 
     def start(self, name: str, *, fuse: int = -1) -> CoordError | None:
-        """Start a process at that place, on its disk; returns the error if it could not start. See `Process.fuse`."""
-        assert self.living(name) is None, f"{name} lives"
+        """Start a process on the simulated machine `name`, using its existing disk. Return the error if the process
+        could not start. `fuse` schedules a crash, as described for `Process.fuse`."""
+        assert self.living(name) is None, f"{name} is already running"
         self.lives[name] += 1
         self.say(name, f"starts (process {self.lives[name]})")
         self._turns.pop(name, None)
@@ -161,7 +161,7 @@ class Simulation:
             self.disks[name].restart()
             return error
         except Crash:
-            self.say(name, "crashes while it starts")
+            self.say(name, "crashes during startup")
             self.crashes += 1
             self.disks[name] = self.disks[name].lose(self._crash_chance, power=True)
             return None
@@ -202,7 +202,7 @@ class Simulation:
         """Notify `name` that the process of `peer` has died, whether or not that is true."""
         process = self.living(name)
         if process is not None:
-            self.say(name, f"is told that the process of {peer} is gone")
+            self.say(name, f"is notified that the process of {peer} has died")
             process.told(GONE, peer)
             self.want_turn(process, self.timeline.now)
 
@@ -221,7 +221,7 @@ class Simulation:
             self.want_turn(process, self.timeline.now)
 
     def doubt(self, process: Process, place: str, patience: float) -> None:
-        """Simulate `Transport.doubt`, with which `process` probes the process at `place`."""
+        """Simulate a liveness probe from `process` to the process on the simulated machine `place`."""
         why = self._fate(process, place)
         self.say(process.name, f"probes the process of {place}")
         if why:
@@ -231,7 +231,7 @@ class Simulation:
     def _tell_still(self, process: Process, place: str, why: str) -> None:
         # A process that was paused itself cannot conclude anything from a missing response.
         if not process.dead and process.paused_until <= self.timeline.now and self._fate(process, place) == why:
-            self.say(process.name, f"is told that the process of {place} {why}")
+            self.say(process.name, f"is notified that the process of {place} {why}")
             process.told(STILL, place, why)
             self.want_turn(process, self.timeline.now)
 
@@ -355,7 +355,7 @@ class Simulation:
 
     def heal(self) -> None:
         if not self.network.whole:
-            self.say("heal", "every link works again")
+            self.say("heal", "all links are restored")
             self.network.heal()
 
     # -----------------------------------------------------------------------------------------------------------------
@@ -380,6 +380,5 @@ class Simulation:
 
 def _header_number(frame: bytes, place: int) -> int:
     """Read the recipient's incarnation or the group's fingerprint from the frame's header. This lets a trace show
-    frames
-    that the real recipient would reject."""
+    frames that the real recipient would reject."""
     return int.from_bytes(frame[HEADER_BYTES + place : HEADER_BYTES + place + 8], "little")

@@ -90,7 +90,8 @@ class VirtualEvent(threading.Event):
 
 
 class _Refusing(list[Any]):
-    """A future's waiters: `concurrent.futures.wait` and `as_completed` add one before they block the thread."""
+    """Replaces a future's list of waiters, and raises an error when `concurrent.futures.wait` or `as_completed` tries
+    to add a waiter before blocking the thread."""
 
     def append(self, waiter: Any) -> NoReturn:
         raise RuntimeError(
@@ -100,7 +101,8 @@ class _Refusing(list[Any]):
 
 
 class VirtualDispatcher(Dispatcher):
-    """Runs callbacks as events of their own, one at a time for each member, as a thread for callbacks would."""
+    """Runs each callback as a separate simulation event. A member's callbacks run one at a time, as they would on a
+    real callback thread."""
 
     def __init__(self, world: VirtualWorld) -> None:
         super().__init__("virtual")
@@ -313,11 +315,11 @@ class VirtualLoop(Loop):
 
 
 def _not_built_here(loop: Loop, rng: object) -> NoReturn:
-    raise AssertionError("the simulation builds its replicas")
+    raise AssertionError("A virtual loop must not build its engine, because the simulation creates the replicas.")
 
 
 class DiskWatcher(Watcher):
-    """Checks that a restart finds what was written."""
+    """Checks that a restarted process recovers the data that was written to its disk."""
 
     def started(self, process: Process) -> None:
         recovered = process.storage.recovered
@@ -368,8 +370,8 @@ class VirtualWorld:
     def check_thread(self) -> None:
         if threading.get_ident() != self._thread:
             raise RuntimeError(
-                "A group in virtual time can only be used from the thread that created it, and this is another "
-                "thread. To test multithreaded code, use a group in real time."
+                "A group in virtual time can only be used from the thread that created it, but it was called from "
+                "another thread. To test multithreaded code, use a group in real time."
             )
 
     def now(self) -> float:

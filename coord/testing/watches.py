@@ -39,7 +39,8 @@ def check_watch(
 def check_resumed(
     changes: Iterable[Change], watches: Sequence[Watched], *, began_at: int | None = None, until: int | None = None
 ) -> Report:
-    """Check a series of watches that each resume the previous one, both individually and for gaps between them."""
+    """Check a series of watches in which each watch resumes its predecessor. Each watch is checked individually, and
+    the series is checked for gaps between watches."""
     changes = list(changes)
     report = Report()
     told = 0
@@ -61,14 +62,14 @@ def check_resumed(
 
 @dataclass(slots=True)
 class _Step:
-    """One change of the log, and the revision of the next change of the same key."""
+    """A change in the log, together with the revision of the next change to the same key."""
 
     change: Change
     replaced_at: float = _NO_END
 
 
 class _Log:
-    """The changes of the keys with a prefix, in order."""
+    """The changes to the keys under a prefix, in revision order."""
 
     def __init__(self, changes: Iterable[Change], prefix: str) -> None:
         self.changes = sorted(
@@ -108,8 +109,8 @@ def _check_events(watched: Watched, log: _Log, report: Report) -> bool:
 
 
 def _check_gaps(watched: Watched, log: _Log, report: Report, began_at: int | None, until: int | None) -> None:
-    """Check that a change is omitted only if it was overwritten before the watch started or, for a conflating watch,
-    before it was reported.
+    """Check that the watch omitted no changes. A change may be omitted only if it was overwritten before the watch
+    started or, for a conflating watch, before it could be reported.
 
     Every change, reported or omitted, narrows the range in which the watch can have started to [`least`, `most`). If
     that range is empty, an omitted change is a gap.

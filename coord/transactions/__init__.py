@@ -1,1 +1,1 @@
-"""Transactions across databases and the config map: the commit, its recovery, and the adapters for each driver."""
+"""Transactions across databases and the config map: the commit protocols, recovery, and the database adapters."""

@@ -1,4 +1,4 @@
-"""The transaction coordinator's side of a two-phase commit: the order of the steps, and the handling of failures.
+"""Runs a two-phase commit as the transaction coordinator, including the handling of failures at each step.
 
 Only the transaction coordinator can commit. It can therefore roll back on its own before it has proposed the commit,
 and after the group has rejected it. While the outcome is unknown, it leaves prepared branches to recovery.
@@ -41,7 +41,7 @@ _CLEAR_SECONDS = 0.5
 
 
 class Commit:
-    """One transaction with participants, from its first `tpc_begin` to its last `release`."""
+    """A two-phase commit, from the first participant's `tpc_begin` to the last participant's `release`."""
 
     def __init__(self, caller: Caller, timeout: float | None) -> None:
         self._caller, self._timeout, self.ledger = caller, timeout, ledger_of(caller)
@@ -119,7 +119,8 @@ class Commit:
             self._caller.view.saw(self.revision)
 
     def _propose(self, records: Records, compares: Sequence[Command], operations: Sequence[Command]) -> str:
-        """Propose the commit decision, or the intent, to the group. Return the resulting transaction state."""
+        """Propose the commit decision to the group, or the intent to commit if a database decides the outcome. Return
+        the resulting transaction state."""
         prepared = [branch.key for branch in self.of(RECOVERABLE)]
         arguments = compares, operations, self.id, prepared, self._intent
         try:
@@ -134,7 +135,7 @@ class Commit:
             if state == COMMITTED:
                 return state
             if state != ABORTED:
-                raise OutcomeUnknown("its session has ended")
+                raise OutcomeUnknown("the session that started the transaction has ended")
         if reply[0] != replies.OK:
             self._state, self._in_the_way = ABORTED, replies.intent_in(reply)
             outcome(reply, self._caller.view.config)
@@ -160,7 +161,7 @@ class Commit:
         self._intent = ""
         if state == ABORTED:
             self._state = ABORTED
-            raise HeuristicMixed(self.id, (marker.name,), "it was aborted manually while this database committed")
+            raise HeuristicMixed(self.id, (marker.name,), "it was aborted manually while this database was committing")
 
     def end(self) -> None:
         """Finish the branches whose outcome is known, and release the connections. May raise HeuristicMixed."""
@@ -205,9 +206,8 @@ class Commit:
         self._mixed = mixed
 
     def _clear_the_way(self, marker: Branch) -> None:
-        """Resolve the blocking intent if it is overdue. Blocked transactions take SQLite's write lock one after
-        another,
-        which could otherwise starve recovery."""
+        """Resolve the unfinished transaction that blocked this commit, if its recovery is overdue. Otherwise, blocked
+        transactions could starve recovery by taking SQLite's write lock one after another."""
         with suppress(CoordError):
             records = Records(self._caller, _CLEAR_SECONDS)
             status = records.status(self._in_the_way)
@@ -232,7 +232,7 @@ class Commit:
             self._note(error)
         except Exception as error:
             _log.warning(
-                "Transaction %s is %s, but finishing it at %r failed: %s",
+                "Transaction %s is %s, but finishing it at resource %r failed: %s",
                 self.id,
                 self._state,
                 branch.name,

@@ -26,9 +26,8 @@ _PER_COMMAND = commands.OPERATIONS_MAX
 
 
 class Ledger:
-    """One process's transaction IDs and pending acknowledgements. Caller threads only take numbers and append to
-    queues,
-    so a signal handler can safely interrupt them at any point."""
+    """A process's transaction IDs and pending acknowledgements. Application threads only increment a counter and append
+    to queues, so a signal handler can safely interrupt them at any point."""
 
     def __init__(self, loop: Loop) -> None:
         self.loop = loop
@@ -110,7 +109,7 @@ class Ledger:
         self.loop.post(partial(self._submit, maker, arguments))
 
     def settle(self, deadline: float) -> None:
-        """Wait until the group has received this process's pending commands, or until `deadline`."""
+        """Block until the group has received this process's pending commands, or until `deadline`."""
         if self._over or self._unanswered:
             self.loop.call(self._flush, deadline - self.loop.clock())
             self.loop.when(lambda: not self._unanswered or None, deadline)

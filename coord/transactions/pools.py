@@ -12,7 +12,8 @@ from coord.system.callbacks import implementation
 
 
 class PoolFinder:
-    """Finds the pools behind one `connect` function, which may be `pool.getconn` or any wrapper around it."""
+    """Finds the connection pools that a `connect` function uses. The function may be `pool.getconn` or any wrapper
+    around that method."""
 
     def __init__(self) -> None:
         #: The pool of the last psycopg2 connection.
@@ -20,7 +21,8 @@ class PoolFinder:
         self._is_unpooled = False
 
     def call(self, connect: Callable[[], Any]) -> Any:
-        """Return `connect()`. Raises ConfigurationError if it has drained a pool that `pool_of` did not find."""
+        """Call `connect` and return the result. Raises ConfigurationError if `connect` has exhausted a pool that
+        `pool_of` could not find."""
         try:
             return connect()
         except loaded_class("psycopg2.pool", "PoolError") as error:
@@ -32,7 +34,7 @@ class PoolFinder:
             ) from error
 
     def pool_of(self, connection: Any, connect: Callable[[], Any]) -> Any:
-        """Return the pool whose `putconn` must get `connection`, or None if `close()` is the way to release it."""
+        """Return the pool to which `connection` must be returned with `putconn`, or None if it should be closed."""
         pool = getattr(connection, "_pool", None)
         if isinstance(pool, loaded_class("psycopg_pool.base", "BasePool")):
             return pool
@@ -49,7 +51,8 @@ class PoolFinder:
 
 
 def loaded_class(module: str, name: str) -> Any:
-    """Return a class for `isinstance`, without importing its module. Nothing matches if it is not imported."""
+    """Look up a class for use with `isinstance`, without importing its module. If the module is not loaded, return an
+    empty tuple, which matches nothing."""
     return getattr(sys.modules.get(module), name, ())
 
 
@@ -59,8 +62,8 @@ def _has_lent(pool: Any, connection: Any) -> bool:
 
 
 def _psycopg2_pools() -> list[Any]:
-    """Return a list that includes the pools of psycopg2, except those from before a `gc.freeze()`. This scans the heap,
-    so callers must cache the result.
+    """Return a list of objects that includes every psycopg2 pool, except pools created before a `gc.freeze()`. This
+    scans the heap, so callers must cache the result.
 
     There is no other way to tell `lambda: pool.getconn()` from `lambda: psycopg2.connect()`: the pool lends plain
     connections, which have no reference to it.

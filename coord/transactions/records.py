@@ -45,7 +45,8 @@ class TransactionStatus:
 
 
 class Records:
-    """Access to the group's transaction records during one API call. All of its waits share `timeout`."""
+    """Provides access to the group's transaction records during one API call. `timeout` limits the total waiting
+    time."""
 
     def __init__(self, caller: Caller, timeout: float | None) -> None:
         self.caller, self.ledger = caller, ledger_of(caller)
@@ -65,20 +66,20 @@ class Records:
             self.deadline += self.ledger.loop.clock() - began
 
     def is_ours(self, id: str) -> bool:
-        """Return whether the transaction started in this group, rather than in a group that shares the database or
-        whose backup this group was restored from."""
+        """Return whether the transaction started in this group. It may instead belong to another group that shares the
+        database, or to the group whose backup this group was restored from."""
         return commands.fits(id, commands.TRANSACTION_ID) and id[:16] == self.ledger.stem(self.caller, self.left)[:16]
 
     def is_known_foreign(self, id: str) -> bool:
-        """Return whether another group began the transaction. Unlike `is_ours`, this neither waits for a session nor
-        raises: it returns False if it cannot find out."""
+        """Return whether the transaction is known to have started in another group. Unlike `is_ours`, this method does
+        not wait for a session or raise an error. It returns False if the origin cannot be determined."""
         with suppress(CoordError):
             stem = self.caller.view.stem(self.ledger.loop.engine.numbering.session, self.left)[0]
             return stem is not None and commands.fits(id, commands.TRANSACTION_ID) and id[:16] != stem[:16]
         return False
 
     def can_report(self) -> bool:
-        """Return whether the group's protocol version has records for branches in doubt."""
+        """Return whether the cluster protocol version supports reporting in-doubt branches."""
         version = self.caller.view.stem(self.ledger.loop.engine.numbering.session, self.left)[1]
         return active("reported branches", version)
 

@@ -1,4 +1,4 @@
-"""Finishes the branches that transaction coordinators left behind. It proposes an abort, then follows the group's
+"""Finishes the branches that transaction coordinators left behind. Recovery proposes an abort, then follows the group's
 decision.
 
 Any number of resolvers can run concurrently, even alongside a transaction coordinator that was only slow. The grace
@@ -38,12 +38,12 @@ def check_name(name: object) -> str:
     """Return the name of a resource as a plain string. Raises ConfigurationError if it is invalid."""
     name = plain(name)
     if not isinstance(name, str) or not commands.fits(f"{name}@any", commands.BRANCH):
-        raise ConfigurationError(f"name={name!r:.100}: expected 1 to 64 ASCII letters, digits and _.:/-")
+        raise ConfigurationError(f"name must consist of 1 to 64 ASCII letters, digits or _.:/-, got {name!r:.100}")
     return name
 
 
 class Branch:
-    """A participant with the name of its resource."""
+    """A transaction participant, together with the name of its resource."""
 
     def __init__(self, name: str, participant: Participant) -> None:
         self.name, self.participant, self.guarantee = name, participant, participant.guarantee
@@ -51,7 +51,7 @@ class Branch:
         self.key = f"{name}@{participant.identity()}"
         if not commands.fits(self.key, commands.BRANCH):
             raise ConfigurationError(
-                f"The identity in {self.key!r:.200} is invalid. It must be 1 to 64 ASCII letters, digits and _.:/-"
+                f"The identity in {self.key!r:.200} is invalid. It must be 1 to 64 ASCII letters, digits or _.:/-"
             )
 
     @property
@@ -123,7 +123,7 @@ class Branch:
 
 @contextmanager
 def connected(resource: Resource) -> Iterator[Branch]:
-    """Yield a branch on a connection of `resource`, which is released afterwards."""
+    """Open a connection to `resource`, and yield a `Branch` for it. The connection is released afterwards."""
     with resource.participant() as participant:
         yield Branch(resource.name, participant)
 
@@ -215,7 +215,7 @@ class Resolver:
     def _find_due(
         self, branch: Branch, records: Records, prepared: list[str], unfinished: dict[str, TransactionStatus]
     ) -> list[TransactionStatus]:
-        """Return the transactions in which recovery should do this resource's part now."""
+        """Return the transactions whose branch at this resource is due for recovery."""
         now = self._loop.clock()
         self._seen = {id: self._seen.get(id, now) for id in prepared if commands.fits(id, commands.TRANSACTION_ID)}
         found = {id: status for id, status in unfinished.items() if branch.key in (status.marker, *status.pending)}
@@ -236,9 +236,9 @@ class Resolver:
         state = branch.finish(records, status)
         if state not in (INTENT, IN_DOUBT):
             records.ledger.count("recovered")
-            _log.info("%s: recovered %r of transaction %s: %s", self._loop.name, branch.name, id, state)
+            _log.info("%s: recovered branch %r of transaction %s: %s", self._loop.name, branch.name, id, state)
         elif not records.is_ours(id) and (state == INTENT or id in self._seen):
-            self._warn(id, "another group started it, or this group did before it was restored")
+            self._warn(id, "another group started it, or this group started it before being restored from a backup")
         elif state == IN_DOUBT and id in self._seen:
             self._warn(id, "it is older than the commits that the group remembers")
 
@@ -246,9 +246,10 @@ class Resolver:
         if id not in self._warned:
             self._warned.add(id)
             _log.warning(
-                "%s: The outcome of transaction %s is unknown, because %s. Its part at %r stays unfinished. Compare "
-                "the data. If `coord txn ls` lists the transaction, run `coord txn resolve ID` with `--outcome "
-                "committed` or `--outcome aborted`. Otherwise commit or roll back the prepared branch manually.",
+                "%s: The outcome of transaction %s is unknown, because %s. Its branch at %r remains unfinished. Check "
+                "the data to determine the outcome. If `coord txn ls` lists the transaction, run `coord txn resolve "
+                "ID` with `--outcome committed` or `--outcome aborted`. Otherwise commit or roll back the prepared "
+                "branch manually.",
                 self._loop.name,
                 id,
                 reason,

@@ -1,4 +1,4 @@
-"""`coordinator.transactions`: the resources that this process recovers, and the transactions that are in doubt."""
+"""Implements `coordinator.transactions`, which registers resources for recovery and resolves in-doubt transactions."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ _OVER = (COMMITTED, ABORTED, FORGOTTEN)
 
 
 class Transactions:
-    """Recovery of two-phase commits. Methods with a `timeout` need a quorum, and raise Unavailable or OutcomeUnknown
-    without one. All methods are safe to retry."""
+    """Manages the recovery of two-phase commits. Methods that take a `timeout` need a quorum, and otherwise raise
+    Unavailable or OutcomeUnknown. All methods are safe to retry."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
@@ -45,15 +45,17 @@ class Transactions:
         mode: Mode = None,
         work: Callable[[Any, Any], object] | None = None,
     ) -> None:
-        """Let this process recover the transactions that any process leaves unfinished at the resource `name`.
+        """Register the resource `name`, so that this process recovers the transactions that any process leaves
+        unfinished there.
 
         Starts one thread, which stops with the coordinator. Does not block, and may be called before the coordinator
         starts. A second call replaces `connect`.
 
-        connect: returns a connection of a kind that `enlist` takes or of an SQLAlchemy `Engine`, or a context manager
-            that yields one, as `pool.connection` does. It is called every few seconds in one of the workers that have
-            registered the resource. Each connection is then closed, or returned to its pool. While `connect` fails or
-            reaches a standby, this worker logs a warning, leaves recovery to the others, and keeps trying.
+        connect: a function that returns a connection, or a context manager that yields a connection, as
+            `pool.connection` does. The connection must be of a type that `enlist` accepts, or come from a SQLAlchemy
+            `Engine`. The function is called every few seconds in one of the workers that have registered the resource.
+            Each connection is then closed, or returned to its pool. While `connect` fails or reaches a standby, this
+            worker logs a warning, leaves recovery to the other workers, and keeps trying.
         mode: the mode that is passed to `enlist`.
         work: for three-phase commit, on a `coord.Node`. `work(connection, argument)` performs the work that another
             member requested with `call`, on one of four additional threads. An exception is a vote to abort.
@@ -63,8 +65,8 @@ class Transactions:
         check_mode(mode)
         if not callable(connect) or hasattr(connect, "cursor"):
             raise TypeError(
-                f"connect={connect!r}: expected a function that returns a new connection, or a method of a pool such "
-                "as pool.connection, pool.getconn or engine.connect"
+                "connect must be a function that returns a new connection, or a method of a pool such as "
+                f"pool.connection, pool.getconn or engine.connect, got {connect!r}"
             )
         check_sync(connect, "transactions.register(connect=...)")
         if work is not None:
@@ -86,9 +88,12 @@ class Transactions:
             self._caller.at_each_start(begin, f"the recovery of {name!r}")
 
     def in_doubt(self, *, timeout: float | None = None) -> list[TransactionStatus]:
-        """Return the unfinished transactions, oldest first: intents, decisions with an unacknowledged branch, and those
-        that recovery has reported as "in doubt". Commits in flight appear for a fraction of a second. A prepared but
-        undecided branch is not listed, because only its database knows about it."""
+        """Return the unfinished transactions, oldest first.
+
+        The list includes transactions in the state "intent", decided transactions with an unacknowledged branch, and
+        transactions that recovery has reported as "in doubt". Commits in flight appear for a fraction of a second. A
+        prepared but undecided branch is not listed, because only its database knows about it.
+        """
         self._caller.require("transactions")
         records = self._records(timeout)
         return sorted([*records.unfinished(), *self._at_site()], key=lambda status: -status.age)
@@ -102,7 +107,7 @@ class Transactions:
     def status(self, id: str, *, timeout: float | None = None) -> TransactionStatus:
         """Return the current status of a transaction. Raises ValueError if `id` is not a transaction ID.
 
-        Only its participants know about a three-phase commit, and each returns its local view.
+        A three-phase commit is known only to its participants, and each participant returns its local view.
         """
         self._caller.require("transactions")
         if fits(id, ID):
@@ -124,20 +129,20 @@ class Transactions:
         An intent remains unresolved if its database is unreachable, or if it came from a backup and the database has no
         row for it. `timeout` does not apply to database calls.
 
-        For a three-phase commit it waits until the participants have decided, or until `timeout`.
+        For a three-phase commit, this method waits until the participants have decided, or until `timeout`.
 
         Use `outcome` and `finished` only for manual repairs, because wrong values break atomicity. Raises Conflict if
         they do not match the transaction's state.
 
         outcome: for an unresolved intent, or a transaction that is "in doubt": the outcome that you found in the
             data. Recovery then finishes the branches.
-        finished: names of the resources whose prepared branches you have finished, or given up.
+        finished: the names of the resources whose prepared branches you have finished or abandoned.
         """
         self._caller.require("transactions")
         if outcome not in (None, COMMITTED, ABORTED):
-            raise ValueError(f'outcome={outcome!r}: expected "committed", "aborted" or None')
+            raise ValueError(f'outcome must be "committed", "aborted" or None, got {outcome!r}')
         if isinstance(finished, str):
-            raise TypeError(f"finished={finished!r}: expected a list of names")
+            raise TypeError(f"finished must be a list of names, got {finished!r}")
         if fits(id, ID):
             if outcome or finished:
                 raise Conflict(f"{id} is a three-phase commit, which only its participants can decide and finish.")
@@ -164,7 +169,8 @@ class Transactions:
         return records
 
     def _finish(self, records: Records, status: TransactionStatus) -> str:
-        """Finish the local branches and return the first outcome seen, because the record may be removed meanwhile."""
+        """Finish the transaction's branches at this process's resources. Return the first outcome observed, because the
+        group may remove the record in the meantime."""
         if status.state not in (COMMITTED, ABORTED, IN_DOUBT):
             status = replace(status, state=records.resolve(status.id)[0])
         marker = status.marker.partition("@")[0]
@@ -184,7 +190,8 @@ class Transactions:
 def _repair(
     records: Records, status: TransactionStatus, outcome: str | None, finished: Sequence[str]
 ) -> TransactionStatus:
-    """Record what an operator has decided or finished, and return the status. Raises Conflict if it does not fit."""
+    """Record an operator's manual repair, and return the new status. Raises Conflict if the repair does not match the
+    transaction's state."""
     id = status.id
     witness = _witness(records, status, outcome)
     decides = outcome is not None and status.state in (INTENT, IN_DOUBT) and witness
@@ -208,7 +215,8 @@ def _repair(
 
 
 def _witness(records: Records, status: TransactionStatus, outcome: str | None) -> str:
-    """Return the witness for `commands.resolve` with which an operator decides the transaction, or "" if none."""
+    """Return the branch to pass as the witness to `commands.resolve` when an operator decides the outcome, or "" if
+    there is no such branch."""
     if not status.pending:
         return status.marker
     # Recovery presumes no abort for another group's id, so the record must stay until the branches are rolled back.
@@ -230,8 +238,8 @@ def warn_if_unattended(transactions: Transactions, branch: Branch, mode: Mode, t
             return  # do not fail because of a warning; the next transaction checks again
         if not holders:
             _log.warning(
-                "No worker recovers %r. If this process dies during a commit, its rows, keys and locks stay locked. "
-                "Call transactions.register(%r, connect=...) in the workers.",
+                "No worker recovers transactions on %r. If this process dies during a commit, the transaction's rows, "
+                "keys and locks will stay locked. Call transactions.register(%r, connect=...) in the workers.",
                 branch.name,
                 branch.name,
             )

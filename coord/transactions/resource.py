@@ -1,4 +1,4 @@
-"""A registered resource: gets a connection from the application's `connect`, checks it, and releases it."""
+"""Opens, checks and releases connections to a registered resource, using the application's `connect` function."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Resource:
 
 
 def _unwrap(connection: Any) -> Any:
-    """Return the driver's connection within the result of SQLAlchemy's `Engine.connect` or `Engine.raw_connection`."""
+    """Extract the driver's connection from the result of SQLAlchemy's `Engine.connect` or `Engine.raw_connection`."""
     if isinstance(connection, loaded_class("sqlalchemy.engine", "Connection")):
         connection = connection.connection
     if isinstance(connection, loaded_class("sqlalchemy.pool", "PoolProxiedConnection")):

@@ -23,15 +23,15 @@ _FIRST_BACKOFF, _BACKOFF_MAX = 0.1, 2.0
 
 
 class Retries:
-    """The attempts of one call of `run_transaction`."""
+    """Tracks the attempts and the backoff of one `run_transaction` call."""
 
     def __init__(self, attempts: int) -> None:
         check_number("attempts", attempts, 1, _ATTEMPTS_MAX)
         self._attempts, self._failed, self._backoff = attempts, 0, _FIRST_BACKOFF
 
     def backoff_after(self, tx: DistributedTransaction, error: Exception) -> float | None:
-        """Return the longest delay before the next attempt, in seconds. Return None if `error`, with which `tx` has
-        ended, must be raised instead."""
+        """Return the maximum delay before the next attempt, in seconds. Return None if `tx` must not be retried, in
+        which case the caller raises `error`."""
         self._failed += 1
         if self._failed >= self._attempts or not _is_retryable(tx, error):
             return None

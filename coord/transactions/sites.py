@@ -1,5 +1,5 @@
-"""A member's resources in three-phase commits. Runs the work that transaction coordinators send, and finishes
-branches."""
+"""The participant's side of a three-phase commit. Runs the work that transaction coordinators send to this member, and
+then commits or rolls back the branches."""
 
 from __future__ import annotations
 
@@ -39,7 +39,10 @@ def branch_id(loop: Loop, id: str) -> str:
 
 def must_prepare(branch: Branch) -> None:
     if branch.guarantee != RECOVERABLE:
-        raise ConfigurationError(f"{branch.name!r} is {branch.guarantee}. Three-phase commit needs a durable prepare.")
+        raise ConfigurationError(
+            f"Resource {branch.name!r} has the guarantee {branch.guarantee!r}. Three-phase commit needs a durable "
+            "prepare, which only a recoverable resource supports."
+        )
 
 
 def is_retryable(error: Exception) -> bool:
@@ -69,8 +72,7 @@ class SiteHost:
     def __init__(self, loop: Loop, resources: Mapping[tuple[str, Mode], Resource]) -> None:
         self._loop, self._resources, self._registers = loop, resources, member_of(loop).registers
         #: The number of transactions queued on each worker. A separate thread finishes transactions, because the
-        #: workers
-        #: may be waiting for their rows.
+        #: workers may be waiting for rows that those transactions have locked.
         self._workers = {loop.executor("3pc-work"): 0 for _ in range(_WORKERS)}
         self._finisher = loop.executor("3pc-finish")
         self._decided: dict[str, bool] = {}
@@ -107,7 +109,7 @@ class SiteHost:
     # On the other threads.
 
     def _work(self, id: str, work: bytes) -> tuple[tuple[str, ...], str]:
-        """Run the work. Return the prepared branches, or the reason why this member votes no."""
+        """Run and prepare the requested work. Return the prepared branches, or the reason for voting to abort."""
         if not self._loop.running or status_at(self._loop, id).state != UNDECIDED:
             return (), "it came too late"
         try:
@@ -135,7 +137,8 @@ class SiteHost:
         return branch
 
     def _finish(self, decided: dict[str, bool]) -> tuple[str, ...]:
-        """Finish the branches, and return the resources that have no branch of these transactions left."""
+        """Commit or roll back the branches of the decided transactions. Return the resources at which all of those
+        branches are now finished."""
         clean = []
         for resource in list(self._resources.values()):
             try:
@@ -156,7 +159,8 @@ class SiteHost:
         return tuple(clean)
 
     def recover(self, branch: Branch, prepared: list[str]) -> list[str]:
-        """Finish this member's prepared branches that have no pending record. Return those with an unknown outcome.
+        """Finish this member's prepared branches that have no pending record. Return the branches whose outcome is
+        unknown.
 
         Either the member never voted for such a branch, or a database failover has lost its commit.
         """
@@ -175,8 +179,8 @@ class SiteHost:
         return unknown
 
     def _may_have_forgotten(self, age: float | None) -> bool:
-        """Return whether a branch is so old that its outcome may be forgotten, with the same clock margin as
-        `Outcomes.covers`. A branch without an age is presumed to be recent."""
+        """Return whether a branch is so old that this member may have forgotten its outcome. This uses the same clock
+        margin as `Outcomes.covers`. A branch of unknown age is presumed to be recent."""
         paxos = self._registers.paxos
         horizon = max(self._started, paxos.sites.horizon) if paxos is not None else self._started
         return age is not None and 2 * age >= self._loop.clock() - horizon

@@ -41,7 +41,8 @@ _FOR_VOTES = 0.7
 
 
 class _NeedsDurableMember(Unsupported, ConfigurationError):
-    """This error is also a ConfigurationError, because existing programs catch that."""
+    """Raised if the transaction coordinator is not a member with durable storage. It is also a ConfigurationError,
+    because existing programs catch that exception."""
 
 
 class ThreePhaseTransaction:
@@ -69,11 +70,15 @@ class ThreePhaseTransaction:
         self._work: dict[str, dict[str, Any]] = {plain(name): {} for name in (caller.name, *participants)}
         if isinstance(participants, str) or len(self._work) < 3:
             raise ConfigurationError(
-                f"participants={participants!r}: three or more are needed, including this member, so that a majority "
-                "can continue without it. A participant without work can serve as a witness."
+                f"Invalid participants={participants!r}. At least three participants are needed, including this "
+                "member, so that a majority can continue if this member fails. A participant without work can serve "
+                "as a witness."
             )
         if strangers := self._work.keys() - member.core.membership.members.keys():
-            raise ConfigurationError(f"{min(map(repr, strangers))} is not a member. Only members store votes on disk.")
+            raise ConfigurationError(
+                f"{min(map(repr, strangers))} is not a member. Only members can participate, because participants "
+                "must store their votes on disk."
+            )
         #: The ID to pass to `Transactions.status` at any participant.
         self.id = f"3pc-{secrets.token_hex(12)}"
         self._branches: list[Branch] = []
@@ -82,11 +87,15 @@ class ThreePhaseTransaction:
         self._state = ABORT
 
     def enlist(self, resource: T, *, name: str) -> T:
-        """Enlist a resource, as in `DistributedTransaction.enlist`. It must support prepare and be registered here."""
+        """Enlist a resource, as in `DistributedTransaction.enlist`. The resource must support prepared transactions,
+        and must be registered in this process."""
         self._check_open()
         name = plain(name)
         if not is_registered(self._transactions, name) or any(branch.name == name for branch in self._branches):
-            raise ConfigurationError(f"Enlist {name!r} only once, after transactions.register({name!r}, connect=...).")
+            raise ConfigurationError(
+                f"Cannot enlist {name!r}. Call transactions.register({name!r}, connect=...) first, and enlist each "
+                "resource only once."
+            )
         branch = Branch(name, adapt(resource))
         must_prepare(branch)
         branch.begin(branch_id(self._loop, self.id))
@@ -94,9 +103,11 @@ class ThreePhaseTransaction:
         return resource
 
     def call(self, member: str, name: str, argument: Value = None) -> None:
-        """Ask another participant to call its registered `work` for the resource `name` with `argument`, at commit
-        time.
-        Does not block. Raises QuotaExceeded if the arguments for one member exceed 64 KiB."""
+        """Schedule work on another participant. At commit time, `member` calls the `work` function that it registered
+        for the resource `name`, and passes it `argument`.
+
+        Does not block. Raises QuotaExceeded if the arguments for one member exceed 64 KiB.
+        """
         self._check_open()
         member, name = plain(member), check_name(name)
         if member not in self._work or member == self._caller.name:
@@ -115,7 +126,7 @@ class ThreePhaseTransaction:
     delete = require = require_revision = require_exists = require_empty = require_value = put
 
     def commit(self) -> None:
-        """Commit the transaction. Return once it is decided and this member's branches are finished.
+        """Commit the transaction. Blocks until the outcome is decided and this member's branches are finished.
 
         The other participants finish asynchronously. Raises TransactionAborted if it aborted, and TransactionInDoubt if
         no majority of the participants responds within the timeout.
@@ -137,7 +148,7 @@ class ThreePhaseTransaction:
                 "voted no" not in reason,
             )
         if self._state != COMMIT:
-            raise TransactionInDoubt(self.id, why="no majority of its participants has answered")
+            raise TransactionInDoubt(self.id, why="a majority of its participants did not respond")
 
     def rollback(self) -> None:
         """Roll back the transaction. Does nothing if it has already ended."""
@@ -166,11 +177,15 @@ class ThreePhaseTransaction:
         self._caller.require_time(self._timeout)
         deadline = self._caller.deadline(loop, self._timeout)
         if (work := loop.when(self._seated, deadline)) is None:
-            raise TimeoutError("the participants are not in the roster yet; that needs a leader and protocol version 2")
+            raise TimeoutError(
+                "the participants are not in the roster yet; updating the roster of members requires a leader and "
+                "protocol version 2"
+            )
         sites, begun, told = self._registers.start().sites, loop.waiter(), loop.waiter()
         if len(sites.records) >= RECORDS_MAX:
             raise QuotaExceeded(
-                f"{RECORDS_MAX} transactions are waiting for participants that are unreachable and were not removed."
+                f"{RECORDS_MAX} transactions are waiting for participants that are unreachable and have not been "
+                "removed from the group."
             )
         try:
             loop.post(
@@ -191,7 +206,8 @@ class ThreePhaseTransaction:
         return ""
 
     def _seated(self) -> dict[int, bytes] | None:
-        """Return the work by member number, or None until all participants have a number. Runs on the loop's thread."""
+        """Return the encoded work, keyed by member number, or None if a participant has no number yet. Runs on the loop
+        thread."""
         if not self._registers.may_start or not (post := self._registers.start().post).ready:
             return None
         numbers = {seat.name: seat.number for seat in post.roster.seats}

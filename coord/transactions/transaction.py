@@ -44,11 +44,13 @@ class DistributedTransaction(Transaction):
 
     @property
     def id(self) -> str:
-        """The ID for `Transactions.status`. It is set by the commit, and is "" if two phases were not needed."""
+        """The transaction ID to pass to `Transactions.status`. It is "" before the commit, and if a two-phase commit
+        was not needed."""
         return self._commit.id if self._commit is not None and self._commit.is_known else ""
 
     def enlist(self, resource: T, *, name: str, mode: Mode = None) -> T:
-        """Start a transaction on `resource` that commits or rolls back with this one, and return `resource`.
+        """Start a transaction on `resource` that commits or rolls back together with this transaction. Return
+        `resource`.
 
         Blocks on the database, and on the group once per session. Raises Unavailable if the group does not respond, and
         ConfigurationError if the resource cannot take part.
@@ -87,7 +89,8 @@ class DistributedTransaction(Transaction):
         return resource
 
     def commit(self) -> int:
-        """Commit the transaction. Return the revision of the decision, or 0 if there is none yet or none was needed.
+        """Commit the transaction. Return the revision at which the group recorded the commit decision, or 0 if the
+        decision has not been recorded yet or was not needed.
 
         The timeout applies to the group, but not to the databases. If a branch fails after the decision, no error is
         raised and recovery finishes the branch.
@@ -130,8 +133,8 @@ class DistributedTransaction(Transaction):
         """Raise if called in a forked child. The coordinator cannot check this, because it may serve the child too."""
         if self._is_inherited:
             raise ForkedError(
-                f"Cannot use this transaction in a forked child. It and its connections belong to process {self._pid}. "
-                "Nothing was changed. Start a new transaction with new connections."
+                "Cannot use this transaction in a forked child. The transaction and its connections belong to process "
+                f"{self._pid}. Nothing was changed. Start a new transaction with new connections."
             )
 
     def __enter__(self) -> DistributedTransaction:
@@ -171,12 +174,13 @@ class DistributedTransaction(Transaction):
 
 
 def may_have_committed(tx: DistributedTransaction) -> bool:
-    """Return False if it is certain that no part of `tx`, which has ended, has committed or will commit."""
+    """Return whether any part of the ended transaction `tx` may have committed, or may still commit."""
     if tx._map_attempted:
         return tx._map_refusal is None
     return tx._is_inherited or (tx._commit is not None and not tx._commit.is_aborted)
 
 
 def refusal_of(tx: DistributedTransaction) -> CoordError | None:
-    """Return the error with which the commit of the map alone failed, if another attempt may succeed."""
+    """Return the error that rejected a transaction without participants, if a retry may succeed. Otherwise return
+    None."""
     return tx._map_refusal

@@ -28,7 +28,8 @@ _GUARANTEES = {
     "best effort": (BEST_EFFORT,),
 }
 _USE_BEST_EFFORT = (
-    'If a crash may lose its part, enlist it in a two-phase commit with mode="best effort", and do not register it.'
+    'If you can tolerate losing its changes in a crash, enlist it in a two-phase commit with mode="best effort", and '
+    "do not register it."
 )
 #: The remedy if a participant's guarantee does not fit the mode.
 _REMEDIES = {RECOVERABLE: 'Use mode="prepare".', MARKABLE: 'Use mode="marker".', BEST_EFFORT: _USE_BEST_EFFORT}
@@ -43,13 +44,13 @@ ASYNC_SCOPED_SESSION = "sqlalchemy.ext.asyncio.async_scoped_session"
 
 def check_mode(mode: Mode) -> None:
     if mode not in _GUARANTEES:
-        raise ConfigurationError(f'mode={mode!r}: expected "prepare", "marker", "best effort" or None')
+        raise ConfigurationError(f'mode must be "prepare", "marker", "best effort" or None, got {mode!r}')
 
 
 def adapt(resource: Any, mode: Mode = None, wait: Await | None = None) -> Participant:
-    """Return the participant for `resource`. Raises ConfigurationError if there is none in this mode.
+    """Return the participant for `resource`. Raises ConfigurationError if the resource does not support `mode`.
 
-    wait: set by `coord.aio`, which calls the participant on another thread than the application's.
+    wait: set by `coord.aio`, which calls the participant on a different thread from the application's.
     """
     check_mode(mode)
     participant: Participant = resource if hasattr(resource, "guarantee") else _find(resource, mode, wait)
@@ -57,7 +58,7 @@ def adapt(resource: Any, mode: Mode = None, wait: Await | None = None) -> Partic
 
 
 def is_asynchronous(resource: object) -> bool:
-    """Return whether `adapt` needs `wait` for this resource."""
+    """Return whether `resource` is asynchronous, in which case `adapt` requires the `wait` argument."""
     return is_instance(resource, "psycopg.AsyncConnection", "asyncpg.Connection", _ASYNC_SESSION, ASYNC_SCOPED_SESSION)
 
 
@@ -76,12 +77,12 @@ def is_instance(resource: object, *classes: str) -> bool:
 
 def _find(resource: Any, mode: Mode, wait: Await | None) -> Any:
     if wait is None and is_asynchronous(resource):
-        raise _refusal(resource, "It is asynchronous. Enlist and register it through coord.aio.")
+        raise _refusal(resource, "The resource is asynchronous. Enlist and register it through coord.aio.")
     if wait is not None and is_instance(resource, _SCOPED_SESSION, *_DJANGO):
         raise _refusal(
             resource,
-            "It belongs to one thread, and coord.aio commits on another. "
-            "Run the whole transaction on one thread, with the coordinator's `sync`.",
+            "The resource belongs to one thread, but coord.aio commits on another thread. "
+            "Run the whole transaction on one thread, using the coordinator's `sync` attribute.",
         )
     for_connection = partial(_for_connection, resource=resource, mode=mode)
     if is_instance(resource, *_DJANGO):
@@ -99,7 +100,7 @@ def _find(resource: Any, mode: Mode, wait: Await | None) -> Any:
 
 
 def _for_connection(connection: Any, resource: object, mode: Mode, wait: Await | None = None) -> Participant:
-    """Return the participant for a driver's connection, which is `resource` itself or belongs to it."""
+    """Return the participant for a driver's connection, which is either `resource` itself or is owned by `resource`."""
     if is_instance(connection, "sqlite3.Connection"):
         return _require_guarantee(SQLite(connection), mode, resource)
     if is_instance(connection, *_PSYCOPG):
@@ -109,7 +110,7 @@ def _for_connection(connection: Any, resource: object, mode: Mode, wait: Await |
     if wait is not None and is_instance(connection, "asyncpg.Connection"):
         return _postgresql(Asyncpg(connection, wait), mode)
     supported = (
-        "Use a connection of sqlite3, psycopg or psycopg2, directly or through Django or a SQLAlchemy Session. "
+        "Use a sqlite3, psycopg or psycopg2 connection, directly or through Django or a SQLAlchemy Session. "
         "With coord.aio, you can also use psycopg's AsyncConnection or asyncpg, directly or through an AsyncSession. "
         "For other drivers, implement coord.Participant."
     )
@@ -117,7 +118,7 @@ def _for_connection(connection: Any, resource: object, mode: Mode, wait: Await |
 
 
 def _for_async_session(session: Any, mode: Mode, connection: Any) -> Participant:
-    """Like `_for_connection`, in SQLAlchemy's greenlet."""
+    """Return the participant for the driver's connection of an AsyncSession. Runs in SQLAlchemy's greenlet."""
     wait = sys.modules["sqlalchemy.util"].await_only
     if is_instance(connection, "asyncpg.Connection"):
         return _postgresql(AsyncpgInSQLAlchemy(session.sync_session.connection(), wait), mode)
@@ -131,15 +132,17 @@ def _postgresql(driver: Driver, mode: Mode) -> Participant:
 def _require_guarantee(participant: Participant, mode: Mode, resource: object) -> Participant:
     if participant.guarantee not in _GUARANTEES[mode]:
         remedy = _REMEDIES.get(participant.guarantee, "See coord.Participant for the valid guarantees.")
-        raise _refusal(resource, f"Its guarantee is {participant.guarantee!r}, which does not fit the mode. {remedy}")
+        raise _refusal(
+            resource, f"Its guarantee is {participant.guarantee!r}, which is incompatible with the mode. {remedy}"
+        )
     return participant
 
 
 def _obstacle_to_best_effort(resource: Any) -> str:
-    """Return why `resource` cannot be enlisted with best effort, or "" if it can."""
+    """Return the reason why `resource` cannot be enlisted in best-effort mode, or "" if it can be enlisted."""
     methods = [getattr(resource, name, None) for name in ("commit", "rollback")]
     if is_asynchronous(resource) or not all(callable(one) and not inspect.iscoroutinefunction(one) for one in methods):
-        return "Best effort needs synchronous commit() and rollback() methods."
+        return "Best-effort mode needs synchronous commit() and rollback() methods."
     if not is_instance(resource, *_DJANGO) and _commits_by_itself(resource):  # Django gets an atomic() block
         return "In autocommit mode, nothing can be rolled back. Turn autocommit off first."
     return ""

@@ -12,8 +12,8 @@ from coord.transactions.participants.wrapper import Adapt
 
 
 class AsyncSession:
-    """Runs each method of the synchronous Session's participant on the event loop, as AsyncSession does with the
-    Session itself. There, in SQLAlchemy's greenlet, a wait for the database suspends only the task."""
+    """Runs the methods of a `SQLAlchemySession` participant on the event loop, in the same way as SQLAlchemy's
+    AsyncSession wraps a Session. The methods run in SQLAlchemy's greenlet, so database I/O suspends only the task."""
 
     def __init__(self, session: Any, adapt: Adapt, wait: Await) -> None:
         self._session, self._wait = session, wait

@@ -1,4 +1,4 @@
-"""The driver for asyncpg, by itself or below SQLAlchemy.
+"""The driver for asyncpg, used either directly or through SQLAlchemy.
 
 It creates no named prepared statement, whatever the connection's `statement_cache_size` is. Behind a pooler, such a
 statement would stay in a server session that the connection may never reach again.
@@ -15,7 +15,7 @@ from coord.transactions.participants.driver import IDLE, IN_TRANSACTION, STANDBY
 
 
 class Asyncpg(Driver):
-    """A connection, or a pool's proxy for one."""
+    """The driver for an asyncpg connection, or for the connection proxy that an asyncpg pool returns."""
 
     def __init__(self, connection: Any, wait: Await) -> None:
         # Statements go through the proxy, which rejects them once the pool may have given the connection away.
@@ -32,7 +32,8 @@ class Asyncpg(Driver):
 
     @property
     def status(self) -> int:
-        """asyncpg does not expose FAILED. The server rejects the next statement instead, with SQLSTATE 25P02."""
+        """IDLE or IN_TRANSACTION. asyncpg does not expose the FAILED state, in which the server rejects the next
+        statement with SQLSTATE 25P02."""
         return IN_TRANSACTION if not self.closed and self._handle.is_in_transaction() else IDLE
 
     @property
@@ -81,7 +82,8 @@ class Asyncpg(Driver):
         return self._wait(coroutine)
 
     async def _fetch(self, *statements: str) -> Rows:
-        """asyncpg returns rows only from a single, prepared statement."""
+        """Run the statements, and return the rows of the last statement. It is sent separately, because asyncpg returns
+        rows only from a single prepared statement."""
         if statements[:-1]:
             await self._handle.execute("; ".join(statements[:-1]))
         unnamed = await self._handle.prepare(statements[-1], name="")
@@ -101,10 +103,11 @@ class Asyncpg(Driver):
 
 
 class AsyncpgInSQLAlchemy(Asyncpg):
-    """SQLAlchemy emulates the DB-API's implicit transactions for asyncpg, so it must begin and end the transaction."""
+    """The driver for an asyncpg connection that SQLAlchemy manages. SQLAlchemy must begin and end the transaction,
+    because it emulates the DB-API's implicit transactions for asyncpg."""
 
     def __init__(self, connection: Any, wait: Await) -> None:
-        """connection: SQLAlchemy's `Connection`."""
+        """Create the driver for a SQLAlchemy `Connection`."""
         super().__init__(connection.connection.driver_connection, wait)
         self._outer = connection
 

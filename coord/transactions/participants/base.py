@@ -23,7 +23,7 @@ class Xid(NamedTuple):
 
 
 class Participant(Protocol):
-    """One connection to a resource, with the methods of PEP 249's two-phase commit. They may block.
+    """A connection to a resource, with the two-phase commit methods of PEP 249. The methods may block.
 
     `coord.testing.check_participant` tests an implementation.
     """
@@ -47,7 +47,8 @@ class Participant(Protocol):
         ...
 
     def tpc_prepare(self) -> None:
-        """Prepare the transaction, or raise if it cannot commit. A recoverable participant must make it durable first.
+        """Prepare the transaction, or raise an exception if it cannot commit. A recoverable participant must make the
+        transaction durable before returning.
 
         An OSError or a driver's OperationalError counts as retryable. TransactionAborted has its own `retryable` flag.
         """
@@ -75,11 +76,12 @@ class MarkableParticipant(Participant, Protocol):
     """A resource that cannot prepare. A row in its decision table, written once, decides the whole transaction."""
 
     def mark(self, id: str) -> None:
-        """Write the row "commit" within the open transaction. Raise if there is a row for `id`."""
+        """Insert a "commit" row for `id` within the open transaction. Raise an exception if `id` already has a row."""
         ...
 
     def decide(self, id: str) -> bool:
-        """Write the row "abort" durably, unless there is one for `id`. Return whether the row says "commit"."""
+        """Durably insert an "abort" row for `id`, unless `id` already has a row. Return True if its row is a "commit"
+        row."""
         ...
 
     def marked(self) -> Sequence[str]:
@@ -87,7 +89,7 @@ class MarkableParticipant(Participant, Protocol):
         ...
 
     def unmark(self, ids: Sequence[str]) -> None:
-        """Delete these rows."""
+        """Delete the rows of the transactions `ids` from the decision table."""
         ...
 
 
@@ -137,14 +139,13 @@ def in_transaction() -> ConfigurationError:
 
 
 def failed_statement(xid: Xid) -> TransactionAborted:
-    return TransactionAborted(f"a statement on {xid.bqual!r} failed, and the block continued")
+    return TransactionAborted(f"a statement on {xid.bqual!r} failed, and the block continued after the error")
 
 
 def ended_early(xid: Xid, cause: str = "commit() or executescript()") -> HeuristicMixed:
     return HeuristicMixed(
         xid.gtrid,
         (xid.bqual,),
-        f"a database's transaction ended within the block, for example by {cause}, so earlier statements may be "
-        "committed; "
-        "the rest was rolled back, and the config map was not written",
+        f"a database's transaction ended within the block, for example through {cause}, so earlier statements may have "
+        "been committed; the remaining changes were rolled back, and the config map was not written",
     )

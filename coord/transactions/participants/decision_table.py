@@ -1,4 +1,5 @@
-"""Marker mode: the table `coord_decisions`, in which a database keeps its identity and the outcomes of transactions.
+"""Implements marker mode with the table `coord_decisions`, which stores a database's identity and the outcomes of
+transactions.
 
 "abort" rows are never deleted, because the process that such a row fences off may only be paused.
 """
@@ -54,7 +55,7 @@ class DecisionTable(ABC):
             id,
             self._identity,
         ):
-            raise TransactionAborted("recovery has aborted it first, or the decision table has changed", True)
+            raise TransactionAborted("recovery has already aborted it, or the decision table has changed", True)
 
     def decide(self, id: str) -> bool:
         if not (found := self._read(_SELECT, id)):

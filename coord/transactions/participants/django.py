@@ -17,8 +17,8 @@ from coord.transactions.participants.wrapper import Adapt, Wrapper
 
 
 def participant_for(connection: Any, adapt: Adapt, best_effort: bool) -> Any:
-    """Return the participant for a Django connection or its proxy. Raises ConfigurationError if it is in a
-    transaction."""
+    """Return the participant for a Django connection or its proxy. Raises ConfigurationError if the connection is
+    already in a transaction."""
     if isinstance(connection, sys.modules["django.utils.connection"].ConnectionProxy):
         connection = sys.modules["django.db"].connections[connection.alias]
     # `_from_testcase` is also how atomic(durable=True) recognizes the blocks that TestCase puts around a test.
@@ -31,8 +31,8 @@ def participant_for(connection: Any, adapt: Adapt, best_effort: bool) -> Any:
             if best_effort:
                 return BestEffort(connection, lambda: _has_failed(connection))
             raise ConfigurationError(
-                f"Cannot enlist the Django connection {connection.alias!r} while its autocommit is off. Nothing was "
-                "started on it. Commit or roll back, then call set_autocommit(True)."
+                f"Cannot enlist the Django connection {connection.alias!r} while its autocommit is off. No transaction "
+                "was started on it. Commit or roll back, then call set_autocommit(True)."
             )
     if best_effort:
         return AtomicBlock(connection)
@@ -43,8 +43,8 @@ def participant_for(connection: Any, adapt: Adapt, best_effort: bool) -> Any:
 
 def _in_atomic_block(connection: Any) -> str:
     message = (
-        f"Cannot enlist the Django connection {connection.alias!r} inside atomic(), which would decide the commit by "
-        "itself. The atomic block is unchanged. Enlist outside atomic(); atomic blocks may follow enlist."
+        f"Cannot enlist the Django connection {connection.alias!r} inside atomic(), because atomic() would control the "
+        "commit. The atomic block is unchanged. Call enlist() outside atomic(). You can use atomic() after enlist()."
     )
     if connection.settings_dict["ATOMIC_REQUESTS"]:
         message += (
@@ -55,19 +55,21 @@ def _in_atomic_block(connection: Any) -> str:
 
 
 def _has_failed(connection: Any) -> bool:
-    """Return whether a statement has failed in PostgreSQL's transaction, whose commit would silently roll back."""
+    """Return whether a statement has failed in the open PostgreSQL transaction. A commit would then silently roll
+    back."""
     driver = connection.connection
     return connection.vendor == "postgresql" and driver is not None and driver.info.transaction_status == FAILED
 
 
 def _is_in_memory_test_database(connection: Any) -> bool:
-    """Check for the name that Django's test runner gives it. Any other in-memory database is still refused."""
+    """Return whether the database has the name that Django's test runner gives to in-memory test databases. All other
+    in-memory databases are rejected."""
     name = str(connection.settings_dict["NAME"])
     return name.startswith("file:memorydb_") and name.endswith("?mode=memory&cache=shared")
 
 
 class AtomicBlock:
-    """A plain `atomic()` block that holds its `on_commit` hooks back until `run_commit_hooks`."""
+    """A plain `atomic()` block that defers its `on_commit` hooks until `run_commit_hooks` is called."""
 
     guarantee = BEST_EFFORT
 
@@ -83,8 +85,8 @@ class AtomicBlock:
         django, alias = sys.modules["django.db"], self._connection.alias
         if self._connection is not django.connections[alias]:
             raise ConfigurationError(
-                f"Cannot enlist a copy of the Django connection {alias!r}, or that of another thread. Models would not "
-                f"use it. Enlist django.db.connections[{alias!r}]."
+                f"Cannot enlist a copy of the Django connection {alias!r}, or another thread's connection, because "
+                f"models would not use it. Enlist django.db.connections[{alias!r}]."
             )
         atomic = django.transaction.atomic(using=alias)
         atomic.__enter__()
@@ -97,7 +99,9 @@ class AtomicBlock:
         if connection.needs_rollback:
             raise TransactionAborted("Django has marked the transaction for a rollback")
         if _has_failed(connection):
-            raise TransactionAborted(f"a statement on {connection.alias!r} failed, and the block continued")
+            raise TransactionAborted(
+                f"a statement on {connection.alias!r} failed, and the block continued after the error"
+            )
         if connection.atomic_blocks[-1] is not self._atomic:
             raise TransactionAborted("commit() was called inside an atomic() block that started after enlist")
 
@@ -116,7 +120,8 @@ class AtomicBlock:
         self.end(commit=False)
 
     def end(self, commit: bool, close: bool = False) -> None:
-        """Leave the block if it is open. close: drop the driver's connection, so that the next query reconnects."""
+        """Exit the atomic block if it is open. If `close` is set, also close the driver's connection, so that the next
+        query reconnects."""
         connection, hooks = self._connection, []
         atomic, self._atomic = self._atomic, None
         if atomic is None:
@@ -181,7 +186,8 @@ class TestBlock(AtomicBlock):
 
 
 class DjangoConnection(Wrapper):
-    """A Django connection whose driver's participant ends the transaction, leaving nothing for `atomic()` to commit."""
+    """The participant for a Django connection. The underlying driver's participant ends the transaction, so `atomic()`
+    has nothing left to commit."""
 
     def __init__(self, connection: Any, adapt: Adapt) -> None:
         self._connection, self._driver, self._adapt = connection, connection.connection, adapt
@@ -248,5 +254,6 @@ class DjangoConnection(Wrapper):
 
     @property
     def _owns_driver(self) -> bool:
-        """False after Django's `close()`: a pool may have passed the driver's connection to another thread."""
+        """Whether Django still owns the driver's connection. After Django's `close()`, a pool may have passed that
+        connection to another thread."""
         return self._connection.connection is self._driver and not self._connection.closed_in_transaction

@@ -19,7 +19,7 @@ Rows = list[tuple[str, ...]]
 
 
 class Driver(ABC):
-    """One connection, for one transaction or one round of recovery. All methods block.
+    """Wraps a connection for the duration of one transaction or one round of recovery. All methods block.
 
     Statements are complete SQL without parameters, and return only text columns. Errors are those of the library, with
     the SQLSTATE in `sqlstate` or `pgcode`. A driver must not set session state, because a pooler may give the server
@@ -38,16 +38,18 @@ class Driver(ABC):
     @property
     @abstractmethod
     def status(self) -> int:
-        """IDLE, IN_TRANSACTION or FAILED, as the server last reported it. FAILED may be given as IN_TRANSACTION."""
+        """The transaction status that the server last reported: IDLE, IN_TRANSACTION or FAILED. A driver may report
+        FAILED as IN_TRANSACTION."""
 
     @property
     @abstractmethod
     def backend_pid(self) -> int:
-        """The process id that was announced when the connection was opened."""
+        """The backend process id that the server reported when the connection was opened."""
 
     @property
     def obstacle(self) -> str:
-        """Why statements cannot be run and confirmed now, with the remedy. Empty if they can."""
+        """The reason why statements cannot currently be run and confirmed, followed by the remedy. Empty if there is no
+        problem."""
         return ""
 
     @abstractmethod
@@ -56,20 +58,20 @@ class Driver(ABC):
 
     @abstractmethod
     def execute(self, *statements: str) -> Rows:
-        """Run statements in the open transaction, in one round trip if possible. Return the rows of the last one."""
+        """Run statements in the open transaction, in one round trip if possible. Return the last statement's rows."""
 
     @abstractmethod
     def end(self, *statements: str) -> None:
-        """Like `execute`, but the last statement ends the transaction. `release` follows."""
+        """Run statements, the last of which ends the open transaction. The caller then calls `release`."""
 
     @abstractmethod
     def release(self) -> None:
-        """Roll back the transaction of `begin` if it is still open, and restore the connection's settings. Idempotent,
-        and does nothing on a closed connection."""
+        """Roll back the transaction that `begin` started if it is still open, and restore the connection's settings.
+        This method is idempotent, and does nothing on a closed connection."""
 
     @abstractmethod
     def transact(self, *statements: str) -> Rows:
-        """Like `execute`, but on an idle connection and in a transaction of their own, which is committed."""
+        """Run statements in a new transaction on an idle connection, and commit. Return the last statement's rows."""
 
     @abstractmethod
     def finish(self, gid: str, commit: bool) -> None:
@@ -77,7 +79,8 @@ class Driver(ABC):
 
     @abstractmethod
     def cancelled_waits(self) -> AbstractContextManager[list[str]]:
-        """Collect the warnings of `STANDBY_WAIT`. The list is complete when the context has exited."""
+        """Return a context manager that collects the server's warnings about cancelled waits for a synchronous standby.
+        The list is complete once the context has exited."""
 
 
 def literal(text: str) -> str:

@@ -44,8 +44,8 @@ def sqlstate(error: BaseException) -> str:
 
 
 def is_transient(error: BaseException) -> bool:
-    """Return whether `error` is a database error after which the same transaction may succeed: a deadlock, a
-    serialization failure, a timeout or a lost connection. Any error of the application may be passed."""
+    """Return whether `error` is a database error after which a retry of the transaction may succeed: a deadlock, a
+    serialization failure, a timeout or a lost connection. `error` may be any exception that the application raised."""
     if getattr(error, "connection_invalidated", False) is True:  # SQLAlchemy has detected a lost connection
         return True
     error = _unwrap(error)
@@ -58,8 +58,8 @@ def is_transient(error: BaseException) -> bool:
 
 
 def may_pass(error: BaseException) -> bool:
-    """Like `is_transient`, for an error that a participant raised. That error is known to be about the resource, so any
-    OSError counts, and so does the OperationalError of an unknown driver."""
+    """Return whether an error that a participant raised is transient. Such an error is known to concern the resource,
+    so unlike `is_transient`, this function also accepts any OSError, and the OperationalError of an unknown driver."""
     if is_transient(error):
         return True
     error = _unwrap(error)

@@ -1,4 +1,4 @@
-"""The transaction that the PostgreSQL participants share.
+"""The transaction handling that is common to both PostgreSQL participants.
 
 Behind a pooler, each transaction of a connection may reach another session, or another server. So settings are local to
 a transaction, and each transaction checks that it runs in the database that `identity` found.
@@ -38,7 +38,7 @@ READ_COMMITTED = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
 
 
 class PostgresTransaction(ABC):
-    """A transaction with a one-phase commit."""
+    """The base class of the PostgreSQL participants. It implements a one-phase commit."""
 
     _xid: Xid
 
@@ -53,7 +53,7 @@ class PostgresTransaction(ABC):
 
     @abstractmethod
     def identity(self) -> str:
-        """Return the identity, and set `_elsewhere`."""
+        """Return the database's identity, and set the SQL condition that detects a switch to another database."""
 
     def check_recovery(self) -> None:
         """Raise ConfigurationError if recovery cannot work on this connection."""
@@ -117,7 +117,7 @@ class PostgresTransaction(ABC):
         return f"{_BRANCH} IS DISTINCT FROM {literal(gid_of(self._xid))}"
 
     def _checks(self) -> dict[str, str]:
-        """Return the conditions under which the open transaction must not commit, by their messages."""
+        """Return the SQL conditions under which the open transaction must not commit, keyed by their error messages."""
         return {_ENDED: self._ended, _MOVED: self._elsewhere}
 
     def _end(self, *statements: str) -> None:
@@ -128,7 +128,7 @@ class PostgresTransaction(ABC):
 
     @contextmanager
     def _refusals(self) -> Iterator[None]:
-        """Translate the errors by which the server reports that the transaction cannot commit."""
+        """Convert server errors that mean that the transaction cannot commit into coord exceptions."""
         try:
             yield
         except Exception as error:
@@ -153,10 +153,10 @@ class PostgresTransaction(ABC):
             )
 
     def _moved(self) -> str:
-        """Return the message for the error that follows a failed check of `_elsewhere`."""
+        """Return the error message for a connection that now reaches a different database."""
         return (
-            "The connection now leads to another database or decision table, as after a pooler has switched servers. "
-            "The next attempt uses the new one."
+            "The connection now leads to another database or decision table, for example because a pooler has switched "
+            "servers. The next attempt will use the new database or table."
         )
 
     def _check_idle(self) -> None:

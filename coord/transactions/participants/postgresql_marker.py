@@ -1,4 +1,5 @@
-"""A PostgreSQL connection as a markable participant."""
+"""The participant for a PostgreSQL connection in marker mode, in which a row in a decision table decides the
+outcome."""
 
 from __future__ import annotations
 
@@ -72,7 +73,7 @@ class Marked(PostgresTransaction, DecisionTable):
         # Without reading the table: at SERIALIZABLE, that would conflict with every other transaction's row.
         insert = f"INSERT INTO {self._table} VALUES ({literal(id)}, 'commit') ON CONFLICT DO NOTHING"
         if not self._change(insert):
-            raise TransactionAborted("recovery has aborted it first", True)
+            raise TransactionAborted("recovery has already aborted it", True)
         self._is_marked = True
 
     def tpc_commit(self, xid: Xid | None = None) -> None:
@@ -104,7 +105,8 @@ class Marked(PostgresTransaction, DecisionTable):
         return f"{self._schema}.coord_decisions"
 
     def _read_identity(self, schema: str) -> bool:
-        """Try the table that this connection used last, in one round trip."""
+        """Read the identity from the table that this connection used last, in one round trip. Return whether the
+        identity was found."""
         self._schema = schema
         query = f"SELECT outcome, {_SERVER_PROCESS} || '.' || tableoid FROM {self._table}"
         try:
@@ -119,7 +121,8 @@ class Marked(PostgresTransaction, DecisionTable):
         return bool(rows)
 
     def _find_table(self) -> bool:
-        """Find the table in any schema. Of several, prefer the one on the `search_path`, then the one in `public`."""
+        """Find the decision table in any schema. If there are several tables, prefer the table on the `search_path`,
+        followed by the table in `public`."""
         rows = self._driver.transact(
             f"SELECT relnamespace::regnamespace::text, pg_table_is_visible(oid)::text, {_SERVER_PROCESS} || '.' || oid "
             f"FROM {_TABLES}"
@@ -133,8 +136,8 @@ class Marked(PostgresTransaction, DecisionTable):
             schemas = ", ".join(sorted(row[0] for row in rows))
             if visible != "true" and schema != "public":
                 raise ConfigurationError(
-                    f"Cannot choose a decision table. The schemas {schemas} each have a coord_decisions, and none is "
-                    "on the search_path. When no transaction is in doubt, drop all but one."
+                    f"Cannot choose a decision table. The schemas {schemas} each have a coord_decisions table, and "
+                    "none is on the search_path. When no transaction is in doubt, drop all but one of the tables."
                 )
             _warn_of_several_tables(schemas)
         self._schema = schema
@@ -142,7 +145,8 @@ class Marked(PostgresTransaction, DecisionTable):
         return True
 
     def _expect(self, place: str) -> None:
-        """Check the server process and the table's OID from now on, because `mark` must not read the identity."""
+        """Make later transactions verify the server process and the table's OID. They cannot verify the identity row,
+        because `mark` must not read the table."""
         oid = f"to_regclass({literal(self._table)})::oid"
         self._elsewhere = f"{_SERVER_PROCESS} || '.' || {oid} IS DISTINCT FROM {literal(place)}"
 
@@ -170,7 +174,7 @@ class Marked(PostgresTransaction, DecisionTable):
     def _unusable(self, why: str) -> ConfigurationError:
         return ConfigurationError(
             f"Cannot use the decision table {self._table}: {why}. Marker mode needs a writable connection, USAGE on "
-            f"the schema, and: {CREATE.replace('coord_decisions', self._table)}; "
+            f"the schema, and the following setup: {CREATE.replace('coord_decisions', self._table)}; "
             f"GRANT SELECT, INSERT, DELETE ON {self._table} TO your_role"
         )
 
@@ -201,8 +205,8 @@ class Marked(PostgresTransaction, DecisionTable):
 @cache
 def _warn_of_several_tables(schemas: str) -> None:
     _log.warning(
-        "The schemas %s each have a table coord_decisions. A transaction is recovered only if a registered connect= "
-        "has its table on the search_path. When no transaction is in doubt, drop all but one.",
+        "The schemas %s each have a table coord_decisions. A transaction can be recovered only if its table is on the "
+        "search_path of a registered connection. When no transaction is in doubt, drop all but one of the tables.",
         schemas,
     )
 

@@ -43,9 +43,9 @@ class Prepared(PostgresTransaction):
             )
             if slots == "0":
                 raise ConfigurationError(
-                    'This PostgreSQL cannot prepare transactions. Put the line "max_prepared_transactions = 100" into '
-                    "postgresql.conf and restart it. Alternatively, in a two-phase commit without SQLite or another "
-                    'marker, use mode="marker".'
+                    'This PostgreSQL server cannot prepare transactions. Set "max_prepared_transactions = 100" in '
+                    'postgresql.conf and restart the server. Alternatively, use mode="marker" if this is a two-phase '
+                    "commit in which no other resource, such as SQLite, uses marker mode."
                 )
             _identities[self._driver.connection] = identity
         cluster, oid = identity.split(".")
@@ -128,10 +128,11 @@ class Prepared(PostgresTransaction):
                 self._finish_as_owner(gid, commit, *found[0])
 
     def _finish_as_owner(self, gid: str, commit: bool, owner: str, role: str, pid: str) -> None:
-        """Finish a branch of another role. That takes a session-level role, which is safe only without a pooler."""
+        """Finish a branch that belongs to another role. This requires switching the role for the whole session, which
+        is safe only without a pooler."""
         if int(pid) != self._driver.backend_pid:  # a pooler announces a process id of its own
             raise ConfigurationError(
-                f"Cannot finish {gid!r}, which belongs to the role {owner!r}. The connection leads through a pooler, "
+                f"Cannot finish {gid!r}, which belongs to the role {owner!r}. The connection goes through a pooler, "
                 "where SET ROLE would affect other clients. Make connect= log in as that role, or bypass the pooler."
             )
         self._driver.transact(f"SELECT set_config('role', {literal(owner)}, false)")

@@ -17,7 +17,7 @@ from coord.transactions.participants.driver import FAILED, IN_TRANSACTION, STAND
 
 
 def psycopg_driver(connection: Any, wait: Await | None = None) -> Driver:
-    """Return the driver for a connection of psycopg or psycopg2. An asynchronous connection needs `wait`."""
+    """Return the driver for a psycopg or psycopg2 connection. An asynchronous connection requires `wait`."""
     return _Psycopg3(connection, wait) if hasattr(connection, "pgconn") else _Psycopg2(connection)
 
 
@@ -96,7 +96,8 @@ class _Psycopg(Driver):
 
     @abstractmethod
     def _send(self, sql: str) -> Any:
-        """Run `sql` and return a cursor at its last result. Ignore the connection's cursor and row factories."""
+        """Run `sql` and return a cursor that is positioned at the last result set. The connection's cursor and row
+        factories are ignored."""
 
 
 class _Psycopg3(_Psycopg):
@@ -144,8 +145,11 @@ class _Psycopg3(_Psycopg):
 
 
 class _Psycopg2(_Psycopg):
-    """When psycopg2 leaves autocommit mode, it resets the session's default for each transaction characteristic that
-    the connection has, and never sets it again. This driver avoids that reset, or rolls it back."""
+    """The driver for psycopg2.
+
+    When psycopg2 leaves autocommit mode, it resets the session's default for each transaction characteristic that is
+    set on the connection, and never restores that default. This driver either avoids the reset or rolls it back.
+    """
 
     def end(self, *statements: str) -> None:
         # `release` sends a ROLLBACK whatever the server's state is, and the server would log a warning for each.
@@ -187,7 +191,8 @@ class _Psycopg2(_Psycopg):
 
     @contextmanager
     def _untracked_transaction(self) -> Iterator[None]:
-        """Run a transaction that psycopg2 does not track, so that it allows `set_session`. Then roll it back."""
+        """Run the block in a transaction that psycopg2 does not track, so that `set_session` is allowed. The
+        transaction is then rolled back."""
         with ExitStack() as stack:
             self._send("BEGIN")
             if self._has_begun:  # within `with connection:`, psycopg2 tracks one even in autocommit mode

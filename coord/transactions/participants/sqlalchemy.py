@@ -30,8 +30,8 @@ def connections_of(session: Any) -> list[Any]:
 
 
 def _connections(session: Any) -> dict[Any, tuple[Any, Any, bool, bool]]:
-    """Return by bind: a connection, its transaction, and whether the Session commits and closes it. SQLAlchemy has no
-    public way to list them."""
+    """Return a dict that maps each bind to its connection, its transaction, and two flags: whether the Session commits
+    the connection, and whether it closes the connection. SQLAlchemy has no public API for this."""
     transaction = session.get_transaction()
     return transaction._connections if transaction else {}
 
@@ -43,12 +43,13 @@ def is_autocommit(bind: Any) -> bool:
 
 
 class SQLAlchemySession(Wrapper):
-    """The driver's participant ends the transaction. The Session then commits or rolls back to update its objects."""
+    """The participant for a SQLAlchemy Session. The underlying driver's participant ends the transaction. The Session
+    then commits or rolls back to update its objects."""
 
     def __init__(self, session: Any, adapt: Adapt) -> None:
         # SQLAlchemy 2.0 has no `binds` attribute. There, `_check` aborts if the Session uses a second engine.
         if session.twophase or getattr(session, "binds", None):
-            raise ConfigurationError(f"{_ONE_DATABASE}, without binds= and twophase=True")
+            raise ConfigurationError(f"Sessions with binds= or twophase=True are not supported; {_ONE_DATABASE}.")
         begins_now = not (session.in_transaction() or getattr(session.bind, "in_transaction", bool)())
         self._session, self._connection = session, session.connection()
         driver = self._connection.connection.driver_connection
@@ -90,7 +91,7 @@ class SQLAlchemySession(Wrapper):
         if not self._is_durable:
             self._check(self._session)
         elif self._given_back:
-            raise ConnectionError("The Session was closed during the commit. Recovery commits its prepared branch.")
+            raise ConnectionError("The Session was closed during the commit. Recovery will commit its prepared branch.")
         try:
             super().tpc_commit(xid)
         except BaseException:
@@ -149,12 +150,12 @@ class SQLAlchemySession(Wrapper):
         # `get_bind` may choose any engine, and the Session would commit that one after the decision.
         if any(connection is not self._connection for connection in connections_of(self._session)):
             raise TransactionAborted(
-                f"the Session used a second engine that is not enlisted, before or after enlist; {_ONE_DATABASE}, "
-                "and end earlier reads with commit() or rollback()"
+                f"the Session used a second engine that is not enlisted, either before or after enlist(); "
+                f"{_ONE_DATABASE}, and end earlier reads with commit() or rollback()"
             )
 
     def _flush(self) -> None:
-        """Repeat until the Session is clean, as `Session.commit` does: the hooks of a flush may change more."""
+        """Flush until the Session is clean, as `Session.commit` does, because flush hooks may make further changes."""
         self._check(session := self._session)
         for _ in range(_FLUSHES_MAX):
             try:
@@ -166,14 +167,17 @@ class SQLAlchemySession(Wrapper):
             self._check(session)
             if not (session.new or session.dirty or session.deleted):
                 return
-        raise TransactionAborted(f"the Session has new changes after each of {_FLUSHES_MAX} flushes")
+        raise TransactionAborted(f"the Session still has new changes after {_FLUSHES_MAX} flushes")
 
     def _refuse_commit(self, connection: Any) -> None:
         self._give_back(connection)
-        raise TransactionAborted("Session.commit() was called within the block, but only the block's end may commit")
+        raise TransactionAborted(
+            "Session.commit() was called within the block, but the transaction may only commit when the block ends"
+        )
 
     def _give_back(self, connection: Any) -> None:
-        """The Session rolls back, as after a failed flush. Then the pool may give its connection to another thread."""
+        """Release the driver's connection when the Session rolls back, for example after a failed flush. The pool may
+        then give the connection to another thread."""
         if self._given_back:
             return
         self._given_back = True

@@ -1,4 +1,4 @@
-"""A connection of `sqlite3` as a markable participant.
+"""The participant for a `sqlite3` connection, which always uses marker mode.
 
 The module begins and commits transactions by rules that depend on its mode and its version. So this adapter does both
 in SQL, and a savepoint shows at the end whether the transaction is still the one that it began.
@@ -66,15 +66,17 @@ class SQLite(DecisionTable):
         xid = self._unchecked
         try:
             if self._was_rolled_back(None):
-                raise TransactionAborted("the SQLite transaction was rolled back within the block, which continued")
+                raise TransactionAborted(
+                    "the SQLite transaction was rolled back within the block, but the block continued"
+                )
         except self._connection.Error as error:
             if xid is not None and "closed database" in str(error):  # with or without a commit() before
                 raise ended_early(xid) from error
             raise TransactionAborted(f"SQLite cannot commit: {error}", may_pass(error)) from error
 
     def _was_rolled_back(self, failure: BaseException | None) -> bool:
-        """Return whether the transaction was rolled back within the block. Raise HeuristicMixed if a part of the block
-        may be committed. failure: the exception with which the block has ended."""
+        """Return whether the transaction was rolled back within the block. Raise HeuristicMixed if part of the block
+        may have been committed. `failure` is the exception that ended the block, if any."""
         xid, self._unchecked = self._unchecked, None
         if xid is None or self._release_savepoint():
             return False
@@ -85,8 +87,9 @@ class SQLite(DecisionTable):
             raise HeuristicMixed(
                 xid.gtrid,
                 (xid.bqual,),
-                "the SQLite transaction was rolled back within the block, and the block continued, so its later "
-                "statements may be committed; the rest was rolled back, and the config map was not written",
+                "the SQLite transaction was rolled back within the block, but the block continued, so its later "
+                "statements may have been committed; the remaining changes were rolled back, and the config map was "
+                "not written",
             )
         return True
 
@@ -148,7 +151,8 @@ class SQLite(DecisionTable):
             raise in_transaction()
 
     def _begin(self, setup: str = "") -> None:
-        """Run `setup` outside any transaction. Then begin one with the write lock, so that it can write its row."""
+        """Run `setup` outside any transaction. Then begin a transaction that takes the write lock immediately, so that
+        it can write to the decision table later."""
         self._begun = True
         if self._always_open and self._connection.in_transaction:
             self._change("COMMIT")
@@ -159,7 +163,7 @@ class SQLite(DecisionTable):
         self._change("BEGIN IMMEDIATE")
 
     def _end(self) -> None:
-        """Roll back what is not committed, and leave the connection as it was."""
+        """Roll back any uncommitted changes, and restore the connection's original state."""
         begun, self._begun = self._begun, False
         if begun:
             if self._connection.in_transaction:
@@ -176,7 +180,7 @@ class SQLite(DecisionTable):
         return values
 
     def _query(self, sql: str, *parameters: str) -> list[Any]:
-        """Return the first column of each row, whatever factories the connection has."""
+        """Return the first column of each row, regardless of the connection's row and text factories."""
         cursor = self._connection.cursor()
         cursor.row_factory = None
         rows = cursor.execute(sql, parameters).fetchall()

@@ -1,4 +1,4 @@
-"""The base of the ORM participants, which delegate to the participant of the driver's connection."""
+"""The base class of the ORM participants, which delegate to the participant for the underlying driver's connection."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Adapt = Callable[[Any], Participant]
 
 
 class Wrapper(ABC):
-    """Forwards every method that a subclass does not define, including the optional ones."""
+    """Forwards every method that a subclass does not define to the inner participant, including optional methods."""
 
     _inner: Participant
     _prepared = False
@@ -22,7 +22,7 @@ class Wrapper(ABC):
 
     @abstractmethod
     def _flush(self) -> None:
-        """Send the ORM's pending changes. Raise TransactionAborted if its state rules out a commit."""
+        """Flush the ORM's pending changes. Raise TransactionAborted if the ORM's state does not allow a commit."""
 
     def tpc_prepare(self) -> None:
         self._flush()

@@ -103,33 +103,33 @@ c 1-2 get y -> 1@6
 c 3-4 get x -> absent
 
 == a read of what is only asked for later
-expect: read of the future
+expect: read from the future
 b 0-1 get k -> 1@5
 a 2-3 put k 1 -> @5
 
 == a read of what is only asked for later, of unknown outcome
-expect: read of the future
+expect: read from the future
 b 0-1 get k -> 1@5
 a 2- put k 1 -> unknown
 
 == a read of a value that is only asked for later
-expect: read of the future
+expect: read from the future
 b 0-1 get k -> 1
 a 2-3 put k 1 -> @5
 
 == a read of a value that is only asked for later, of unknown outcome
-expect: read of the future
+expect: read from the future
 b 0-1 get k -> 1
 a 2- put k 1 -> unknown
 
 == a look at what is only asked for later
-expect: read of the future
+expect: read from the future
 search: linearizable
 b 0-1 look k -> 1@5
 a 2-3 put k 1 -> @5
 
 == a copy older than what it shows
-expect: read of the future
+expect: read from the future
 search: linearizable
 a 0-1 put k 1 -> @5
 b 0-3 get k -> 1@5 up to 4
@@ -428,11 +428,11 @@ expect: ok
 a 0-1 delete k -> no @5
 
 == a delete that found what was not there
-expect: wrong answer to a delete
+expect: wrong result of a delete
 a 0-1 delete k -> yes @5
 
 == a delete that did not find what was there
-expect: wrong answer to a delete
+expect: wrong result of a delete
 a 0-1 put k 1 -> @5
 a 2-3 delete k -> no @6
 
@@ -442,7 +442,7 @@ a 0- put k 1 -> unknown
 b 2-3 delete k -> yes @6
 
 == two deletes of one value
-expect: wrong answer to a delete
+expect: wrong result of a delete
 a 0-1 put k 1 -> @5
 b 2-3 delete k -> yes @6
 c 2-4 delete k -> yes @7
@@ -573,7 +573,7 @@ a 2-3 put k 2 -> @6
 c 4-5 cas k 3 if 4 -> conflict 1@5
 
 == a conflict shows what is not there yet
-expect: read of the future
+expect: read from the future
 c 0-1 cas k 3 if 4 -> conflict 1@5
 a 2-3 put k 1 -> @5
 
@@ -690,7 +690,7 @@ b@q 2-3 look k -> absent
 b@q 4-5 look k -> 1@5
 
 == a copy that goes back
-expect: copy went back
+expect: non-monotonic local read
 search: linearizable
 a@p 0-1 put k 1 -> @5
 b@q 2-3 look k -> 1@5
@@ -703,7 +703,7 @@ b@q 2-3 look k -> 1@5
 c@r 4-5 look k -> absent
 
 == a copy goes back over two keys
-expect: copy went back
+expect: non-monotonic local read
 search: linearizable
 a@p 0-1 put x 1 -> @5
 a@p 2-3 put y 1 -> @6
@@ -711,7 +711,7 @@ b@q 4-5 look y -> 1@6
 c@q 6-7 look x -> absent
 
 == half of a transaction in a copy
-expect: copy went back
+expect: non-monotonic local read
 search: linearizable
 a@p 0-1 txn x=1 y=1 -> @5
 b@q 4-5 look y -> 1@5
@@ -747,14 +747,14 @@ a@p 0-3 put k 1 -> @5
 b@p 1-2 look k -> 1@5
 
 == the own copy is behind the own linearizable read
-expect: copy went back
+expect: non-monotonic local read
 search: linearizable
 a@p 0-1 put k 1 -> @5
 b@q 2-3 get k -> 1@5
 b@q 4-5 look k -> absent
 
 == a copy misses what was deleted and put again
-expect: copy went back
+expect: non-monotonic local read
 search: linearizable
 a@p 0-1 put k 1 -> @5
 a@p 2-3 delete k -> yes @6

@@ -122,7 +122,7 @@ def test_a_client_has_one_operation_at_a_time() -> None:
     with pytest.raises(HistoryError, match="already has an operation in flight"):
         recorder.begin(1, "a", "get", "k")
     recorder.ok(2, first, revision=3)
-    with pytest.raises(HistoryError, match="has ended"):
+    with pytest.raises(HistoryError, match="has already ended"):
         recorder.ok(3, first, revision=3)
     second = recorder.begin(4, "a", "get", "k")
     with pytest.raises(HistoryError, match="cannot have returned"):

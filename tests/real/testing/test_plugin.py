@@ -195,7 +195,7 @@ def test_a_marker_with_a_mistake(tmp_path: Path) -> None:
     assert (code, "3 errors" in text) == (1, True), text
     assert "takes named arguments only, not (5,)" in text
     assert "unexpected keyword argument 'member'" in text
-    assert "members=4: expected an odd number" in text
+    assert "members must be an odd number from 1 to 25, got 4" in text
 
 
 def test_the_code_in_the_documentation_runs(tmp_path: Path) -> None:

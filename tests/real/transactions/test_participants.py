@@ -120,7 +120,7 @@ def test_a_commit_in_the_block(here, database, key):
 
 def test_a_server_that_prepares_nothing(here, postgres, key):
     with Postgres(prepared=0) as server, psycopg.connect(dsn(server.port), row_factory=psycopg.rows.dict_row) as one:
-        with pytest.raises(coord.ConfigurationError, match=r'"max_prepared_transactions = 100" into postgresql.conf'):
+        with pytest.raises(coord.ConfigurationError, match=r'"max_prepared_transactions = 100" in postgresql.conf'):
             transact(here, one, key)
         transact(here, one, key, mode="marker")
     assert key in here.config

@@ -272,7 +272,7 @@ def test_a_branch_that_was_prepared_after_its_abort_is_rolled_back(group):
 def test_what_three_phase_commit_refuses(group):
     tx, _ = three_phase(group)
     for reason, wrong in {
-        "three or more": lambda: group["a"].transaction(protocol="3pc", participants=["a", "b"]),
+        "At least three participants": lambda: group["a"].transaction(protocol="3pc", participants=["a", "b"]),
         "is not a member": lambda: group["a"].transaction(protocol="3pc", participants=["b", "client"]),
         "cannot use the config map or locks": lambda: tx.put("k", 1),
         "not one of the other": lambda: tx.call("d", "db"),

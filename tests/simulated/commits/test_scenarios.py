@@ -273,7 +273,7 @@ def test_enlist_warns_when_nobody_recovers(group, caplog):
     recover(group, begin(group["a"], False)[1])
     begin(group["a"], False), begin(group["c"], False)
     logs.flush(60)
-    assert caplog.text.count("No worker recovers 'db'") == 1
+    assert caplog.text.count("No worker recovers transactions on 'db'") == 1
 
 
 def test_recovery_tells_once_of_a_branch_that_another_group_has_left(group, caplog):

@@ -315,8 +315,8 @@ def misuses() -> list[tuple[str, Callable[[Group], Any], type[Exception], str]]:
         ("partition twice", lambda group: group.partition("a", ["a", "b"]), ValueError, "'a' is listed twice"),
         ("partition none", lambda group: group.partition(), ValueError, "one side"),
         ("partition all", lambda group: group.partition("abc"), KeyError, "no member 'abc'"),
-        ("loss", lambda group: setattr(group, "loss", 1.5), ValueError, "loss=1.5"),
-        ("delay", lambda group: setattr(group, "delay", -1), ValueError, "delay=-1"),
+        ("loss", lambda group: setattr(group, "loss", 1.5), ValueError, "loss must be .* got 1.5"),
+        ("delay", lambda group: setattr(group, "delay", -1), ValueError, "delay must be .* got -1"),
         ("start", lambda group: group.start(), RuntimeError, "started already"),
         ("closed", closed, RuntimeError, "closed. Create a new one"),
     ]
@@ -331,14 +331,14 @@ def test_misuse_is_told(group: Group, misuse: Callable[[Group], Any], kind: type
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        ({"members": 4}, "members=4: expected an odd number"),
-        ({"members": 0}, "members=0"),
-        ({"names": "abc"}, "expected a sequence of names"),
+        ({"members": 4}, "members must be an odd number from 1 to 25, got 4"),
+        ({"members": 0}, "members must be .* got 0"),
+        ({"names": "abc"}, "names must be a sequence of names"),
         ({"names": ["a", "a", "b"]}, "different names"),
         ({"names": ["a", "b", "c"], "members": 5}, "Pass either members or names"),
         ({"options": {"q": QUICK}}, "'q', which is not a member"),
-        ({"loss": 2}, "loss=2"),
-        ({"delay": float("nan")}, "delay=nan"),
+        ({"loss": 2}, "loss must be .* got 2"),
+        ({"delay": float("nan")}, "delay must be .* got nan"),
         ({"trace": print, "virtual": False}, "only with virtual=True"),
     ],
 )

@@ -55,7 +55,7 @@ def test_run_lets_time_pass_and_ends_what_has_a_ttl(group: Group) -> None:
     group.run(10)
     assert "k" not in group["a"].config
     assert 65 < group.now < 70
-    with pytest.raises(ValueError, match="seconds=-1"):
+    with pytest.raises(ValueError, match=r"seconds must not be negative.* got -1"):
         group.run(-1)
 
 

@@ -1,1 +1,4 @@
-"""Metrics, health checks and the status page. Installed as `coord.metrics`. Importing it loads no other library."""
+"""Metrics, health checks and the status page.
+
+This directory is installed as `coord.metrics`. Importing the package does not load any third-party library.
+"""

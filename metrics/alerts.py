@@ -83,7 +83,7 @@ ALERTS = (
         f"{_JOB_FAILURES} >= 2 or {_UNNAMED_JOB_FAILURES} > 3",
         "{{ if $labels.name }}Job {{ $labels.name }}{{ else }}A job{{ end }} of group {{ $labels.group }} "
         "keeps failing.",
-        "`coord once ls` shows its last exception. If the job is no longer in use, delete its records.",
+        "Run `coord once ls` to see the job's last exception. If the job is no longer in use, delete its records.",
     ),
     Alert(
         "CoordScheduleOverdue",
@@ -93,8 +93,8 @@ ALERTS = (
         f"{per_schedule('coord_schedule_overdue_seconds')} > seconds(9m) "
         f"unless {_JOB_FAILURES} >= 2 unless on (group) {_UNAVAILABLE}",
         f"Schedule {_NAME} is overdue by {{{{ $value | humanizeDuration }}}}.",
-        "Check that a process that declares it is running. `coord once ls` shows its last run. If that run hangs, "
-        "restart its process. If the schedule was removed, delete its keys under coord/schedule/.",
+        "Check that at least one running process defines this schedule. Run `coord once ls` to see the last run. If "
+        "that run is hanging, restart its process. If the schedule was removed, delete its keys under coord/schedule/.",
     ),
     Alert(
         "CoordElectionNoLeader",
@@ -102,7 +102,7 @@ ALERTS = (
         "3m",
         f"{election_has_leader()} == 0 unless on (group) {_UNAVAILABLE}",
         f"Election {_NAME} has no leader.",
-        "Check that its candidates are running and can reach the group, and check their logs.",
+        "Check that the election's candidates are running and can reach the group. Then check their logs.",
     ),
     Alert(
         "CoordShardsUnowned",
@@ -110,8 +110,8 @@ ALERTS = (
         "2m",
         f"{_UNOWNED} > 0 unless on (group) {_UNAVAILABLE}",
         f"{_GROUP} has shard items without an owner: {{{{ $value }}}}.",
-        "`coord shards ls` shows the shard set. Check that its workers are running, and check their logs. If the set "
-        "is no longer in use, delete its keys under coord/shards/.",
+        "Run `coord shards ls` to find the shard set. Check that its workers are running, and check their logs. If the "
+        "set is no longer in use, delete its keys under coord/shards/.",
     ),
     Alert(
         "CoordLockHeldTooLong",
@@ -121,7 +121,7 @@ ALERTS = (
         f"{_OLDEST_HOLD} > seconds(5m) and on (group, name) max_over_time(coord_named_lock_waiters[2m]) > 0 "
         f"unless {_OLDEST_HOLD} <= 10 * {_MEAN_HOLD} unless on (group) {_UNAVAILABLE}",
         f"Lock {_NAME} has been held for {{{{ $value | humanizeDuration }}}}, and other callers are waiting.",
-        "`coord lock ls` shows the holder. If it hangs, restart its process or end its session.",
+        "Run `coord lock ls` to find the holder. If the holder is hanging, restart its process or end its session.",
     ),
     Alert(
         "CoordLocksLost",
@@ -130,8 +130,9 @@ ALERTS = (
         "sum by (group, node) ("
         + increase('coord_lock_losses_total{reason!~"closed|stopped"}', "10m", "reason")
         + ") > 0",
-        f"{_NODE} lost a lock or a leadership that it had not released.",
-        "Work under the lock may have overlapped, unless it uses fencing tokens. The node's log gives the reason.",
+        f"{_NODE} lost a lock or an election leadership before releasing it.",
+        "Two holders may have worked at the same time, unless they use fencing tokens. The node's log gives the "
+        "reason for the loss.",
     ),
     Alert(
         "CoordHookErrors",
@@ -147,7 +148,7 @@ ALERTS = (
         "5m",
         per_node('rate(coord_raft_proposals_total{result="given_up"}[5m])')
         + f" > 0.01 * sum by (group, node) ({per_node('rate(coord_raft_proposals_total[5m])', 'result')})",
-        f"{_NODE} gets no response in time for more than 1% of its writes.",
+        f"{_NODE} is timing out on more than 1% of its writes.",
         "Check that the group has a leader, and check its commit latency. If both are normal, raise default_timeout.",
     ),
     Alert(
@@ -155,8 +156,9 @@ ALERTS = (
         CRITICAL,
         "2m",
         "max by (group) (coord_txn_in_doubt_seconds) > seconds(1m)",
-        f"{_GROUP} has an unfinished transaction, whose rows, keys and locks remain held.",
-        "`coord txn ls` shows the database that it is waiting for. Run a worker that registers that database.",
+        f"{_GROUP} has an unfinished transaction, which is still holding its rows, keys and locks.",
+        "Run `coord txn ls` to see which database the transaction is waiting for. Then start a worker that registers "
+        "that database.",
     ),
     Alert(
         "CoordNoLeader",
@@ -164,7 +166,7 @@ ALERTS = (
         "1m",
         "max by (group) (coord_raft_has_leader) == 0",
         f"{_GROUP} has no Raft leader, so it cannot accept writes or grant locks.",
-        "Check that a majority of its members are running and can reach each other.",
+        "Check that a majority of the group's members are running and can reach each other.",
     ),
     Alert(
         "CoordMemberNoLeader",
@@ -173,22 +175,23 @@ ALERTS = (
         f"{per_node('coord_raft_has_leader')} == 0 and on (group) coord_raft_has_leader == 1 "
         f"unless on (group, node) {_SPARES}",
         f"{_MEMBER} has no Raft leader, although other members have one.",
-        "Check its log for rejected connections, and check that the other members can reach it.",
+        "Check the member's log for rejected connections, and check that the other members can reach it.",
     ),
     Alert(
         "CoordTwoLeaders",
         CRITICAL,
         "1m",
         f"{per_group('coord_raft_is_leader')} > 1",
-        f"{_GROUP} has more than one Raft leader. One is partitioned, or several groups have the same name.",
-        "Compare their terms and cluster IDs with `coord status`.",
+        f"{_GROUP} has more than one Raft leader. Either an old leader is partitioned, or several groups have the "
+        "same name.",
+        "Use `coord status` to compare the terms and cluster IDs of the leaders.",
     ),
     Alert(
         "CoordInsufficientMembers",
         CRITICAL,
         "3m",
         f"count by (group) ({per_node('coord_raft_voter')} == 1) < max by (group) (coord_raft_quorum_size)",
-        f"{_GROUP} has fewer voters reporting than it needs for a quorum.",
+        f"{_GROUP} has too few voters reporting metrics to form a quorum.",
         "Start the members that are down.",
     ),
     Alert(
@@ -213,8 +216,9 @@ ALERTS = (
         WARNING,
         "0m",
         "time() - max by (group) (coord_elastic_started_empty_timestamp_seconds > 0) < seconds(30m)",
-        f"{_GROUP} has started empty. If it ran before, its config and job records are lost.",
-        "This is expected at the first deployment. Otherwise write the config again, and check for repeated jobs.",
+        f"{_GROUP} has started with no data. If the group existed before, its config and job records have been lost.",
+        "This is expected on the first deployment. Otherwise, write the config again and check whether any jobs ran "
+        "twice.",
     ),
     Alert(
         "CoordGroupRecovered",
@@ -237,8 +241,8 @@ ALERTS = (
         WARNING,
         "5m",
         _STARVED,
-        f"{_MEMBER} runs its timers more than a quarter of the election timeout late.",
-        "The application probably holds the GIL. Run the member in its own process, with mode='process'.",
+        f"{_MEMBER} has an event loop lag of more than a quarter of the election timeout.",
+        "The application is probably holding the GIL. Run the member in its own process, with mode='process'.",
     ),
     Alert(
         "CoordLoopStalled",
@@ -248,7 +252,7 @@ ALERTS = (
         f"time() - {per_node('coord_loop_last_turn_timestamp_seconds')} > 90 "
         f"or {per_node('max_over_time(coord_up[90s])')} == 0",
         f"{_MEMBER} has made no progress for more than 90 seconds, although its metrics are still served.",
-        "Its process may be paused or stuck in C code. Dump the stacks of its threads, then restart it.",
+        "The member's process may be paused or stuck in C code. Dump its thread stacks, then restart it.",
     ),
     Alert(
         "CoordFsyncSlow",
@@ -256,7 +260,7 @@ ALERTS = (
         "10m",
         f"{_p99('coord_wal_fsync_seconds')} > 0.5 unless {_STARVED}",
         f"{_MEMBER} has a 99th percentile fsync latency above 0.5 s.",
-        "Check what else writes to that disk, or move data_dir to a faster one.",
+        "Check what else is writing to the member's disk, or move data_dir to a faster disk.",
     ),
     Alert(
         "CoordCommitSlow",
@@ -272,7 +276,7 @@ ALERTS = (
         "10m",
         f"{per_node('coord_peer_round_trip_seconds', 'peer')} > 0.15",
         f"{_PEER} takes more than 0.15 s to respond to the Raft leader.",
-        "Check the network between them, and the load on the member's machine.",
+        "Check the network between the member and the leader, and the load on the member's machine.",
     ),
     Alert(
         "CoordPeerUnreachable",
@@ -280,8 +284,8 @@ ALERTS = (
         "5m",
         f"{per_node('coord_peer_alive', 'peer')} == 0 and on (group, node) coord_raft_is_leader == 1 "
         f"unless on (group, peer) {_FULL_PEERS}",
-        f"{_PEER} does not respond to the Raft leader.",
-        "Start it, or check the network. If it is permanently lost, use `coord member replace`.",
+        f"{_PEER} is not responding to the Raft leader.",
+        "Start the member, or check the network. If the member is permanently lost, use `coord member replace`.",
     ),
     Alert(
         "CoordPeerLagging",
@@ -289,7 +293,7 @@ ALERTS = (
         "10m",
         f"{per_node('coord_peer_lag_entries', 'peer')} > on (group, node) group_left () {_SNAPSHOT_ENTRIES}",
         f"{_PEER} is more than one snapshot interval behind the Raft leader.",
-        "Check its disk and the load on its machine.",
+        "Check the member's disk and the load on its machine.",
     ),
     Alert(
         "CoordApplyBehind",
@@ -297,7 +301,7 @@ ALERTS = (
         "5m",
         f"{per_node('coord_raft_commit_index - coord_raft_applied_index')} > 1000",
         f"{_MEMBER} has more than 1,000 committed entries left to apply, so its local reads are stale.",
-        "Its process is overloaded. Run the member in its own process, with mode='process'.",
+        "The member's process is overloaded. Run the member in its own process, with mode='process'.",
     ),
     Alert(
         "CoordDiskFull",
@@ -305,7 +309,7 @@ ALERTS = (
         "1m",
         f"{per_node('coord_wal_no_room')} == 1",
         f"{_MEMBER} has a full disk and cannot acknowledge writes.",
-        "Free disk space. The member then resumes automatically.",
+        "Free up disk space. The member will then resume automatically.",
     ),
     Alert(
         "CoordSnapshotStale",
@@ -313,14 +317,14 @@ ALERTS = (
         "15m",
         f"{per_node('coord_raft_log_entries')} > 10 * {_SNAPSHOT_ENTRIES}",
         f"{_MEMBER} is not taking snapshots, so its log and its startup time keep growing.",
-        "Check its log for snapshot errors.",
+        "Check the member's log for snapshot errors.",
     ),
     Alert(
         "CoordVersionSkew",
         WARNING,
         "1d",
         "min by (group) (coord_protocol_newest_version) < max by (group) (coord_protocol_newest_version)",
-        f"{_GROUP} has had members with different protocol versions for a day.",
+        f"{_GROUP} has been running members with different protocol versions for a day.",
         "Upgrade all members to the same release. See docs/operations/upgrade.md.",
     ),
     Alert(
@@ -329,7 +333,7 @@ ALERTS = (
         "1h",
         f"{per_node('coord_insecure')} == 1",
         f"{_MEMBER} accepts unauthenticated connections from other machines.",
-        "Configure keys. See docs/operations/security.md.",
+        "Configure CURVE keys. See docs/operations/security.md.",
     ),
 )
 
@@ -352,7 +356,7 @@ def render(alerts: tuple[Alert, ...] = ALERTS, *, faster: int = 1) -> str:
         text = _THRESHOLD.sub(lambda duration: f"{milliseconds(duration) / 1000:g}", text)
         return text if faster == 1 else _DURATION.sub(lambda duration: f"{milliseconds(duration)}ms", text)
 
-    lines = ["# Alerts of coord. Made by: coord monitoring rules", "groups:", "  - name: coord", "    rules:"]
+    lines = ["# Alert rules generated by `coord monitoring rules`.", "groups:", "  - name: coord", "    rules:"]
     for alert in alerts:
         # JSON is also valid YAML.
         lines += [

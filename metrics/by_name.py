@@ -1,4 +1,4 @@
-"""Per-name metrics for locks, jobs and elections, and totals for shards, whose locks have no series of their own.
+"""Computes per-name metrics for locks, jobs and elections. For shards, it computes only totals.
 
 An engine only appends events to a queue (`Counters.events`), which adds almost no overhead to a call. A `Ledger`
 aggregates the events later. In its samples, the `name` label is an id from the name table until `with_labels` replaces
@@ -61,7 +61,7 @@ _History = tuple[float, int]
 
 
 class Reading(NamedTuple):
-    """The state of one coordinator. Jobs and elections are identified by the names of their locks."""
+    """A snapshot of one coordinator's state for the metrics. Jobs and elections are identified by their lock names."""
 
     #: The families without the label `name`.
     sample: Sample
@@ -84,7 +84,7 @@ class Reading(NamedTuple):
 
 
 class Reader(Protocol):
-    """Reads one coordinator from any thread, without waiting for its loop."""
+    """Reads a coordinator's state from any thread, without waiting for its background thread."""
 
     @property
     def counters(self) -> Counters: ...
@@ -94,7 +94,10 @@ class Reader(Protocol):
 
 
 class Ledger:
-    """One coordinator's per-name totals. Only one thread at a time may call `update`. Any thread may call `sample`."""
+    """Aggregates one coordinator's metrics by lock, job and election name.
+
+    Only one thread at a time may call `update`. Any thread may call `sample`.
+    """
 
     def __init__(self, reader: Reader, store: names.Store) -> None:
         """Start recording the events of the coordinator."""
@@ -114,7 +117,7 @@ class Ledger:
         self._schedules: tuple[Sequence[ScheduleSummary], dict[Subject, list[ScheduleSummary]]] = (), {}
 
     def update(self, reading: Reading | None = None) -> None:
-        """Aggregate the queued events, and add their names and the names in `reading` to the name table.
+        """Aggregate the queued events. Add any new names from the events or from `reading` to the name table.
 
         Raises OSError if the table cannot be updated. The next call resumes the work.
         """
@@ -178,8 +181,8 @@ class Ledger:
         self._totals = {key: value for key, value in self._totals.items() if key[2] in ids}
         for kind in {kind for kind, label in used if (kind, label) not in table and (kind, names.OTHER) not in before}:
             _log.warning(
-                'More than %d %s names are in use, so the metrics show further ones as name="other". To group names, '
-                'set Options(metric_patterns=["customer/*"]).',
+                'More than %d %s names are in use, so the metrics show any further names as name="other". To group '
+                'names, set Options(metric_patterns=["customer/*"]).',
                 *(names.CAPS[kind], kind),
             )
 
@@ -220,7 +223,7 @@ class Ledger:
             yield "coord_schedule_last_success_timestamp_seconds", subject, max(map(attrgetter("last_success"), group))
 
     def _schedules_by_label(self, schedules: Sequence[ScheduleSummary]) -> dict[Subject, list[ScheduleSummary]]:
-        """Return the schedules of each label. Cached, since most readings show the same idle schedules."""
+        """Group the schedules by label. The result is cached, because the schedules rarely change between scrapes."""
         known, groups = self._schedules
         if schedules != known:
             groups = {}
@@ -239,7 +242,10 @@ class Ledger:
             yield "coord_job_consecutive_failures", subject, failures
 
     def _job_histories(self, jobs: Sequence[JobSummary]) -> dict[Subject, _History]:
-        """Return the history for each label, in the order of `jobs`. Cached, since each customer may have a job."""
+        """Return the last success and the failure count for each label, in the order of `jobs`.
+
+        The result is cached, because there may be many jobs, such as one per customer.
+        """
         known, histories = self._histories
         if jobs != known:
             histories = {}
@@ -251,7 +257,10 @@ class Ledger:
 
 
 def _has_series(lock: str) -> bool:
-    """Return False for shard locks. Items would crowd out other names, and planners would duplicate the shard alert."""
+    """Return whether the lock gets its own series. The locks that shards use do not.
+
+    Item locks would crowd out other names, and the planner's election would duplicate the alert for unowned shards.
+    """
     return not (is_shard_lock(lock) or lock.startswith(ELECTION_PREFIX + PLANNER))
 
 
@@ -260,7 +269,10 @@ def _combined(histories: Collection[_History]) -> _History:
 
 
 def with_labels(sample: Sample, table: Table, now: float) -> dict[Key, float]:
-    """Return the values with names in place of ids. Missing series are 0, so that `increase()` sees the first event."""
+    """Return the metric values, with each name ID replaced by the name.
+
+    Missing series are reported as 0, so that PromQL's `increase()` counts their first event.
+    """
     numbers: dict[Key, float] = {}
     for (kind, label), (_, used) in table.items():
         for (counted, _), (counts, total) in _COUNTED.items():

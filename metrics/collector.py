@@ -66,7 +66,7 @@ class NodeCollector(Collector):
         self._sources = tuple(kept for kept in self._sources if kept is not source)
 
     def describe(self) -> Iterable[Metric]:
-        """Return the families without samples. If this method were missing, registering would scrape."""
+        """Return the metric families without samples. Without this method, registration would trigger a scrape."""
         # A MultiProcessCollector in the same registry claims the same names.
         return [] if is_multiprocess() else list(_families({}, 0))
 
@@ -99,7 +99,9 @@ class NodeCollector(Collector):
 
 
 def _families(numbers: Mapping[str, Mapping[Key, float]], errors: int) -> Iterator[Metric]:
-    yield CounterMetricFamily("coord_scrape_errors", "Nodes that could not be read for a scrape.", value=errors)
+    yield CounterMetricFamily(
+        "coord_scrape_errors", "Number of times a node could not be read during a scrape.", value=errors
+    )
     for name, family in FAMILIES.items():
         yield _family(name, family, numbers.get(name, {}))
 

@@ -1,4 +1,4 @@
-"""Defines the metric families (names, types, labels and help text), and reads those that have no `name` label.
+"""Defines the metric families (names, types, labels and help text), and samples the families without a `name` label.
 
 `coord.metrics.by_name` computes the families that have the label `name`, and those of shards. No other label may have
 unbounded values.
@@ -94,7 +94,7 @@ _GAUGES: tuple[tuple[str, str, Callable[[StatusView], float]], ...] = (
     ("coord_raft_commit_index", "Last log index known to be committed.", lambda s: s.commit_index),
     ("coord_raft_applied_index", "Last log index applied to the replicated state.", lambda s: s.applied_index),
     ("coord_raft_last_index", "Last index of this member's log.", lambda s: s.last_index),
-    ("coord_raft_log_entries", "Entries in this member's log.", lambda s: s.last_index - s.first_index + 1),
+    ("coord_raft_log_entries", "Number of entries in this member's log.", lambda s: s.last_index - s.first_index + 1),
     ("coord_raft_members", "Number of members in the group.", lambda s: len(s.members)),
     ("coord_start_timestamp_seconds", "Start time of this node, in seconds since the epoch.", lambda s: s.started_at),
 )
@@ -107,7 +107,7 @@ _FIGURES: tuple[tuple[str, str, str], ...] = (
     ("coord_raft_quorum_size", "Number of voters needed for a quorum.", "quorum"),
     (
         "coord_raft_failure_tolerance",
-        "Number of additional voter failures the group can tolerate. Negative without a quorum. Leader only.",
+        "Number of additional voter failures the group can tolerate. Negative if there is no quorum. Leader only.",
         "failure_tolerance",
     ),
     (
@@ -119,7 +119,7 @@ _FIGURES: tuple[tuple[str, str, str], ...] = (
     ("coord_raft_snapshot_threshold_entries", "Number of log entries that triggers a snapshot.", "snapshot_entries"),
     ("coord_raft_protocol_version", "The cluster protocol version.", "protocol"),
     ("coord_protocol_newest_version", "Newest protocol version that this member supports.", "speaks"),
-    ("coord_loop_last_turn_timestamp_seconds", "Start of the member's last loop iteration.", "last_turn"),
+    ("coord_loop_last_turn_timestamp_seconds", "Start time of the member's last loop iteration.", "last_turn"),
     ("coord_wal_size_bytes", "Disk space used by the log.", "log_bytes"),
     ("coord_wal_no_room", "1 while the disk is too full to write the log.", "disk_full"),
     ("coord_config_keys", "Keys in the config map.", "keys"),
@@ -127,17 +127,21 @@ _FIGURES: tuple[tuple[str, str, str], ...] = (
     ("coord_sessions", "Number of open sessions in the group.", "sessions"),
     ("coord_txn_in_doubt", "Number of unfinished transactions known to this member.", "in_doubt"),
     ("coord_txn_in_doubt_seconds", "Age of the oldest unfinished transaction.", "in_doubt_seconds"),
-    ("coord_registers", "Registers and decisions that this member has accepted.", "registers"),
+    ("coord_registers", "Number of registers and commit decisions stored on this member.", "registers"),
     ("coord_register_tombstones", "Deleted registers that this member still stores.", "tombstones"),
     ("coord_register_epoch", "Version of the set of acceptors and proposers used for registers.", "roster_epoch"),
     ("coord_register_changing", "1 while registers are being copied to other acceptors.", "roster_joint"),
     ("coord_clients", "Clients attached to this member.", "clients"),
     ("coord_elastic_voters_wanted", "Target number of voters (the voters setting).", "voters_wanted"),
     ("coord_elastic_spares", "Number of spares waiting to join the group. Leader only.", "spares"),
-    ("coord_elastic_lock_wait_seconds", "Time until a new or recovered group grants locks.", "gate_seconds"),
-    ("coord_elastic_started_empty_timestamp_seconds", "When the group started empty; 0 if unknown.", "started_empty"),
-    ("coord_elastic_recovered_timestamp_seconds", "Time of the last automatic recovery; 0 if none.", "recovered"),
-    ("coord_elastic_recoveries", "Automatic recoveries of the group from a lost majority.", "recoveries"),
+    ("coord_elastic_lock_wait_seconds", "Time left until a new or recovered group can grant locks.", "gate_seconds"),
+    (
+        "coord_elastic_started_empty_timestamp_seconds",
+        "Time at which the group started with no data, or 0 if unknown.",
+        "started_empty",
+    ),
+    ("coord_elastic_recovered_timestamp_seconds", "Time of the last automatic recovery, or 0 if none.", "recovered"),
+    ("coord_elastic_recoveries", "Number of automatic recoveries after the loss of a majority.", "recoveries"),
 )
 
 
@@ -168,14 +172,17 @@ _MEMBER_COUNTERS: _Counted = {
     "coord_loop_turns": (_counter("Iterations of the member's loop."), lambda c: c.turns),
     "coord_loop_busy_seconds": (_counter("Time that the member's loop spent working."), lambda c: c.busy),
     "coord_session_expirations": (_counter("Number of expired sessions in the group."), lambda c: c.sessions_expired),
-    "coord_messages_rejected": (_counter("Frames received and dropped.", "reason"), lambda c: c.frames_dropped),
+    "coord_messages_rejected": (_counter("Received frames that were rejected.", "reason"), lambda c: c.frames_dropped),
     "coord_transport_dropped": (
         _counter("Frames and connections that the transport dropped.", "reason"),
         lambda c: c.transport_dropped,
     ),
     "coord_clients_shed": (_counter("Client requests refused or dropped.", "reason"), lambda c: c.clients_shed),
     "coord_register_rounds": (
-        _counter("Register rounds started on this member, conflicts, and rounds with an unknown outcome.", "kind"),
+        _counter(
+            "Paxos rounds for registers on this member, by kind: started, in conflict, or with an unknown outcome.",
+            "kind",
+        ),
         lambda c: c.registers,
     ),
     "coord_snapshots": (
@@ -187,7 +194,7 @@ _MEMBER_COUNTERS: _Counted = {
         lambda c: {"voter": c.promotions, "learner": c.demotions, "removed": c.removals},
     ),
     "coord_loop_lag_seconds": (_histogram("How late the member's loop ran its timers."), lambda c: c.loop_lag),
-    "coord_wal_fsync_seconds": (_histogram("Time from a write to the log until it is on disk."), lambda c: c.fsync),
+    "coord_wal_fsync_seconds": (_histogram("Time taken to write and sync the log."), lambda c: c.fsync),
     "coord_raft_commit_seconds": (_histogram("Time from a proposal to its commit. Leader only."), lambda c: c.commit),
 }
 
@@ -196,7 +203,10 @@ _ACTIVITY_COUNTERS: _Counted = {
     "coord_hook_errors": (_counter("Exceptions in election hooks and shard functions."), lambda c: c.hook_errors),
     "coord_jobs": (_counter("Job calls on this node, by outcome.", "result"), lambda c: c.jobs),
     "coord_txn": (_counter("Transactions with participants, by outcome.", "result"), lambda c: c.transactions),
-    "coord_lock_losses": (_counter("Locks and leaderships lost before release.", "reason"), lambda c: c.locks_lost),
+    "coord_lock_losses": (
+        _counter("Locks and election leaderships that were lost before being released.", "reason"),
+        lambda c: c.locks_lost,
+    ),
     "coord_raft_proposals": (
         _counter("Writes started on this node, including lock commands, by result.", "result"),
         lambda c: {"answered": c.proposals_answered, "given_up": c.proposals_given_up},
@@ -211,8 +221,8 @@ _ACTIVITY_COUNTERS: _Counted = {
 #: Like `_FIGURES`, but every process of a node contributes.
 _ACTIVITY_FIGURES = (
     ("coord_raft_proposals_pending", "Writes on this node that are waiting for a response.", "pending"),
-    ("coord_locks_held", "Locks and leaderships held on this node.", "locks_held"),
-    ("coord_watchers", "Watches on this node.", "watches"),
+    ("coord_locks_held", "Number of locks and election leaderships held on this node.", "locks_held"),
+    ("coord_watchers", "Number of active watches on this node.", "watches"),
 )
 
 
@@ -221,42 +231,56 @@ def _named(kind: str, type: Any, help: str, *labels: str, merge: Callable[[float
 
 
 FAMILIES: dict[str, Family] = {
-    "coord_up": Family("gauge", "1 if the node is running. 0 in a worker whose member has stopped reporting."),
+    "coord_up": Family("gauge", "1 if the node is running. A worker reports 0 if its member has stopped reporting."),
     **{name: Family("gauge", help) for name, help, _ in (*_GAUGES, *_FIGURES)},
     **{name: Family("gauge", help, merge=operator.add) for name, help, _ in _ACTIVITY_FIGURES},
     "coord_insecure": Family("gauge", "1 if the member accepts unauthenticated connections from other machines."),
-    "coord_raft_role": Family("gauge", "1 for the role of this node, 0 for the others.", ("role",)),
+    "coord_raft_role": Family("gauge", "1 for this node's current role, and 0 for all other roles.", ("role",)),
     "coord_peer_alive": Family("gauge", "1 if the peer has sent a message recently.", ("peer",)),
     "coord_peer_lag_entries": Family("gauge", "Number of log entries by which the peer is behind.", ("peer",)),
     "coord_peer_round_trip_seconds": Family("gauge", "Latest round-trip time to the peer. Leader only.", ("peer",)),
     **{name: family for name, (family, _) in (_MEMBER_COUNTERS | _ACTIVITY_COUNTERS).items()},
     "coord_shards_items": Family("gauge", "Total number of items in the group's shard sets."),
-    "coord_shards_unowned": Family("gauge", "Items of the group's shard sets that have no owner."),
-    "coord_shards_owned": Family("gauge", "Items owned on this node.", merge=operator.add),
-    "coord_shards_waiting": Family("gauge", "Items whose locks this node is waiting for.", merge=operator.add),
-    "coord_shards_moves": Family("counter", "Times a process of this node became the owner of an item."),
-    "coord_job_runs": _named(JOB, "counter", "Runs that ended on this node.", "result"),
-    "coord_job_duration_seconds": _named(JOB, "summary", "Duration of the runs that ended on this node."),
-    "coord_job_running": _named(JOB, "gauge", "Runs in progress on this node.", merge=operator.add),
-    "coord_job_last_success_timestamp_seconds": _named(JOB, "gauge", "Time of the last success on any node, or 0."),
-    "coord_job_consecutive_failures": _named(JOB, "gauge", "Failed or interrupted runs since the last success."),
+    "coord_shards_unowned": Family("gauge", "Number of shard items in the group that have no owner."),
+    "coord_shards_owned": Family("gauge", "Number of shard items owned by this node.", merge=operator.add),
+    "coord_shards_waiting": Family(
+        "gauge", "Number of shard items that this node is waiting to lock.", merge=operator.add
+    ),
+    "coord_shards_moves": Family("counter", "Number of times a process on this node acquired a shard item."),
+    "coord_job_runs": _named(JOB, "counter", "Number of job runs that ended on this node.", "result"),
+    "coord_job_duration_seconds": _named(JOB, "summary", "Duration of the job runs that ended on this node."),
+    "coord_job_running": _named(JOB, "gauge", "Number of job runs in progress on this node.", merge=operator.add),
+    "coord_job_last_success_timestamp_seconds": _named(
+        JOB, "gauge", "Time of the job's last successful run on any node, or 0 if it has never succeeded."
+    ),
+    "coord_job_consecutive_failures": _named(JOB, "gauge", "Failed or interrupted runs since the job's last success."),
     "coord_schedule_overdue_seconds": _named(
-        JOB, "gauge", "How overdue the run is. A first attempt is allowed one period."
+        JOB, "gauge", "Seconds by which the scheduled run is overdue. The first attempt has a grace time of one period."
     ),
     "coord_schedule_next_due_timestamp_seconds": _named(
         JOB, "gauge", "Due time of the next unfinished run.", merge=min
     ),
-    "coord_schedule_last_success_timestamp_seconds": _named(JOB, "gauge", "End time of the last successful run, or 0."),
-    "coord_election_is_leader": _named(ELECTION, "gauge", "1 if the leader runs on this node.", merge=operator.add),
+    "coord_schedule_last_success_timestamp_seconds": _named(
+        JOB, "gauge", "End time of the schedule's last successful run, or 0 if no run has succeeded."
+    ),
+    "coord_election_is_leader": _named(
+        ELECTION, "gauge", "1 if the election's leader is running on this node.", merge=operator.add
+    ),
     "coord_election_has_leader": _named(ELECTION, "gauge", "1 if the election has a leader."),
-    "coord_election_leader_changes": _named(ELECTION, "counter", "Times a process of this node became the leader."),
-    "coord_named_lock_holders": _named(LOCK, "gauge", "Holders on this node.", merge=operator.add),
-    "coord_named_lock_waiters": _named(LOCK, "gauge", "Waiters on this node.", merge=operator.add),
+    "coord_election_leader_changes": _named(
+        ELECTION, "counter", "Number of times a process on this node became the election's leader."
+    ),
+    "coord_named_lock_holders": _named(LOCK, "gauge", "Number of lock holders on this node.", merge=operator.add),
+    "coord_named_lock_waiters": _named(LOCK, "gauge", "Number of lock waiters on this node.", merge=operator.add),
     # Processes report the time of the grant, so that they need not report again as the hold ages.
-    "coord_named_lock_oldest_hold_seconds": _named(LOCK, "gauge", "Longest current hold time on this node.", merge=min),
+    "coord_named_lock_oldest_hold_seconds": _named(
+        LOCK, "gauge", "How long the oldest current holder on this node has held the lock.", merge=min
+    ),
     "coord_named_lock_wait_seconds": _named(LOCK, "summary", "Time spent waiting to acquire the lock."),
     "coord_named_lock_hold_seconds": _named(LOCK, "summary", "Time the lock was held until it was released or lost."),
-    "coord_named_lock_losses": _named(LOCK, "counter", "Times the lock was lost, excluding stops and closed sessions."),
+    "coord_named_lock_losses": _named(
+        LOCK, "counter", "Number of times the lock was lost, except through a shutdown or a closed session."
+    ),
 }
 
 

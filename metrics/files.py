@@ -40,7 +40,7 @@ _NO_ATIME = getattr(os, "O_NOATIME", 0)
 
 
 class Directory:
-    """The metrics files of one data directory. Its methods raise OSError."""
+    """The metrics files of one data directory. All methods may raise OSError."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -62,8 +62,10 @@ class Directory:
         raise AssertionError("unreachable")
 
     def files(self) -> Iterator[File]:
-        """Yield the file of each current or former process. Each file stays open for reading until the next is
-        yielded."""
+        """Yield the metrics file of each current or former process.
+
+        Each file stays open for reading until the next file is yielded.
+        """
         for name in os.listdir(self.path):
             if name.startswith(_PREFIX) and name.removeprefix(_PREFIX).isdecimal():
                 with suppress(FileNotFoundError), closing(self._open(name, os.O_RDONLY)) as file:
@@ -94,7 +96,10 @@ class Directory:
 
 
 class File:
-    """An open file that holds one map. A forked child closes it, so its lock ends with the process that took it."""
+    """An open metrics file, which stores one dict.
+
+    Forked children close the file, so that its lock is released when the owning process exits.
+    """
 
     def __init__(self, path: str, flags: int, seed: int) -> None:
         self.path, self._seed = path, seed
@@ -124,14 +129,17 @@ class File:
         return os.fstat(self._fd).st_nlink == 0
 
     def read(self) -> dict[Any, Any]:
-        """Return the newest intact copy, or an empty dict if there is none."""
+        """Return the newer of the file's two copies of the data. Damaged copies are ignored.
+
+        Return an empty dict if neither copy is intact.
+        """
         data = memoryview(os.pread(self._fd, 2 * _COPY_BYTES, 0))
         self._serial, body = max(self._parse(data[:_COPY_BYTES]), self._parse(data[_COPY_BYTES:]))
         content: dict[Any, Any] = msgpack.unpackb(body, use_list=False, strict_map_key=False) if body else {}
         return content
 
     def write(self, content: dict[Any, Any]) -> None:
-        """Replace the older copy. Call `read` once before the first write."""
+        """Overwrite the older of the file's two copies with `content`. Call `read` once before the first write."""
         body = msgpack.packb(content)
         data = _HEADER.pack(self._serial + 1, len(body)) + body
         data = _CRC.pack(zlib.crc32(data, self._seed)) + data

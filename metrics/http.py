@@ -70,19 +70,25 @@ class Coordinator(Protocol):
 
 
 class AsyncCoordinator(Protocol):
-    """A coordinator of `coord.aio`."""
+    """An asyncio coordinator from `coord.aio`."""
 
     @property
     def sync(self) -> Coordinator: ...
 
 
 def wsgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistry = GLOBAL) -> WsgiApp:
-    """Return a WSGI app for all endpoints. Mount it at any path or serve it alone. A request takes at most a second."""
+    """Return a WSGI app that serves the metrics, the health checks and the status page.
+
+    The app can be mounted at any path or served on its own. A request takes at most a second.
+    """
     return _wsgi((coordinator.sync if hasattr(coordinator, "sync") else coordinator).health(), registry)
 
 
 def asgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistry = GLOBAL) -> AsgiApp:
-    """Return an ASGI app for all endpoints. Requests run in the event loop's executor, so they never block the loop."""
+    """Return an ASGI app that serves the metrics, the health checks and the status page.
+
+    Requests run in the event loop's executor, so they never block the loop.
+    """
     served = wsgi(coordinator, registry)
 
     async def app(scope: Any, receive: Any, send: Any) -> None:
@@ -103,7 +109,7 @@ def asgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistr
 
 
 def _environment(scope: Any) -> dict[str, Any]:
-    """Build the parts of a WSGI environment that this module uses from an ASGI scope."""
+    """Convert an ASGI scope to a WSGI environment, with only the keys that this module uses."""
     prefix = scope.get("root_path", "")
     headers = {f"HTTP_{name.decode('latin-1').upper().replace('-', '_')}": value for name, value in scope["headers"]}
     return {
@@ -212,7 +218,7 @@ def _page() -> tuple[bytes, str]:
 
 
 class Guard(Protocol):
-    """The interface of `coord.system.forks.Guard`. A fork of this process waits while a thread holds the lock."""
+    """The interface of `coord.system.forks.Guard`, a lock that delays forks while any thread holds it."""
 
     @property
     def lock(self) -> AbstractContextManager[Any]: ...

@@ -24,7 +24,10 @@ class LocalSource:
         self._pid = os.getpid()
 
     def catch_up(self) -> None:
-        """Empty the queue of events between scrapes. Call it about once a second. Never blocks."""
+        """Process the events that have been queued since the last scrape. Never blocks.
+
+        Call this about once a second.
+        """
         if self._ledger.events and self._updating.acquire(blocking=False):
             try:
                 self._ledger.update()

@@ -35,7 +35,7 @@ _Key = tuple[str, frozenset[tuple[str, object]]]
 
 
 class Mirror:
-    """Keeps the files up to date with one node's metrics, from construction to `close`."""
+    """Copies one node's metrics to prometheus_client's multiprocess files until `close` is called."""
 
     def __init__(self, source: Source, guard: Guard) -> None:
         self._collector = NodeCollector()
@@ -112,7 +112,8 @@ def _in_files() -> dict[_Key, float]:
 
 
 def _samples(family: Metric) -> Iterator[tuple[str, dict[str, str], float]]:
-    """Yield the samples in the format of the files, with non-cumulative buckets and without histogram counts."""
+    """Yield the samples as the multiprocess files store them: buckets are not cumulative, and histograms have no
+    count."""
     below = 0.0
     for sample in family.samples:
         if sample.name.endswith("_bucket"):

@@ -50,7 +50,7 @@ class MemoryStore:
 
 
 def labeler(patterns: Sequence[str]) -> Callable[[str], str]:
-    """Return a function that maps a name to the first of `patterns` that matches it, or else to itself."""
+    """Return a function that maps a name to the first matching pattern, or to the name itself if none matches."""
     # Only `*` is special.
     matchers = [(re.compile(fnmatch.translate(re.sub(r"[\[?]", r"[\g<0>]", one))).match, one) for one in patterns]
 
@@ -64,7 +64,9 @@ def labeler(patterns: Sequence[str]) -> Callable[[str], str]:
 
 
 def admit(table: Table, used: Iterable[Subject], known: Iterable[Subject], now: float) -> Table:
-    """Return a table that contains each subject, or the `OTHER` entry of its kind if the subject does not fit.
+    """Add the given names to a copy of `table`, and return the copy.
+
+    If the table is full, a name is represented by the `OTHER` entry of its kind.
 
     used: subjects that are currently in use.
     known: subjects that exist but are idle, such as a job with an old record. They take only free slots, and are
@@ -83,7 +85,7 @@ def admit(table: Table, used: Iterable[Subject], known: Iterable[Subject], now: 
 
 
 def id_of(table: Table, subject: Subject) -> int | None:
-    """Return the id under which `subject` is counted, or None if it has not been admitted yet."""
+    """Return the ID under which `subject` is counted, or None if it is not in the name table yet."""
     entry = table.get(subject) or table.get((subject[0], OTHER))
     return None if entry is None else entry[0]
 

@@ -52,7 +52,7 @@ def per_job(gauge: str, last_success: str) -> str:
 
 
 def per_schedule(gauge: str, selector: str = "") -> str:
-    """Return `gauge` for each schedule, like `per_job`. `selector` is a label filter in braces.
+    """Return `gauge` for each schedule, in the same way as `per_job`. `selector` is a label filter in braces.
 
     A member without a Raft leader is ignored, because it does not see runs start.
     """
@@ -61,12 +61,12 @@ def per_schedule(gauge: str, selector: str = "") -> str:
 
 
 def replicated(gauge: str) -> str:
-    """Return a gauge of the replicated state, except on members without a Raft leader, whose state is outdated."""
+    """Return a query for `gauge` that ignores members without a Raft leader, because their state is outdated."""
     return f"{gauge} and on (group, node) coord_raft_has_leader == 1"
 
 
 def election_has_leader(selector: str = "") -> str:
-    """Return 1 for each election that has a leader, and 0 for the others. `selector` is a label filter in braces.
+    """Return a query that is 1 for elections with a leader and 0 otherwise. `selector` is a label filter in braces.
 
     A client reports only whether it is the leader itself.
     """

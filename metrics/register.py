@@ -43,8 +43,9 @@ def parse_site(metrics: int | str | None) -> Address | None:
 
 
 def load(registry: Registry | Unset | None, site: Address | None) -> bool:
-    """Import the modules that `expose` needs for these arguments, and return whether metrics are enabled. Call this
-    early if `expose` may run much later, because a deployment may have replaced the package by then.
+    """Import the modules that `expose` needs for these arguments, and return whether metrics are enabled.
+
+    Call this early if `expose` may run much later, because a deployment may have replaced the package by then.
 
     Raises ConfigurationError if the application asked for metrics and the modules cannot be imported.
     """
@@ -57,11 +58,11 @@ def load(registry: Registry | Unset | None, site: Address | None) -> bool:
             if site is not None:
                 from coord.metrics import http  # noqa: F401
     except (ImportError, OSError) as error:
-        failure = f"Cannot load the metrics ({error})."
-        remedy = "Import coord.metrics.http and coord.metrics.multiprocess before the process loses access to them."
+        failure = f"Cannot load the metrics modules ({error})."
+        remedy = "Import coord.metrics.http and coord.metrics.multiprocess while the process can still read them."
         if site is not None or not isinstance(registry, Unset):
             raise ConfigurationError(f"{failure} Nothing was started. {remedy}") from error
-        _warn_once(f"{failure} The member runs without metrics. {remedy}")
+        _warn_once(f"{failure} The member is running without metrics. {remedy}")
         return False
     return True
 
@@ -79,9 +80,10 @@ def expose(
     *,
     mirror: bool = True,
 ) -> Callable[[], None]:
-    """Export `source` through `registry` until the returned function is called. If `registry` is None, use a private
-    registry. If `site` is set, also serve `health` and the whole registry at that address. Raises ConfigurationError if
-    the address is in use.
+    """Export `source` through `registry`, and return a function that stops the export.
+
+    If `registry` is None, a private registry is used. If an address is given, an HTTP server also serves `health` and
+    the whole registry at that address. Raises ConfigurationError if the address is in use.
 
     mirror: also write to `PROMETHEUS_MULTIPROC_DIR`, if it is set. Only one process of a node may do that.
     """

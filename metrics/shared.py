@@ -86,8 +86,10 @@ class Publisher:
                 self._thread.join(_THREAD_SECONDS)
 
     def current(self, stored: dict[str, Any]) -> dict[str, Any]:
-        """Return the values that a scrape in this process uses in place of the file content `stored`. The gauges are
-        live. The counters are live only if the file cannot be written."""
+        """Return this process's metrics for a local scrape, given the content `stored` in its file.
+
+        The gauges are always current. The counters come from the file, unless the file cannot be written.
+        """
         content = {**self._content(self._reader.read()), "at": clock()}
         if clock() - self._behind_since < _STALE_SECONDS:
             content["counters"] = stored.get("counters", {})
@@ -181,7 +183,10 @@ class Publisher:
 
 
 def _flush_all(**_: object) -> None:
-    """Write the metrics of a process that is about to exit. Its threads may continue, so the publishers stay open."""
+    """Write the final metrics of a process that is about to exit.
+
+    The publishers stay open, because other threads may still be running.
+    """
     for publisher in _publishers.all():
         publisher.flush()
 
@@ -216,7 +221,7 @@ class SharedSource:
         return with_labels(total, self._directory.names(), now)
 
     def _contents(self) -> list[dict[str, Any]]:
-        """Return the content of each file, without gauges if its process has ended."""
+        """Return the content of each metrics file. The gauges of processes that have exited are omitted."""
         contents = {}
         for file in self._directory.files():
             content = contents[file.path] = file.read()
@@ -230,7 +235,10 @@ class SharedSource:
 
 
 def _has_expired(worker: dict[str, Any], member: dict[str, Any]) -> bool:
-    """Return whether the worker's session has ended since it wrote its gauges. A paused process cannot report that."""
+    """Return whether the worker's session has ended since the worker last wrote its gauges.
+
+    This check is needed because a paused worker cannot update its own file.
+    """
     sessions = member["sessions"]
     return (
         sessions is not None and worker["session"] not in sessions and worker["at"] < member["at"] - _INTERVAL_SECONDS

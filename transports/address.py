@@ -27,7 +27,7 @@ _TCP = re.compile(r"tcp://(?:\[(?P<v6>[^\[\]\s/]+)\]|(?P<host>[^:\[\]\s/]+)):(?P
 
 
 class Address(NamedTuple):
-    """A checked address: a host and port, or the path of a Unix socket."""
+    """A validated address, which is either a host and port or the path of a Unix socket."""
 
     text: str
     host: str = ""
@@ -42,8 +42,10 @@ class Address(NamedTuple):
 
     @property
     def fixed(self) -> bool:
-        """Whether the address always resolves to the same target. A scoped address depends on an interface being
-        present."""
+        """Whether the address always resolves to the same target.
+
+        False for a scoped IPv6 address, which depends on a network interface being present.
+        """
         return self.numeric and "%" not in self.host
 
 
@@ -72,9 +74,9 @@ def parse_peer(text: str, field: str = "peers") -> Address:
     if address.path:
         return address
     if address.port == 0:
-        raise ConfigurationError(f"{field}: {text!r} has port 0, which cannot be dialled. {_EXAMPLE}")
+        raise ConfigurationError(f"{field}: {text!r} has port 0, so peers cannot connect to it. {_EXAMPLE}")
     if address.host == "*" or (_is_numeric(address.host) and _ip(address.host).is_unspecified):
-        raise ConfigurationError(f"{field}: {text!r} means every interface, so it cannot be dialled. {_EXAMPLE}")
+        raise ConfigurationError(f"{field}: {text!r} means every interface, so peers cannot connect to it. {_EXAMPLE}")
     return address
 
 
@@ -151,8 +153,11 @@ def bind_endpoint(bind: Address) -> tuple[str, bool]:
 
 
 def is_lent(port: int) -> bool:
-    """Return whether `port` is an unreserved ephemeral port. While its listener is down, an outgoing connection may
-    take such a port, even a connection to that same port."""
+    """Return whether `port` is in the ephemeral range and is not reserved.
+
+    While nothing is listening on such a port, the kernel may assign it to an outgoing connection, even to a connection
+    to that same port.
+    """
     try:
         with open("/proc/sys/net/ipv4/ip_local_port_range", encoding="ascii") as file:
             lowest, highest = map(int, file.read().split())
@@ -172,7 +177,7 @@ def explain_bind(bind: Address, field: str, number: int | None, why: str) -> str
     # `coord doctor` splits the remedy off at the first "; ".
     if number == errno.EADDRINUSE:
         return (
-            f"{field}: another process listens on {bind.text}; stop it, or choose another address, "
+            f"{field}: another process listens on {bind.text}; stop that process, or choose another address, "
             f"for example {endpoint_of('127.0.0.1', 7401)}"
         )
     if number in (errno.EADDRNOTAVAIL, errno.ENODEV):

@@ -1,4 +1,4 @@
-"""The transport interface: datagrams between named members, and events about their connections.
+"""The transport interface, which sends datagrams between named members and reports connection events.
 
 A transport may lose, delay or duplicate a frame, but never silently corrupts or merges frames. It treats frames as
 opaque bytes, which `coord.wire.peer_codec` and higher layers validate. With CURVE keys, a transport also authenticates
@@ -46,12 +46,14 @@ class Transport(Protocol):
 
     @property
     def address(self) -> str:
-        """The listening address, as dialled from this machine. It is "" before `start` or for a send-only transport."""
+        """The address at which local processes can connect. Empty before `start`, and for a send-only transport."""
         ...
 
     def start(self) -> None:
-        """Bind and start. Raise ConfigurationError on failure, such as an address that is in use, malformed or
-        remote."""
+        """Bind the sockets and start the transport.
+
+        Raises ConfigurationError on failure, for example if the address is in use, malformed or not local.
+        """
         ...
 
     def set_peers(self, addresses: Mapping[str, str]) -> None:
@@ -63,7 +65,7 @@ class Transport(Protocol):
         ...
 
     def send(self, peer: str, frame: bytes) -> bool:
-        """Send a frame without blocking or raising. A frame that cannot be sent immediately may wait for `poll`.
+        """Send a frame without blocking or raising. If it cannot be sent immediately, it may be queued until `poll`.
 
         Return False and count the drop if there is no connection, the queue is full or the peer is unknown.
         """
@@ -102,8 +104,11 @@ class Transport(Protocol):
         ...
 
     def rebind(self) -> None:
-        """Listen again wherever a socket file was deleted or replaced, or a socket was closed for lack of file
-        descriptors. Call it about once a second. Never blocks; a failure is logged, and the next call retries."""
+        """Recreate any listening socket whose file was deleted or replaced, or that was closed for lack of file
+        descriptors.
+
+        Call this about once a second. It never blocks. A failure is logged, and the next call retries.
+        """
         ...
 
     def wake(self) -> None:
@@ -111,7 +116,10 @@ class Transport(Protocol):
         ...
 
     def key_of(self, route: bytes) -> bytes | None:
-        """Return the public key of that connection: empty if it needs none, None if the key is no longer known."""
+        """Return the peer's public key for the connection `route`.
+
+        The result is empty if the connection needs no key, and None if the key is no longer known.
+        """
         ...
 
     def watch(self, fd: int, ready: Callable[[], None]) -> None:
@@ -123,7 +131,7 @@ class Transport(Protocol):
         ...
 
     def dropped(self) -> Mapping[str, int]:
-        """Return live counts of dropped frames by reason. Every reason is present from the start."""
+        """Return a live view of the number of dropped frames by reason. All reasons are included, even at zero."""
         ...
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""Monitors incoming connections, counts those that fail, and closes those that exhaust resources.
+"""Monitors incoming connections, counts failed connections, and closes connections that use too many resources.
 
 libzmq buffers all parts of a message until the message is complete. It has no option to limit the parts, and no call to
 close a connection. However, its monitor reports each connection's file descriptor, and the kernel reports how many
@@ -70,7 +70,7 @@ class _Caller:
     hung_up: bool = False
 
     def in_endless_message(self, count: int, now: float, longest: int, memory: int = 0) -> bool:
-        """Return whether the peer is sending an endless message.
+        """Return whether the peer is sending a multipart message that never ends.
 
         Call this only if libzmq has delivered nothing from the connection since the last check. `count` comes from
         `_bytes_read`. `memory` is the process's memory use in bytes, or 0 if unknown.
@@ -90,7 +90,7 @@ class _Caller:
 
 
 class Callers:
-    """The incoming connections of one ROUTER. Create this before binding the ROUTER."""
+    """Tracks the incoming connections of one ROUTER socket. Create this object before binding the socket."""
 
     def __init__(
         self,
@@ -164,14 +164,15 @@ class Callers:
                 os.close(fd)
 
     def abandon(self) -> None:
-        """In a forked child: close the file descriptors, including those of libzmq's listeners and connections."""
+        """Close the file descriptors in a forked child, including those of libzmq's listeners and connections."""
         for fd in (*self.listening, *self._callers):
             close_socket_if(fd, lambda found: _place(found) in self._places)
         for fd in (self._statm, self._spare):
             os.close(fd)
 
     def forget_all(self) -> None:
-        """Forget all sockets. Call this before unbinding the ROUTER, when libzmq closes them without reporting it."""
+        """Stop tracking all sockets. Call this before unbinding the ROUTER, because libzmq then closes its sockets
+        without reporting any events."""
         self.read()
         self.listening.clear()
         self._callers.clear()
@@ -206,7 +207,7 @@ class Callers:
         self._silent.pop(fd, None)
         caller = self._callers.pop(fd, None)
         if caller is None or caller.hung_up or failed == zmq.Event.HANDSHAKE_FAILED_AUTH:
-            return  # it is counted already
+            return  # already counted
         # libzmq reports no failed handshake for a connection whose first bytes are invalid.
         silent = not caller.heard and fd not in self.heard.values()
         if failed or (silent and self._clock() < caller.made_at + self._handshake):
@@ -215,7 +216,9 @@ class Callers:
             self._dropped["ended"] += 1
 
     def mind(self, now: float, waiting: Callable[[], bool], trusted: int) -> float:
-        """Run the checks that are due, and return the maximum time to sleep. Call this before sleeping, once `due`.
+        """Run the checks that are due, and return the maximum time to sleep.
+
+        Call this before sleeping if the time in `due` has been reached.
 
         waiting: returns whether complete messages are waiting to be received.
         trusted: the number of connections from this process's own user.
@@ -264,8 +267,10 @@ class Callers:
                 self._hang_up(fd, "endless")
 
     def _leave_room(self, newest: int) -> None:
-        """Close silent connections if file descriptors are scarce. The kernel allocates the lowest free number, so the
-        newest descriptor shows how many are in use."""
+        """Close connections that have sent nothing, if file descriptors are scarce.
+
+        The kernel allocates the lowest free number, so the newest descriptor shows how many are in use.
+        """
         limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         while limit != resource.RLIM_INFINITY and len(self._silent) > max(0, limit - newest):
             fd = next(iter(self._silent))
@@ -300,8 +305,10 @@ class Callers:
             os.dup2(self._statm, self._spare, inheritable=False)
 
     def _bytes_read(self, fd: int, near: bool) -> int:
-        """Return the number of bytes that libzmq has read from the connection, or the unread bytes for a Unix
-        socket."""
+        """Return the number of bytes that libzmq has read from a TCP connection.
+
+        For a Unix socket, return the number of unread bytes instead.
+        """
         if not near and not _COUNTED:
             return 0
         try:

@@ -19,7 +19,7 @@ _SOCKETS_MAX = 65_535
 
 
 class _Shared:
-    """The reference-counted context that all dialers of a process share."""
+    """The reference-counted libzmq context that all client transports in a process share."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -67,13 +67,13 @@ def give_back() -> None:
 
 
 def abandon() -> None:
-    """Set aside the parent's context in a forked child. Idempotent."""
+    """Stop using the parent's context in a forked child, without terminating it. Idempotent."""
     for pid in _shared.keys() - {os.getpid()}:
         _orphans.append(_shared.pop(pid))
 
 
 def terminate(context: zmq.Context[zmq.Socket[bytes]]) -> None:
-    """Terminate the context's threads. This takes a millisecond, but has a timeout in case libzmq hangs."""
+    """Terminate the context's threads. This normally takes a millisecond, but has a timeout in case libzmq hangs."""
     thread = threading.Thread(target=context.term, name="coord-zmq-term", daemon=True)
     try:
         thread.start()

@@ -32,7 +32,10 @@ _CALLERS_MAX = 8192
 
 
 class Keyring(Protocol):
-    """This process's own key, and the keys that it accepts. Called by the loop's thread, so nothing here may block."""
+    """Provides this process's own CURVE key and the keys that it trusts.
+
+    The methods are called on the background thread, so they must not block.
+    """
 
     @property
     def secret(self) -> bytes: ...
@@ -48,12 +51,14 @@ class Keyring(Protocol):
         ...
 
     def admits(self, public: bytes) -> bool:
-        """Return whether a process with that key may connect."""
+        """Return whether a process with the public key `public` may connect."""
         ...
 
     def may_speak_as(self, public: bytes, name: str) -> bool:
-        """Return whether this key may use `name`, which is a member name, or a client name with its "~" instance
-        suffix."""
+        """Return whether the owner of the key `public` may send frames as `name`.
+
+        `name` is either a member name, or a client name followed by "~" and its instance suffix.
+        """
         ...
 
 
@@ -70,8 +75,10 @@ def public_of(secret: bytes) -> bytes:
 
 
 class Door:
-    """Admits and encrypts a transport's connections, and verifies the sender of each frame. Without keys, nothing is
-    encrypted, and every sender is trusted."""
+    """Authenticates and encrypts a transport's connections, and verifies the sender of each frame.
+
+    Without keys, nothing is encrypted and every sender is trusted.
+    """
 
     def __init__(self, keys: Keyring | None, name_of: Callable[[bytes], str], dropped: dict[str, int]) -> None:
         """Set up authentication. `name_of` extracts a frame's sender name, and `dropped` counts rejected
@@ -124,7 +131,7 @@ class Door:
             self.identified.add(route)
 
     def accepts(self, route: bytes, frame: bytes) -> bool:
-        """Return whether a frame is from the sender that it names, and count it as forged if not.
+        """Return whether the frame really comes from the sender named in it. If not, count the frame as forged.
 
         Call `identify` first. A local process needs no key, but without a key it can act only as a client.
         """
@@ -137,13 +144,13 @@ class Door:
         return False
 
     def of_clients(self, arrived: list[Arrival]) -> list[Arrival]:
-        """Filter unauthenticated frames: return those from clients, and count the others as forged."""
+        """Return the unauthenticated frames that come from clients. Count all other frames as forged."""
         believed = [arrival for arrival in arrived if "~" in self._name_of(arrival[1])]
         self._dropped["forged"] += len(arrived) - len(believed)
         return believed
 
     def believes(self, key: bytes, frame: bytes) -> bool:
-        """Return whether a process with that key may have sent that frame."""
+        """Return whether the owner of `key` is allowed to use the sender name in `frame`."""
         return self._keys is None or self._keys.may_speak_as(key, self._name_of(frame))
 
     def mind(self, now: float) -> bool:

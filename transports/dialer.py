@@ -1,4 +1,4 @@
-"""A client's transport, which does not listen, and receives replies over its outgoing connections.
+"""The transport for clients. It has no listening socket, and receives replies over its outgoing connections.
 
 Apart from receiving, it works like a member's links. Names are resolved off the loop thread, each peer has one DEALER,
 nothing is queued for a disconnected peer, and the death of a peer's process is detected. All dialers of a process share
@@ -23,18 +23,20 @@ from coord.transports.zeromq import ZeroMQTransport
 
 
 class Dialer(ZeroMQTransport):
-    """Implements `coord.transports.base.Transport` for a client. A route is the encoded name of the peer, as given to
-    `set_peers`, and `reply` sends to that peer. Arguments as for `ZeroMQTransport`, except for the addresses.
+    """Implements `coord.transports.base.Transport` for a client.
 
-    Each new connection is reported as UP, even if another process now answers at the address: what was sent over the
-    connection before is lost.
+    A route is the encoded name of a peer, as passed to `set_peers`, and `reply` sends to that peer. The arguments are
+    those of `ZeroMQTransport`, except for the addresses.
+
+    Each new connection is reported as UP, even if a different process now listens at the address. Frames that were sent
+    over the previous connection are lost.
     """
 
     def __init__(self, *, unlocked: str = "", **settings: Any) -> None:
         """Create the transport. `unlocked` names the peer that needs no CURVE key, because it is on this machine."""
         super().__init__(None, **settings)
         self._unlocked = unlocked
-        #: Links that may have something to read; and links used for sending since they were last checked for that.
+        #: Links that may have data to read, and links that have sent a frame since they were last checked for data.
         self._heard: dict[Link, None] = {}
         self._used: dict[Link, None] = {}
         self.side = Side(self._max_frame_bytes, self._clock)
@@ -76,8 +78,10 @@ class Dialer(ZeroMQTransport):
         return self.send(route.decode(errors="replace"), frame)
 
     def take_side(self, peer: str) -> SideConnection | None:
-        """Borrow the inline-call connection to a directly connected peer, from any thread. Return it to `side` after
-        use."""
+        """Borrow the connection for inline calls to a directly connected peer. May be called from any thread.
+
+        The caller must return the connection to its pool after use.
+        """
         link = self._links.get(peer)
         # Greenlets do not wait for the GIL, so inline calls would not help them.
         if link is None or instead_of_threads():
@@ -100,8 +104,10 @@ class Dialer(ZeroMQTransport):
         return self._poller.fileno()
 
     def park(self, timeout: float) -> float:
-        """Prepare to sleep in another poller. Return the seconds, at most `timeout`, after which to call `poll(0)`
-        unless `fileno` becomes readable first."""
+        """Prepare to sleep in another poller, and return the maximum sleep time, which is at most `timeout` seconds.
+
+        Call `poll(0)` when that time has passed, or as soon as `fileno` becomes readable.
+        """
         assert self._poller is not None, "start() must be called first"
         timeout = self.patience(timeout)
         return timeout if self._poller.park() else 0.0

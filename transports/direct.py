@@ -87,8 +87,10 @@ class Connection:
         return is_whole
 
     def receive(self, limit: int, arrived: list[Arrival]) -> bool:
-        """Add up to `limit` frames to `arrived`. Return True if more may be buffered, which polling would not
-        detect."""
+        """Add up to `limit` frames to `arrived`.
+
+        Return True if more frames may be buffered, because the poller cannot detect buffered frames.
+        """
         unread = self._unread
         # Read nothing while complete frames are buffered, so that a flood stays in the sender's memory.
         if (not unread or not self._cut(limit, arrived)) and self.socket is not None:
@@ -106,7 +108,7 @@ class Connection:
         return self.socket is not None
 
     def _cut(self, limit: int, arrived: list[Arrival]) -> int:
-        """Move complete frames from the read buffer to `arrived`, and return their number."""
+        """Move complete frames from the read buffer to `arrived`, and return how many were moved."""
         unread, count = self._unread, 0
         while count < limit and len(unread) >= LENGTH.size:
             (size,) = LENGTH.unpack_from(unread)
@@ -140,7 +142,7 @@ class Connection:
 
 
 class Direct:
-    """All connections of one transport that its loop serves itself, without libzmq."""
+    """Manages the connections that a transport serves on its own thread, bypassing libzmq."""
 
     def __init__(self, poller: Poller, longest: int, dropped: dict[str, int], *, wanted: bool) -> None:
         """Create an empty set. `longest` is the frame size limit in bytes, and `dropped` counts oversized frames. If
@@ -165,7 +167,10 @@ class Direct:
         return len(self._beside_libzmq)
 
     def accept(self, connected: socket.socket, *, worker: bool) -> None:
-        """Serve or close an incoming direct connection. Set `worker` if it came through the `attach` address."""
+        """Accept an incoming direct connection, or close it if it is not allowed.
+
+        Set `worker` if the connection came through the `attach` address.
+        """
         if _set_up(connected) and (connection := self._serve(Connection, connected)) is not None:
             if worker:
                 self.workers.add(connection.route)
@@ -257,7 +262,7 @@ def _is_side(accepted: socket.socket) -> bool:
     try:
         return bool(accepted.getpeername())
     except OSError:
-        return True  # it has ended, so it stands in for nothing
+        return True  # the connection has closed, so it does not replace a libzmq connection
 
 
 def _dial(endpoint: str, *, named: bool) -> socket.socket | None:
@@ -269,7 +274,8 @@ def _dial(endpoint: str, *, named: bool) -> socket.socket | None:
 
 
 def _set_up(opened: socket.socket, connect_to: str = "", *, named: bool = False) -> bool:
-    """Configure the socket. Close it and return False if descriptors are scarce, or the peer is not this user."""
+    """Configure the socket. If file descriptors are scarce or the peer runs as another user, close the socket and
+    return False."""
     is_fit = False
     try:
         if is_plenty(opened.fileno()):
@@ -294,7 +300,7 @@ def user_of(connected: socket.socket) -> int:
 
 
 def name_beside(endpoint: str) -> str:
-    """Return the name of the direct socket for `endpoint`, which is no more accessible than the endpoint itself.
+    """Return the address of the direct socket for `endpoint`. Access to it is as restricted as access to the endpoint.
 
     For a path, this is an adjacent path. Otherwise it is an abstract name, which is scoped to the network namespace
     like a port.

@@ -1,4 +1,4 @@
-"""Determines whether a peer's process is paused or only busy, for the STILL event.
+"""Distinguishes a paused peer process from a busy one, so that the transport can report the pause.
 
 libzmq sends a greeting on every new connection, before the handshake, from a thread that does not need the GIL. A
 CPU-bound process therefore responds within milliseconds. A paused process never responds, although its kernel accepts
@@ -38,7 +38,8 @@ class _Call:
 
 
 class Inquiry:
-    """One check of one peer, which calls `report` at most once. The check has finished when `due` is infinite."""
+    """A single check of whether a peer is paused. It calls `report` at most once, and is finished when `due` is
+    infinite."""
 
     def __init__(
         self,
@@ -116,8 +117,10 @@ class Inquiry:
         self._planned()
 
     def _over(self) -> None:
-        """End the check without a report. The peer either sent a greeting or closed the connection, as a proxy without
-        a backend does."""
+        """End the check without reporting a pause.
+
+        The peer has either sent a greeting or closed the connection. A proxy without a backend does the latter.
+        """
         self.close()
         self._planned()
 

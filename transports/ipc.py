@@ -1,4 +1,4 @@
-"""Manages Unix socket files and locks their paths, so that no process takes over a path that another serves."""
+"""Manages Unix socket files and locks their paths, so that two processes never listen on the same path."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class SocketFile:
             os.unlink(self.path)
 
     def exists(self) -> bool:
-        """Return whether the path still leads to the file that `listen` created. Raises OSError."""
+        """Return whether the path still refers to the file that `listen` created. May raise OSError."""
         return self._identity is not None and _identify(self.path) == self._identity
 
     def move(self, path: str) -> None:
@@ -85,7 +85,7 @@ class SocketFile:
 
 
 class PathClaim:
-    """Holds `path` for this process, by a lock on the file `path`.lock, from construction to `release`.
+    """Reserves a socket path for this process by locking the file `<path>.lock` until `release` is called.
 
     Raises ConfigurationError if another process holds or serves the path, if the path is something other than a socket,
     or if this process may not write to the directory.
@@ -121,8 +121,10 @@ class PathClaim:
             raise ConfigurationError(_explain(self._address, self._field, error)) from error
 
     def renew(self, *, closed: bool = False) -> socket.socket | None:
-        """Create the lock file and the socket file again if they were deleted or replaced. Returns the new listening
-        socket, or None if the old one is still good or there cannot be one yet. Logs a failure instead of raising it.
+        """Recreate the lock file and the socket file if they were deleted or replaced.
+
+        Return the new listening socket. Return None if the old socket is still usable, or if a new socket cannot be
+        created yet. Failures are logged instead of raised.
 
         closed: the caller has closed the listening socket, so it needs a new one in any case.
         """
@@ -140,7 +142,7 @@ class PathClaim:
         except OSError as error:
             if self.held:
                 why = _explain(self._address, self._field, error)
-                _log.warning("Cannot create a socket again: %s. Retrying every second.", why)
+                _log.warning("Cannot recreate a listening socket: %s. Retrying every second.", why)
             self.held = False
             return None
         self.held = True
@@ -153,16 +155,16 @@ class PathClaim:
         return self._file.path == self._away
 
     def hide(self, hidden: bool) -> None:
-        """Move the socket file to where no peer finds it, or move it back. Established connections stay open."""
+        """Rename the socket file so that peers cannot find it, or restore its name. Existing connections stay open."""
         self._file.move(self._away if hidden else self._address.path)
 
     def release(self) -> None:
-        """Remove the socket file and give up the path. Call it once the socket is closed."""
+        """Remove the socket file and unlock the path. Call this after closing the socket."""
         self._file.remove()
         self._release_lock()
 
     def abandon(self) -> None:
-        """In a forked child: close our copy of the lock. The parent still holds it."""
+        """Close a forked child's copy of the lock file. The parent keeps the lock."""
         fd, self._lock_fd = self._lock_fd, -1
         if fd >= 0:
             with contextlib.suppress(OSError):  # the descriptor is closed despite the error
@@ -209,7 +211,7 @@ def _identify(path: str) -> tuple[int, int] | None:
 def _explain(address: Address, field: str, error: OSError) -> str:
     if error.errno in (errno.EWOULDBLOCK, errno.EADDRINUSE):
         return (
-            f"{field}: another process listens on {address.text}. Stop it, or choose another path for this process, "
+            f"{field}: another process listens on {address.text}. Stop that process, or choose another path, "
             "for example ipc:///run/app/coord-2.sock"
         )
     if error.errno == errno.ENOTSOCK:

@@ -1,4 +1,4 @@
-"""The outgoing connection to one peer: its socket, its connection state, and detection of the peer's death."""
+"""Manages the outgoing connection to one peer, and detects when the peer's process has died."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ class Services(NamedTuple):
 
 
 class Link:
-    """One DEALER and its monitor.
+    """The connection to one peer, which consists of a DEALER socket and its monitor.
 
     Invariants: `up` is true only while the socket exists. Probes run only while the link is down after having been
     connected. `due` is the earliest time at which `run_timers` has work, or infinity if it has none.
@@ -144,8 +144,10 @@ class Link:
         self._logged_why = ""
 
     def take_targets(self, targets: list[Target]) -> None:
-        """Apply the result of a lookup, which is empty on failure. If the link is not connected, try the next
-        target."""
+        """Apply the result of a DNS lookup. `targets` is empty if the lookup failed.
+
+        If the link is not connected, try the next target.
+        """
         self._schedule_lookup()
         if self.up:
             return
@@ -195,7 +197,7 @@ class Link:
         self._update_due()
 
     def look(self) -> None:
-        """Check for something to receive: the descriptor does not signal what came before the socket was last used."""
+        """Check for waiting frames. The descriptor does not signal frames that arrived before the socket's last use."""
         self._read_dealer()
 
     def receive(self, limit: int) -> tuple[list[bytes], int, bool]:
@@ -228,7 +230,7 @@ class Link:
         self.due = math.inf
 
     def abandon(self) -> None:
-        """In a forked child: close its copy of the connection, so that the peer sees the parent's death."""
+        """Close a forked child's copy of the connection, so that the peer can detect when the parent dies."""
         target = self._target
         if self._connection >= 0 and target is not None:
             close_socket_if(self._connection, lambda found: _same_address(found.getpeername(), target.sockaddr))
@@ -237,7 +239,7 @@ class Link:
     # The connection.
 
     def _open(self, target: Target) -> None:
-        """Open new sockets to `target`. A reused monitor could still hold events from an old connection."""
+        """Open new sockets to `target`. The monitor is not reused, because it could still hold stale events."""
         # Probes of another target would prove nothing about the process that the old connection led to.
         self._stop_probing()
         self._end_inquiry()
@@ -318,7 +320,8 @@ class Link:
         self._update_due()
 
     def _handshake_failed(self, kind: int) -> bool:
-        """Try the peer's next key, or find out why none works. Returns True if the sockets were closed."""
+        """Try the peer's next key, or diagnose the failure if every key has failed. Return True if the sockets were
+        closed."""
         if kind == zmq.Event.HANDSHAKE_FAILED_AUTH:
             # The peer could decrypt the handshake, so there is no point in trying its other keys.
             self._close_sockets()
@@ -339,8 +342,10 @@ class Link:
         return True
 
     def _ask_who_answers(self) -> None:
-        """Read the other end's greeting, because the handshake failed without a refusal. The greeting shows whether
-        it is a member at all, rather than a proxy with no backend, and whether it uses keys."""
+        """Read the peer's ZMTP greeting to diagnose a handshake that failed without an explicit rejection.
+
+        The greeting shows whether the peer uses keys. A proxy without a backend sends no greeting at all.
+        """
         assert self._target is not None
         self._dial_later()
         greeting = self._greeting = Greeting(self._target)
@@ -373,7 +378,7 @@ class Link:
             greeting.close()
 
     def _give_up(self, kind: str, why: str) -> None:
-        """Report why there is no connection, and try again after a while."""
+        """Report why the connection failed, and schedule a retry."""
         if why != self._logged_why:
             self._logged_why = why
             _log.warning("cannot talk to peer %s: %s. Retrying.", self.peer, why)
@@ -396,7 +401,7 @@ class Link:
         if not self.key and self._target is not None:
             self.direct = self._services.dial_directly(self.peer, self._target)
         if self.direct is not None:
-            self._read_dealer()  # which makes the new connection usable
+            self._read_dealer()  # this makes the new connection usable
             self.send(BESIDE)
         self._resolve_at = math.inf
         self._resolve_pause, self._dial_pause = RESOLVE_PAUSE, DIAL_PAUSE
@@ -419,7 +424,7 @@ class Link:
         self._start_probe()
 
     def _schedule_lookup(self, *, always: bool = False) -> None:
-        """Look the name up again if the peer stays unconnected. A fixed address can change only by `set_peers`."""
+        """Schedule another DNS lookup in case the peer stays disconnected. A fixed address needs no further lookup."""
         if always or (not self.up and not self.address.fixed):
             self._resolve_at = self._services.clock() + self._resolve_pause
             self._resolve_pause = min(2 * self._resolve_pause, RESOLVE_PAUSE_MAX)

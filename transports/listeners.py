@@ -1,4 +1,6 @@
-"""The sockets on which a transport listens: `bind`, `attach`, and one for direct connections beside each of them.
+"""Manages a transport's listening sockets.
+
+These are the `bind` address, the `attach` address, and an additional socket for direct connections to each address.
 
 Socket files can disappear while a member runs, because tmp cleaners delete them. `Listeners.rebind` recreates them."""
 
@@ -30,7 +32,7 @@ _CHECK_SECONDS = 0.5
 
 
 class _Acceptor:
-    """Accepts connections on the loop's thread, and passes each one to `accepted`."""
+    """Accepts connections on the background thread, and passes each connection to the `accepted` callback."""
 
     def __init__(self, poller: Poller, accepted: Callable[[socket.socket], None]) -> None:
         self._poller, self._accepted = poller, accepted
@@ -69,7 +71,7 @@ class _Acceptor:
 
 
 class _DirectAcceptor(_Acceptor):
-    """Accepts direct connections beside an endpoint. It is optional: without it, frames use the endpoint itself."""
+    """Accepts direct connections for a libzmq endpoint. If this socket is unavailable, frames go through libzmq."""
 
     def __init__(self, poller: Poller, accepted: Callable[[socket.socket], None], endpoint: str) -> None:
         super().__init__(poller, accepted)
@@ -77,8 +79,10 @@ class _DirectAcceptor(_Acceptor):
         self._file = None if self._name.startswith("\0") else SocketFile(self._name)
 
     def listen(self) -> None:
-        """Start listening if possible and not already listening. If the endpoint is a path, it must be claimed
-        first."""
+        """Start listening, unless the socket is already listening or cannot be created.
+
+        If the endpoint is a path, the caller must have locked that path.
+        """
         with suppress(OSError):
             if self._file is None:
                 if self.socket is None:
@@ -156,8 +160,11 @@ class Listeners:
             self._router.rebind(replacement)
 
     def hide_if_scarce(self, now: float) -> None:
-        """Hide the ROUTER's socket file while few file descriptors are left. libzmq (up to 4.3.5 at least) aborts the
-        process if it has none for a new connection to a Unix socket."""
+        """Hide the ROUTER's socket file while few file descriptors are left.
+
+        libzmq (at least up to 4.3.5) aborts the process if it runs out of descriptors while accepting a connection on a
+        Unix socket.
+        """
         claim = self._bind_claim
         if claim is None or now < self._check_at:
             return
@@ -174,14 +181,14 @@ class Listeners:
             acceptor.close()
 
     def release(self) -> None:
-        """Remove the files and give up the paths. Call it after all sockets are closed."""
+        """Remove the socket files and unlock their paths. Call this after closing all sockets."""
         for acceptor in self._beside.values():
             acceptor.remove_file()
         for claim in filter(None, (self._attach_claim, self._bind_claim)):
             claim.release()
 
     def abandon(self) -> None:
-        """In a forked child: close the file descriptors, and leave the parent's files alone."""
+        """Close the file descriptors in a forked child, without removing the parent's socket files."""
         for acceptor in (self._workers, *self._beside.values()):
             acceptor.abandon()
         for claim in filter(None, (self._attach_claim, self._bind_claim)):

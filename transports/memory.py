@@ -33,7 +33,10 @@ _DRAWS = struct.Struct("<5Q")
 
 @dataclass(slots=True, frozen=True)
 class LinkFaults:
-    """How one direction between two members behaves. Times in seconds; the rest are probabilities for each frame."""
+    """The faults of a one-way link between two members.
+
+    `delay` and `jitter` are in seconds. The other fields are probabilities per frame.
+    """
 
     #: Every frame takes `delay` plus up to `jitter`, evenly spread.
     delay: float = 0.0
@@ -50,8 +53,11 @@ class LinkFaults:
 
 
 class _Link:
-    """One direction between two members. The seed and the frame counter `number` determine what happens to each frame,
-    so removing a fault does not change the frames and links that it did not affect."""
+    """A one-way link between two members.
+
+    The seed and the frame counter determine what happens to each frame. Removing a fault therefore has no effect on
+    unrelated frames and links.
+    """
 
     __slots__ = ("clogged_until", "cut", "faults", "in_flight", "last_at", "number", "stream")
 
@@ -74,7 +80,7 @@ class _Link:
 
 
 class MemoryNetwork:
-    """Carries frames between members that `join`. All methods may be called from any thread.
+    """Carries frames between the members that have called `join`. All methods may be called from any thread.
 
     `seed` determines all randomness. `faults` applies to every link that has no faults of its own. `queue_frames`
     limits the frames in flight on one link. `gone_delay` is the number of seconds until peers detect a dead process.
@@ -213,7 +219,7 @@ class MemoryNetwork:
         return [(target, what) for _, target, what in self._take_due(now)]
 
     def _take_due(self, now: float) -> list[tuple[str, str, Delivery]]:
-        """Return the arrivals as `due` does, each preceded by its source. The source of an event is ""."""
+        """Return the same deliveries as `due`, each preceded by its source. Events have an empty source."""
         arrived: list[tuple[str, str, Delivery]] = []
         with self.lock:
             self._now = max(self._now, now)
@@ -251,7 +257,7 @@ class MemoryNetwork:
             if source is not None and target is not None:
                 self._link(source, target).faults = faults
                 return
-            assert source is None and target is None, "name both ends or neither"
+            assert source is None and target is None, "pass both source and target, or neither"
             assert faults is not None
             self._faults = faults
             for link in self._links.values():
@@ -287,7 +293,7 @@ class MemoryNetwork:
             self._link(source, target).clogged_until = until
 
     def heal(self) -> None:
-        """Remove all cuts. Clogs and link faults stay in effect."""
+        """Reconnect all partitioned links. Delays from `clog` and link faults stay in effect."""
         with self.lock:
             for link in self._links.values():
                 link.cut = False
@@ -296,7 +302,7 @@ class MemoryNetwork:
     # -----------------------------------------------------------------------------------------------------------------
 
     def attach(self, name: str, transport: MemoryTransport) -> None:
-        """Deliver arrivals for `name` to `transport`, whose thread may be asleep, until `name` is killed."""
+        """Deliver the frames and events for `name` to `transport` until the process `name` is killed."""
         with self.lock:
             self._transports[name] = transport
 
@@ -305,7 +311,7 @@ class MemoryNetwork:
             return self._transports.get(name)
 
     def deliver(self, now: float) -> None:
-        """Deliver all due frames and events to the attached transports. Those without a transport are lost."""
+        """Deliver all due frames and events. A delivery is lost if its target has no attached transport."""
         with self.lock:
             for source, target, what in self._take_due(now):
                 transport = self._transports.get(target)
@@ -357,11 +363,11 @@ class MemoryNetwork:
 
 
 class MemoryTransport:
-    """Implements `coord.transports.base.Transport` over a `MemoryNetwork`, where names alone tell peers apart.
+    """Implements `coord.transports.base.Transport` over a `MemoryNetwork`, in which peers are identified by name.
 
-    The addresses given to `set_peers` may be anything, and a route is the sender's name. `clock` tells the network's
-    time, in seconds, the same for all transports of one network. `close` and `MemoryNetwork.kill` look the same to
-    peers: the process is gone.
+    The addresses passed to `set_peers` are ignored, and a route is the sender's name. `clock` returns the network's
+    time in seconds, and must be the same for all transports of a network. To peers, `close` looks the same as
+    `MemoryNetwork.kill`.
     """
 
     def __init__(

@@ -47,7 +47,7 @@ _write, _send, _receive = find(None, "write"), find(None, "send"), find(None, "r
 
 
 def write(fd: int, data: bytes) -> None:
-    """Write a few bytes to a non-blocking file descriptor. If it is full, write nothing."""
+    """Write a few bytes to a non-blocking file descriptor. If its buffer is full, nothing is written."""
     if _write is not None:
         _write(fd, data, len(data))
         return

@@ -1,4 +1,4 @@
-"""Chooses the location of a data directory's sockets: the directory itself if possible, else a per-user directory."""
+"""Chooses where to create a member's Unix sockets: in its data directory if possible, or in a per-user directory."""
 
 from __future__ import annotations
 
@@ -32,8 +32,10 @@ def place_of(directory: str, name: str) -> str:
 
 
 def find_socket(directory: str, name: str) -> str:
-    """Return the path at which to connect to a socket that `place_of` has placed. Unlike `place_of`, this creates no
-    file in `directory`."""
+    """Return the path at which a client should connect to the socket `name`.
+
+    Unlike `place_of`, this function creates no file in `directory`.
+    """
     wanted = os.path.join(directory, name)
     outside = f"{_OF_USER.format(uid=os.getuid())}/{_outside_name(directory, name)}"
     if _fits(wanted) and (_is_socket(wanted) or not _is_socket(outside)):
@@ -77,8 +79,10 @@ def _takes_sockets(directory: str) -> bool:
 
 
 def restore_directory(path: str) -> None:
-    """Create the directory of `path` again if it is this user's directory for sockets, which a tmp cleaner may have
-    removed. Other directories are not coord's to create. Raises OSError."""
+    """Recreate the per-user socket directory if `path` is inside it, because a tmp cleaner may have removed it.
+
+    No other directory is ever created. May raise OSError.
+    """
     if os.path.dirname(path) == _OF_USER.format(uid=os.getuid()):
         _make_private(os.path.dirname(path))
 
@@ -88,7 +92,7 @@ def _make_private(path: str) -> None:
         os.mkdir(path, 0o700)
     status = os.lstat(path)
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid() or status.st_mode & 0o077:
-        raise PermissionError(errno.EACCES, f"{path} is not a private directory of this user")
+        raise PermissionError(errno.EACCES, f"{path} is not a private directory owned by this user")
 
 
 def _directory_of_user(directory: str, name: str) -> str:

@@ -24,7 +24,7 @@ _TIMEOUT_MAX = 3600.0
 
 
 class Poller:
-    """One thread sleeps in `poll`; any thread may `wake` it.
+    """Waits for file descriptors to become ready. One thread sleeps in `poll`, and any thread may call `wake`.
 
     A wake-up makes a system call only while the owner sleeps. No wake-up is lost: the waker sets `_woken` and then
     reads `_parked`, and the owner sets `_parked` and then reads `_woken`, so at least one of them sees the other's
@@ -46,7 +46,7 @@ class Poller:
             self.watch(self._ends.read_fd, self._swallow)
 
     def watch(self, fd: int, handler: Callable[[], None], events: int = select.POLLIN) -> None:
-        """Call `handler` from `poll` whenever `fd` is ready. It replaces an earlier watch."""
+        """Call `handler` from `poll` whenever `fd` is ready. Replaces any earlier handler for `fd`."""
         (self._poll.modify if fd in self._handlers else self._poll.register)(fd, events)
         self._handlers[fd] = handler
 
@@ -72,8 +72,10 @@ class Poller:
                 handler()
 
     def fileno(self) -> int:
-        """Return a descriptor that, after `park`, is readable whenever `poll` would not block. Return -1 without
-        epoll."""
+        """Return a file descriptor that another poller can watch, or -1 if epoll is not in use.
+
+        After `park`, the descriptor is readable whenever `poll` would not block.
+        """
         return int(self._poll.fileno()) if self._has_epoll else -1
 
     def park(self) -> bool:

@@ -1,4 +1,4 @@
-"""Checks whether a process is listening at a target, for the GONE event.
+"""Checks whether a process is listening at an address, so that the transport can report a dead peer.
 
 libzmq's monitor reports that a connection attempt ended, but not why (the value of its CLOSED event is a file
 descriptor). A refusal is therefore indistinguishable from a timeout. A plain `connect` gives an immediate and
@@ -29,7 +29,7 @@ _VERSION, _MECHANISM = b"\x03", slice(12, 32)
 
 
 class _Attempt:
-    """One attempt to connect, which never blocks."""
+    """A single non-blocking connection attempt."""
 
     def __init__(self, target: Target) -> None:
         #: The system's error number, 0 if it is connected already; None if it could not be tried.
@@ -68,7 +68,7 @@ class Probe(_Attempt):
             self.close()
 
     def decide(self) -> None:
-        """Set the verdict. Call this when the descriptor is writable."""
+        """Set `verdict` from the result of the connection attempt. Call this when the descriptor is writable."""
         assert self._socket is not None
         self.verdict = _judge(self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
 
@@ -84,8 +84,10 @@ class Greeting(_Attempt):
         return self.is_open and self._code in (0, errno.EINPROGRESS)
 
     def introduce(self) -> bool:
-        """Send libzmq's first bytes, because some proxies forward a connection only after receiving data. Call this
-        when the descriptor is writable. Return False if there is no connection."""
+        """Send the first bytes of a ZMTP greeting, and return False if the connection failed.
+
+        Some proxies forward a connection only after receiving data. Call this when the descriptor is writable.
+        """
         assert self._socket is not None
         try:
             return not self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) and self._socket.send(_HELLO) > 0
@@ -112,7 +114,7 @@ class Greeting(_Attempt):
 
 
 def somebody_listens(target: Target) -> bool:
-    """Return whether a process listens at a Unix socket. Does not block."""
+    """Return whether a process is listening on a Unix socket. Does not block."""
     assert target.family == socket.AF_UNIX
     with owned_socket(lambda: socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)) as dialler:
         dialler.setblocking(False)

@@ -1,4 +1,4 @@
-"""Resolves names off the loop thread, so that a slow DNS server delays only the lookups.
+"""Resolves host names on a separate thread, so that a slow DNS server delays only the lookups.
 
 libzmq could resolve names itself, but it does so on the thread that serves every connection, so a slow DNS server would
 stall them all.
@@ -49,7 +49,10 @@ class Resolver:
             self._notify()
 
     def answers(self) -> list[tuple[Address, list[Target], str]]:
-        """Return the lookups completed since the last call, as (address, targets, reason if there are no targets)."""
+        """Return the lookups that have completed since the last call.
+
+        Each result is a tuple of the address, its targets, and the reason for the failure if there are no targets.
+        """
         found = []
         while self.found:
             found.append(self.found.popleft())
@@ -69,7 +72,7 @@ class Resolver:
                     return
                 address = self._questions.popleft()
             targets: list[Target] = []
-            reason = "the name has no address"
+            reason = "the host name does not resolve to any address"
             try:
                 targets = look_up(address)
             except (OSError, ValueError) as error:  # ValueError: a label that idna cannot encode

@@ -1,4 +1,4 @@
-"""The ROUTER socket on which a member listens: receiving frames, handling floods, and sending replies.
+"""Wraps the ROUTER socket on which a member receives frames and sends replies, and protects it against floods.
 
 One libzmq weakness remains. Tiny frames can arrive faster than they can be discarded, and each uses 64 bytes of memory.
 Any process that can connect can exploit this, so without keys, only loopback and ipc addresses may be bound by default.
@@ -64,10 +64,10 @@ class Router:
         self._behind_since = math.inf
         #: In the middle of a message with too many parts.
         self._discarding = False
-        # No limit: at its limit a connection stops reading, and when its peer then goes, the heartbeat of libzmq (up to
-        # 4.3.5 at least) finds a dead engine and aborts the process. Members and honest clients limit themselves: they
-        # wait for answers after a window of appends, a window of proposals, or one request. What others send is dropped
-        # as fast as it can be read, and every connection gets its share.
+        # Set no limit. At its limit, a connection stops reading. If the peer then disconnects, libzmq's heartbeat (at
+        # least up to 4.3.5) finds a dead engine and aborts the process. Members and well-behaved clients limit their
+        # own traffic: they wait for responses after a window of appends, a window of proposals, or one request. Other
+        # traffic is dropped as fast as it can be read, and every connection gets a fair share.
         router.setsockopt(zmq.RCVHWM, 0)
         router.setsockopt(zmq.SNDHWM, REPLIES_QUEUED)
         # Otherwise a reply to a connection that is gone, or that does not read, would be dropped silently.
@@ -78,9 +78,9 @@ class Router:
         poller.watch(descriptor(router), self._on_ready)
 
     def bind(self, endpoint: str, *, ipv6: bool = False, listener: socket.socket | None = None) -> str:
-        """Listen at the endpoint, and return it as others dial it. Raises OSError or zmq.ZMQError.
+        """Listen on `endpoint`, and return the address that peers connect to. Raises OSError or zmq.ZMQError.
 
-        listener: a socket that listens there already. libzmq takes it over.
+        listener: a socket that is already listening on the endpoint. libzmq takes ownership of it.
         """
         router = self._socket
         router.setsockopt(zmq.IPV6, int(ipv6))
@@ -95,7 +95,7 @@ class Router:
         return router.getsockopt_string(zmq.LAST_ENDPOINT)
 
     def rebind(self, listener: socket.socket) -> None:
-        """Replace the listening socket. libzmq closes the connections of the old one, and the peers reconnect."""
+        """Replace the listening socket. libzmq closes the old socket's connections, and the peers reconnect."""
         endpoint = self._socket.getsockopt_string(zmq.LAST_ENDPOINT)
         self._callers.forget_all()
         self._socket.unbind(endpoint)

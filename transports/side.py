@@ -1,4 +1,4 @@
-"""A second direct connection from a client to its member, on which a caller's thread makes inline calls.
+"""A second direct connection from a client to its member, for inline calls (requests sent from the caller's thread).
 
 A caller may be interrupted at any point, or paused in a signal handler. It therefore borrows the connection, and
 returns it only after a complete exchange. No thread waits for the connection. If it is not returned, it is closed and a
@@ -22,7 +22,10 @@ REST = 1.0
 
 
 class SideConnection:
-    """A connection for inline calls. One thread at a time owns it, and it closes when its last reference is dropped."""
+    """A connection for inline calls.
+
+    It is used by one thread at a time, and is closed when the last reference to it is dropped.
+    """
 
     def __init__(self, connected: socket.socket, beside: Connection, longest: int, clock: Callable[[], float]) -> None:
         self._socket, self._longest, self._clock = connected, longest, clock
@@ -33,8 +36,11 @@ class SideConnection:
         self._poll.register(connected, select.POLLIN)
 
     def exchange(self, frame: bytes, seconds: float) -> bytes | None:
-        """Send a short frame, and return the response. Return None if there is no response within `seconds` or the
-        connection has closed, after which the connection must not be reused."""
+        """Send a short frame, and return the response.
+
+        Return None if no response arrives within `seconds` or if the connection has closed. The connection must not be
+        reused after that.
+        """
         data = LENGTH.pack(len(frame)) + frame
         if nonblocking.send(self._socket, data) < len(data):
             return None
@@ -61,10 +67,13 @@ class SideConnection:
 
 
 class Side:
-    """Lends out a client's inline-call connection. It is thread-safe, because each step is a single atomic call."""
+    """A pool that holds a client's single connection for inline calls.
+
+    It is thread-safe, because each step is a single atomic call.
+    """
 
     def __init__(self, longest: int, clock: Callable[[], float]) -> None:
-        """Create the lender. `longest` is the frame size limit in bytes."""
+        """Create an empty pool. `longest` is the frame size limit in bytes."""
         self._longest, self._clock = longest, clock
         self._spare: deque[SideConnection] = deque(maxlen=1)
         self._dial_at = -math.inf

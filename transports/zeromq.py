@@ -1,4 +1,4 @@
-"""The transport over ZeroMQ: one bound ROUTER that receives, and for each peer one DEALER that sends.
+"""The ZeroMQ transport. It receives on one ROUTER socket, and sends through one DEALER socket per peer.
 
 One-way links need no routing IDs. With a stable ID, a restarted peer's messages would be lost silently, or another
 process could take its place. Peers therefore set no ID, and each frame names its sender. libzmq assigns its own ID to
@@ -157,7 +157,7 @@ class ZeroMQTransport:
 
     @property
     def attach_address(self) -> str:
-        """The second address it listens on; "" before `start` or without `attach`."""
+        """The ipc address for local workers. Empty before `start`, or if `attach` was not set."""
         return self._attach_address
 
     # -----------------------------------------------------------------------------------------------------------------
@@ -193,7 +193,7 @@ class ZeroMQTransport:
         except (OSError, zmq.ZMQError) as error:
             self.close()
             raise ConfigurationError(
-                f"cannot start the transport: {error}. Free the exhausted resource, then start again."
+                f"cannot start the transport: {error}. Free up the resource that ran out, then try again."
             ) from error
         except ConfigurationError:
             self.close()
@@ -322,7 +322,7 @@ class ZeroMQTransport:
         return self._direct.dial(target.endpoint, self._route_of(peer))
 
     def _route_of(self, peer: str) -> bytes:
-        """Return the route for frames that `peer` sends back. It is empty, because they cannot be replied to."""
+        """Return the route for frames that `peer` sends back. The route is empty, because such frames get no reply."""
         return b""
 
     def _resolve(self, address: Address) -> None:
@@ -390,7 +390,7 @@ class ZeroMQTransport:
         direct = link.direct
         if direct.send(frame) if direct is not None and direct.socket is not None else link.send(frame):
             return True
-        # Or the connection ended, and its event has not been read yet.
+        # The queue is full, or the connection has ended and its event has not been read yet.
         self._dropped["queue_full"] += 1
         return False
 
@@ -481,7 +481,7 @@ class ZeroMQTransport:
             self._poller.wake()
 
     def is_worker(self, route: bytes) -> bool:
-        """Return whether that connection is open and came through the `attach` address."""
+        """Return whether the connection `route` is open and came through the `attach` address."""
         return self._direct is not None and route in self._direct.workers
 
     def key_of(self, route: bytes) -> bytes | None:

@@ -28,7 +28,7 @@ class _TrackedSocket(zmq.Socket[bytes]):
     context: TrackedContext
 
     def monitor(self, addr: Any, events: int = zmq.EVENT_ALL) -> None:
-        """Start or stop the monitor, which has a socket inside libzmq."""
+        """Start or stop the socket monitor, and track the file descriptor that libzmq opens for it."""
         opened: set[int] = set()
         with forks.postponed():
             self.context.descriptors -= self._of_monitor
@@ -46,7 +46,7 @@ class _TrackedSocket(zmq.Socket[bytes]):
 
 
 class TrackedContext(zmq.Context[zmq.Socket[bytes]]):
-    """A context with one I/O thread, whose internal descriptors every forked child closes."""
+    """A libzmq context with one I/O thread. Its internal file descriptors are closed in every forked child."""
 
     descriptors: set[int] = set()  # noqa: RUF012 - declared for pyzmq, and replaced in each instance
     _has_threads = False
@@ -78,7 +78,10 @@ class TrackedContext(zmq.Context[zmq.Socket[bytes]]):
 
 @contextmanager
 def _recording(descriptors: set[int], kinds: tuple[str, ...]) -> Iterator[None]:
-    """Add the descriptors of these `kinds` that the block opens to `descriptors`, unless they are in doubt."""
+    """Add the file descriptors that libzmq opens during the `with` block to `descriptors`.
+
+    Nothing is added unless the new descriptors match `kinds` and can be attributed to libzmq.
+    """
     with forks.postponed():
         free = _lowest_free(len(kinds) + 1) if kinds else []
         yield
@@ -87,7 +90,10 @@ def _recording(descriptors: set[int], kinds: tuple[str, ...]) -> Iterator[None]:
 
 
 def _are_of_libzmq(numbers: list[int], kinds: tuple[str, ...]) -> bool:
-    """Check the descriptors' kinds and links. The numbers alone also match if another thread replaced an event loop."""
+    """Return whether the file descriptors have the expected kinds, and each epoll watches the descriptor before it.
+
+    Comparing numbers is not enough, because another thread may have replaced an event loop at the same moment.
+    """
     return tuple(map(_kind, numbers)) == kinds and all(
         _watches(numbers[place], numbers[place - 1]) for place, kind in enumerate(kinds) if kind == _EPOLL
     )
@@ -100,7 +106,7 @@ def _watches(epoll: int, descriptor: int) -> bool:
 
 
 def _lowest_free(count: int) -> list[int]:
-    """Return the numbers that the next `count` descriptors will get, or no numbers if there are not that many."""
+    """Return the numbers that the next `count` file descriptors will get, or an empty list if too few are free."""
     numbers = []
     with suppress(OSError), ExitStack() as opened:
         for _ in range(count):

@@ -68,7 +68,10 @@ class ZmtpConnection(Connection):
         return count
 
     def _read_greeting(self) -> bool:
-        """Consume the peer's greeting. Returns False if it is incomplete, or invalid and the connection was closed."""
+        """Consume the peer's greeting, and return whether it is complete and valid.
+
+        An invalid greeting closes the connection.
+        """
         unread = self._unread
         if len(unread) < len(_GREETING):
             return False

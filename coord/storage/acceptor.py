@@ -1,4 +1,4 @@
-"""The Paxos acceptor's data in a data directory: its writes in the log, and a separate snapshot.
+"""Stores the Paxos acceptor's data, which consists of writes in the log and a separate snapshot file.
 
 The snapshot is never sent to another member, because a member that installed it would lose its own promises.
 `coord.paxos.engine` defines the contents of the pieces. Layout::
@@ -50,7 +50,7 @@ def save(files: Files, directory: str, number: int, pieces: Iterable[bytes]) -> 
 def load(
     files: Files, directory: str, writes: Sequence[tuple[int, bytes | Extent]]
 ) -> tuple[int, int, list[bytes | Extent]]:
-    """Load the acceptor's snapshot and the `writes` from the log that follow it.
+    """Load the acceptor's snapshot, followed by the log `writes` that are newer than the snapshot.
 
     Returns the number of the last write in the snapshot, the number of the last write overall, and the pieces of both.
     Raises ValueError if data is damaged or missing.
@@ -60,7 +60,7 @@ def load(
     for number, piece in writes:
         if number > covered:
             if number != last + 1:
-                raise ValueError(f"{NAME}: write {number} follows write {last}, so promises are missing")
+                raise ValueError(f"{NAME}: write {number} follows write {last} in the log, so promises are missing")
             last = number
             pieces.append(piece)
     return covered, last, pieces
@@ -70,7 +70,7 @@ def _read(files: Files, path: str) -> tuple[int, list[bytes | Extent]]:
     data = files.read(path, 0, files.size(path))
     end = len(data) - _NUMBER.size
     if end < _HEADER.size or not data.startswith(MAGIC) or data[end:] != _NUMBER.pack(zlib.crc32(data[:end])):
-        raise ValueError(f"{NAME}: its checksum does not match")
+        raise ValueError(f"{NAME}: the file's checksum does not match")
     _, version, number = _HEADER.unpack_from(data)
     if version != FORMAT_VERSION:
         raise unknown_format(path, version, [FORMAT_VERSION])

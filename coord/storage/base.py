@@ -1,4 +1,4 @@
-"""The storage interface that the driver uses, implemented on disk and in memory.
+"""The interface through which a member uses its storage. It has a disk implementation and an in-memory one.
 
 Term, vote and entries share one stream, so one sync covers all three and they cannot be reordered (pitfall 4).
 """
@@ -61,7 +61,7 @@ class Storage(Protocol):
         ...
 
     def write(self, persist: Persist) -> None:
-        """Queue one Persist, first in first out. Does not block on the disk when a sync thread is in use."""
+        """Append a `Persist` to the write queue. Does not block on disk I/O when a sync thread is in use."""
         ...
 
     def sync(self) -> None:
@@ -73,7 +73,10 @@ class Storage(Protocol):
         ...
 
     def on_progress(self, callback: Callable[[], None]) -> None:
-        """Register `callback` to be called, on any thread, when `durable` or `failure` may change outside `sync`."""
+        """Register a callback for when `durable` or `failure` may have changed outside a call to `sync`.
+
+        The callback may run on any thread.
+        """
         ...
 
     def compact(self, index: int) -> None:
@@ -101,20 +104,26 @@ class Storage(Protocol):
         ...
 
     def read_snapshot(self, index: int, offset: int, size: int) -> bytes:
-        """Read up to `size` bytes of a stored snapshot; fewer only at its end. Raises FileNotFoundError if deleted."""
+        """Read `size` bytes of a stored snapshot, or fewer at the end of the snapshot.
+
+        Raises FileNotFoundError if the snapshot was deleted.
+        """
         ...
 
     def write_acceptor(self, number: int, data: bytes) -> None:
-        """Queue a write for the registers' acceptor. Numbers continue from `acceptor_durable` after `recover`."""
+        """Queue a write for the Paxos acceptor. After `recover`, write numbers continue from `acceptor_durable`."""
         ...
 
     @property
     def acceptor_backlog(self) -> int:
-        """Bytes of the log that cannot be deleted until `save_acceptor` is called."""
+        """The number of log bytes that cannot be deleted until `save_acceptor` is called."""
         ...
 
     def save_acceptor(self, number: int, pieces: Iterable[bytes]) -> None:
-        """Store `pieces` as a snapshot of the writes up to `number`. Blocks; may run on any thread. Raises OSError."""
+        """Store `pieces` as a snapshot of the acceptor's writes up to `number`.
+
+        Blocks on disk I/O, and may be called from any thread. Raises OSError if the write fails.
+        """
         ...
 
     def close(self) -> None:
@@ -129,7 +138,8 @@ class SnapshotSink(Protocol):
     optional: bool
 
     def write_at(self, offset: int, data: bytes) -> None:
-        """Write `data` at `offset`. On OSError, such as a full disk, the file is abandoned; the log is unaffected."""
+        """Write `data` at `offset`. After an OSError, such as a full disk, the file is abandoned but the log is
+        unaffected."""
         ...
 
     def finish(self) -> tuple[int, bytes]:
@@ -137,7 +147,7 @@ class SnapshotSink(Protocol):
         ...
 
     def read_at(self, offset: int, size: int) -> bytes:
-        """Read up to `size` bytes of the finished file; fewer only at its end."""
+        """Read `size` bytes of the finished file, or fewer at the end of the file."""
         ...
 
     def abandon(self) -> None:

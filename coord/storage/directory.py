@@ -1,4 +1,4 @@
-"""A member's data directory: the lock that limits it to one process, and the identity it was formatted with.
+"""Manages a member's data directory, including its lock file and its identity file.
 
 A process takes the lock before it does anything else (pitfall 49). The identity records which member owns the
 directory. It prevents a member from starting on another member's log, and a member with a wiped directory from being
@@ -75,17 +75,17 @@ def read_identity(files: Files, directory: str) -> StoredIdentity | None:
     except FileNotFoundError:
         return None
     if len(data) < _HEADER.size:
-        raise DamagedIdentity(f"it ends after {len(data)} bytes")
+        raise DamagedIdentity(f"the file ends after {len(data)} bytes")
     magic, length, crc = _HEADER.unpack_from(data)
     payload = data[_HEADER.size :]
     if magic != MAGIC or length != len(payload) or zlib.crc32(payload) != crc:
-        raise DamagedIdentity("its checksum or its length does not match")
+        raise DamagedIdentity("the file's checksum or length does not match its header")
     try:
         version, *row = msgpack.unpackb(payload)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise DamagedIdentity(f"it cannot be decoded: {error}") from error
+        raise DamagedIdentity(f"the file cannot be decoded: {error}") from error
     if type(version) is not int:
-        raise DamagedIdentity("it does not start with a format version")
+        raise DamagedIdentity("the file does not start with a format version")
     if version not in _READERS:
         raise unknown_format(f"{directory}/{IDENTITY}", version, _READERS)
     return _READERS[version](row)
@@ -93,11 +93,11 @@ def read_identity(files: Files, directory: str) -> StoredIdentity | None:
 
 def _read_1(row: list[Any]) -> StoredIdentity:
     if len(row) != 6:
-        raise DamagedIdentity(f"it has {len(row)} values instead of 6")
+        raise DamagedIdentity(f"the file has {len(row)} values instead of 6")
     group, name, incarnation, fingerprint, group_number, has_log = row
     kinds = [type(value) for value in (group, name, incarnation, fingerprint, group_number, has_log)]
     if kinds != [str, str, int, int, int, bool] or not incarnation:
-        raise DamagedIdentity("it has values of the wrong types")
+        raise DamagedIdentity("the file has values of the wrong types")
     return StoredIdentity(group, name, incarnation, fingerprint, group_number, has_log)
 
 
@@ -106,7 +106,10 @@ _READERS: dict[int, Callable[[list[Any]], StoredIdentity]] = {FORMAT_VERSION: _r
 
 
 def is_another(directory: str, incarnation: int | None) -> bool:
-    """Return whether `directory` definitely no longer belongs to `incarnation`. None matches any incarnation."""
+    """Return True if it is certain that `directory` no longer belongs to the member with this `incarnation`.
+
+    If `incarnation` is None, any member counts as the owner.
+    """
     try:
         found = read_identity(OsFiles(), directory)
     except (OSError, ValueError, IdentityError):
@@ -176,8 +179,10 @@ class DataDirectory:
         _write_anew(self.files, self.path, name, data)
 
     def lost(self) -> bool:
-        """Return whether the lock file is definitely no longer at its path. In that case the directory was deleted or
-        moved, and another process could start as this member."""
+        """Return True if the lock file is known to have disappeared from its path.
+
+        The directory was then deleted or moved, and another process could start as this member.
+        """
         return self._lock is not None and self.files.lost(self._lock, f"{self.path}/{LOCK}")
 
     def close(self) -> None:
@@ -253,10 +258,11 @@ def is_locked(path: str) -> bool:
 
 
 def directory_lost(path: str) -> StorageError:
-    """Return the error that stops a member, or a process that shares it, when its directory has disappeared."""
+    """Return the error to raise when a data directory has disappeared while it was in use."""
     return StorageError(
         f"data_dir {path!r} was deleted, moved or replaced while it was in use. Another process may now be running as "
-        "this member, so it has stopped here. Put the directory back, or restart this process with an empty directory."
+        "this member, so the member has stopped in this process. Put the directory back, or restart this process with "
+        "an empty directory."
     )
 
 
@@ -300,8 +306,8 @@ def _refuse_foreign(files: Files, path: str) -> None:
     if data:
         raise StorageError(
             f"data_dir {path!r} contains a member's data, such as {data[0]!r}, but its identity file is missing, so "
-            "the member is unknown. Nothing was changed. Restore the file, or empty the directory to join as a new "
-            "member."
+            "the owner of the data is unknown. Nothing was changed. Restore the file, or empty the directory to join "
+            "as a new member."
         )
     foreign = [name for name in names if name not in (LOCK, RESERVE) and not name.startswith(IDENTITY)]
     if foreign:

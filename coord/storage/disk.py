@@ -64,7 +64,7 @@ class DiskStorage:
         reserve_bytes: int | None = None,
         reads_only: bool = False,
     ) -> None:
-        """Create the storage. With `reads_only`, call only `recover` and `read_snapshot`; the disk is not modified."""
+        """Create the storage. In read-only mode, only `recover` and `read_snapshot` may be called."""
         assert fsync in ("auto", "inline", "thread")
         assert segment_bytes > 0
         self.failure: OSError | None = None
@@ -117,7 +117,7 @@ class DiskStorage:
         except OSError as error:
             self.failure = error
             raise StorageError(
-                f"Cannot read or continue the log in {self._path!r}: {error}. The stored data is unchanged. Check the "
+                f"Cannot read or append to the log in {self._path!r}: {error}. The stored data is unchanged. Check the "
                 "disk and its free space, then restart the member."
             ) from error
         if recovered.damage:
@@ -188,7 +188,7 @@ class DiskStorage:
         self._snapshots.find_parts()
 
     def _keep_cut(self, cut: Cut) -> str:
-        """Save a copy of a torn tail for inspection. Only the newest few copies are kept."""
+        """Save a copy of the log's torn tail (an incomplete last write) for inspection. Old copies are deleted."""
         copy = f"{cut.name}-{cut.offset}{_BROKEN}"
         copies = [name for name in self._files.names(self._path) if name.startswith("wal-") and name.endswith(_BROKEN)]
         surplus = set(copies[: max(0, len(copies) - _CUTS_KEPT + 1)])
@@ -201,7 +201,7 @@ class DiskStorage:
         except OSError as error:
             if not is_full(error):
                 raise
-            return "there is no disk space for a copy"
+            return "there is not enough disk space to save a copy"
         finally:
             self._files.close(handle)
         return f"a copy is in {copy}"
@@ -233,7 +233,7 @@ class DiskStorage:
             self._writing.release()
 
     def _is_mine(self) -> bool:
-        """Return whether the caller of `sync` should write inline. It never does while the sync thread has a queue."""
+        """Return whether the caller of `sync` should write inline. Always False while the sync thread has work."""
         if self._thread is None:
             return True
         if self._given != self._done or self._backlog or self.fsync != "auto":
@@ -317,7 +317,7 @@ class DiskStorage:
         if self.failure is None:
             self.failure = StorageError(
                 f"The disk under {self._path!r} failed: {error}. Acknowledged writes were already stored. This member "
-                "writes nothing more and stops. Check the disk and its free space, then restart the member."
+                "has stopped writing and is shutting down. Check the disk and its free space, then restart the member."
             )
             self.failure.errno = error.errno
             self.failure.__cause__ = error
@@ -422,7 +422,10 @@ class DiskStorage:
         self._log.saved_write = number
 
     def _while_open(self, pieces: Iterable[bytes]) -> Iterable[bytes]:
-        """Yield `pieces`, but fail after `close`: another process may then own the directory and a newer snapshot."""
+        """Yield `pieces`, but raise OSError once the storage is closed.
+
+        After `close`, another process may own the directory and may have written a newer snapshot.
+        """
         for piece in pieces:
             yield piece
             if self._closed:
@@ -440,7 +443,7 @@ class DiskStorage:
             self._leave(None)
             thread.join(_CLOSE_SECONDS)
             if thread.is_alive():
-                # A sync hangs. The thread may still touch the files, so the directory stays locked until it ends.
+                # A sync is hanging. The thread may still touch the files, so the directory stays locked until it ends.
                 self._fail(OSError(errno.ETIMEDOUT, f"a sync has not returned for {_CLOSE_SECONDS:g} seconds"))
                 self._left_to_thread = True
                 if thread.is_alive():
@@ -477,7 +480,7 @@ class DiskStorage:
 
     @property
     def reserve_held(self) -> bool:
-        """Whether the disk space reserve is allocated. If not, the disk is or was nearly full and needs free space."""
+        """Whether the reserved disk space is allocated. False means that the disk is, or was, nearly full."""
         return self._reserve.held
 
 

@@ -22,7 +22,10 @@ class Extent:
 
 
 class StoredBatch(Batch):
-    """A batch whose `data` is read from its segment at each use. It must not reach the Raft core, which does no I/O."""
+    """A batch whose `data` is read from disk on every access.
+
+    Do not pass such a batch to the Raft core, which must not do I/O.
+    """
 
     __slots__ = ("extent",)
 

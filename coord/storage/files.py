@@ -26,7 +26,7 @@ _BUFFERS_MAX = 1024
 _JOIN_BYTES_MAX = 64 << 10
 #: The size of each write when space is preallocated by writing zeros.
 _ZEROS_BYTES = 1 << 20
-#: Small appends initialize a preallocated file in chunks of this size. For larger ones, too few fit in a chunk to gain.
+#: Small appends initialize a preallocated file in chunks of this size. Large appends would gain too little from that.
 _CHUNK_BYTES, _PADDED_BYTES_MAX = 128 << 10, 32 << 10
 _DSYNC: int = getattr(os, "RWF_DSYNC", 0)
 _READ = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
@@ -48,7 +48,7 @@ class Files(Protocol):
     def size(self, path: str) -> int: ...
 
     def read(self, path: str, offset: int, size: int) -> bytes:
-        """Read up to `size` bytes at `offset`; fewer only at the end of the file."""
+        """Read `size` bytes at `offset`, or fewer at the end of the file."""
         ...
 
     def lock(self, path: str, content: bytes) -> int:
@@ -57,7 +57,7 @@ class Files(Protocol):
         ...
 
     def lost(self, handle: int, path: str) -> bool:
-        """Return whether `path` definitely no longer refers to the file that is open as `handle`. Never raises."""
+        """Return True if `path` is known to no longer refer to the file that is open as `handle`. Never raises."""
         ...
 
     def create(self, path: str, size: int) -> int:
@@ -65,7 +65,7 @@ class Files(Protocol):
         ...
 
     def write(self, handle: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
-        """Write `buffers` consecutively, starting at `offset`. After an error, any part may have been written."""
+        """Write `buffers` consecutively, starting at `offset`. After an error, the data may be partly written."""
         ...
 
     def write_synced(self, handle: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
@@ -91,7 +91,7 @@ class Files(Protocol):
 
 
 class OsFiles:
-    """The real disk. Files and directories that root creates get the owner of the directory that contains them."""
+    """The real file system. When running as root, new files and directories inherit the owner of their parent."""
 
     def __init__(self) -> None:
         self._descriptors = Descriptors()
@@ -114,7 +114,7 @@ class OsFiles:
             return self._descriptors.open(path, flags, mode)
 
     def _keep_spare(self) -> None:
-        """Reopen the spare file descriptor after another one was closed."""
+        """Reopen the spare file descriptor if it is not open. Call this after closing another descriptor."""
         with self._spare_lock:
             if self._spare < 0:
                 with contextlib.suppress(OSError):
@@ -254,7 +254,7 @@ def _write_all(descriptor: int, offset: int, buffers: Sequence[bytes | memoryvie
 
 
 def _padding(descriptor: int, start: int, end: int) -> bytes:
-    """Return the zeros to add to an append from `start` to `end`: up to the end of a chunk that it enters.
+    """Return the zero padding for an append from `start` to `end`. An append that enters a new chunk fills that chunk.
 
     The first write to each preallocated block changes the file's extents, so its sync must also commit the file
     system's journal. With the padding that happens once per chunk. The file's content and size stay the same.
@@ -302,7 +302,7 @@ def _sync_data(descriptor: int) -> None:
 
 
 def _sync_drive(descriptor: int) -> bool:
-    """Flush the drive's cache on macOS, where fsync alone does not. Return False on other systems."""
+    """Flush the drive's cache on macOS, because fsync does not do so there. Return False on other systems."""
     if not hasattr(fcntl, "F_FULLFSYNC"):
         return False
     fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)

@@ -31,7 +31,11 @@ class LifeLock:
     """
 
     def __init__(self, directory: str, name: str, version: int | None = None) -> None:
-        """Acquire the lock. `name` is unique to this process lifetime; `version` is a worker's newest protocol."""
+        """Acquire the lock.
+
+        name: a name that is unique to this run of the process.
+        version: for a worker, the newest protocol version that it supports.
+        """
         self._pid = os.getpid()
         self._path = f"{directory}/{PREFIX}{name}"
         self._files, self._descriptor = Descriptors(), -1
@@ -48,7 +52,7 @@ class LifeLock:
                 os.pwrite(self._descriptor, b"%d\n" % version, 0)
 
     def release(self) -> None:
-        """Release the lock, once all work that this process started has finished. Idempotent."""
+        """Release the lock. Call this only after all work that this process started has finished. Idempotent."""
         if self._descriptor >= 0 and os.getpid() == self._pid:
             _remove(self._path)
         self._unlock()
@@ -78,19 +82,24 @@ def is_over(directory: str, name: str) -> bool:
 
 
 def begin_member(directory: str) -> tuple[LifeLock, bool]:
-    """Acquire the liveness lock for a process that starts running the member. Also return whether a process that ran
-    the member earlier is still alive, and so may still be finishing its work."""
+    """Acquire the liveness lock for a process that is about to run the member.
+
+    Also return whether a process that previously ran the member is still alive, and might still be finishing its work.
+    """
     lives_on = [name for name in _names(directory) if name.startswith(_MEMBER) and not is_over(directory, name)]
     return LifeLock(directory, f"{_MEMBER}{random.SystemRandom().getrandbits(64):016x}"), bool(lives_on)
 
 
 def exists(directory: str, name: str) -> bool:
-    """Return whether the liveness lock of that name has a file."""
+    """Return whether the file of the liveness lock `name` exists."""
     return os.path.lexists(f"{directory}/{PREFIX}{name}")
 
 
 def versions_below(directory: str, limit: int) -> set[int]:
-    """Return the newest protocol version of each running worker, if that is below `limit`. Raises OSError."""
+    """Return the maximum protocol versions of the running workers, omitting versions at or above `limit`.
+
+    Raises OSError if the directory cannot be read.
+    """
     versions = set()
     for file in os.listdir(directory):
         name = file.removeprefix(PREFIX)

@@ -43,7 +43,7 @@ KINDS = (
 
 
 class Chooser(Protocol):
-    """The part of `random.Random` a crash needs."""
+    """The subset of `random.Random` that is needed to simulate a crash."""
 
     def randrange(self, stop: int, /) -> int: ...
 
@@ -89,7 +89,7 @@ class _Resize:
 
 
 class _Extend:
-    """The remains of a write that extended a file, if the new size reached the disk but the data did not."""
+    """The result of an interrupted write that extended a file: the new size reached the disk, but the data did not."""
 
     __slots__ = ("file", "size")
 
@@ -243,7 +243,7 @@ class MemoryDisk:
         self._begin("rename")
         file = self._file(old)
         (directory, old_name), (new_directory, new_name) = _split(old), _split(new)
-        assert directory == new_directory, "a rename stays inside its directory"
+        assert directory == new_directory, "cannot rename a file into another directory"
         self._change_names(directory, {old_name: None, new_name: file})
 
     def unlink(self, path: str) -> None:
@@ -266,7 +266,7 @@ class MemoryDisk:
     # -- Fault injection ----------------------------------------------------------------------------------------------
 
     def fail(self, kind: str, nth: int, error: int = errno.EIO) -> None:
-        """Make the `nth` call of `kind` from now on (1: the next) raise OSError(`error`)."""
+        """Make a future call of type `kind` raise OSError(`error`). `nth` selects the call, where 1 is the next."""
         assert kind in KINDS
         assert nth > 0
         self._failures[kind, self.calls[kind] + nth] = error
@@ -309,7 +309,7 @@ class MemoryDisk:
         return self._survivor(kept)
 
     def crash_states(self) -> Iterator[MemoryDisk]:
-        """Yield the post-crash states that the exhaustive runner checks.
+        """Yield the post-crash disk states that the exhaustive crash tests check.
 
         These are each prefix of the unsynced changes, all changes with one omitted, each prefix followed by a torn
         write or by a write without its first sector, only the directory changes, and only the data changes.

@@ -57,7 +57,7 @@ def make_directory(
     Raises IdentityError if the directory is in use, and StorageError if the disk fails. An unfinished directory has no
     identity file, so no member starts on it.
     """
-    assert not identity.has_log, "a new directory has no log yet"
+    assert not identity.has_log, "the identity of a new directory must not have has_log set"
     disk: Files = OsFiles() if files is None else files
     path = path.rstrip("/") or "/"
     directories.make(disk, path)
@@ -94,7 +94,7 @@ class _Unborn(DataDirectory):
         super().close()
 
     def close(self) -> None:
-        """Do nothing: the storage is done with the directory, but it stays locked."""
+        """Do nothing, so that the directory stays locked after the storage is closed."""
 
     def _rewrite(self, identity: StoredIdentity) -> None:
         self.identity = identity
@@ -105,7 +105,7 @@ def _refuse_occupied(files: Files, path: str) -> None:
     if IDENTITY in names:
         raise ConfigurationError(
             f"data_dir {path!r} already contains a member's data. Nothing was changed. Use a new or empty directory, "
-            "or move this one away first."
+            "or move the existing directory away first."
         )
     if names and MARKER not in names and any(not name.startswith(IDENTITY) for name in names):
         raise ConfigurationError(
@@ -211,7 +211,7 @@ class Stopped:
 
     @property
     def membership(self) -> Membership | None:
-        """The newest membership, committed or not. None if the member has never been part of a running group."""
+        """The newest membership, even if it is uncommitted. None if the member was never part of a running group."""
         for batch in reversed(self.batches):
             if batch.kind == MEMBERSHIP:
                 return membership_in(batch)
@@ -219,8 +219,11 @@ class Stopped:
 
     @property
     def final_index(self) -> int:
-        """The last log index that can no longer be overwritten. A crash can leave `commit` behind acknowledged writes,
-        but the only voter of a group commits its whole log at its next start."""
+        """The index of the last log entry that can no longer be overwritten.
+
+        After a crash, `commit` can lag behind acknowledged writes. However, a group's only voter commits its whole log
+        at its next start.
+        """
         membership = self.membership
         is_only_voter = membership is not None and membership.quorums == ((self.identity.name,),)
         return self.last_index if is_only_voter else self.commit
@@ -295,15 +298,17 @@ def open_stopped(
 
 
 def read_stopped(path: str) -> Stopped:
-    """Read a data directory without locking it, so that a member can start there meanwhile. The result must only be
-    read. Raises the errors of `open_stopped`; a member that writes at the same time can cause a StorageError too."""
+    """Open a data directory read-only and without locking it, so that a member can still start there.
+
+    Raises the same errors as `open_stopped`. A member that is writing at the same time can also cause a StorageError.
+    """
     files = OsFiles()
     directory = DataDirectory(files, path, None, _identity_of(files, path))
     return Stopped(directory, lambda _: DiskStorage(directory, mint=int, fsync="inline", reads_only=True))
 
 
 def last_written(path: str) -> float:
-    """Return when the log in the data directory `path` was last written, in seconds since 1970. Raises OSError."""
+    """Return the Unix time of the last write to the log in the data directory `path`. May raise OSError."""
     names = [name for name in os.listdir(path) if is_segment_name(name) or name == IDENTITY]
     return max(os.stat(f"{path}/{name}").st_mtime for name in names)
 

@@ -1,4 +1,7 @@
-"""The file that stores a seed's bootstrap record (`Pledge`). Layout: magic, CRC, record."""
+"""Reads and writes the file that stores a seed's bootstrap record.
+
+The file contains a magic number, a CRC and the record.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +17,11 @@ _HEADER_BYTES = len(_MAGIC) + 4
 
 
 def load_pledge(directory: DataDirectory) -> Pledge:
-    """Return the bootstrap record, or an empty one if there is no file. Raises StorageError if it is damaged."""
+    """Return the bootstrap record, which is empty if the file is missing. Raises StorageError for a damaged file."""
     try:
         data = directory.files.read(f"{directory.path}/{PLEDGE}", 0, _HEADER_BYTES + PLEDGE_BYTES_MAX)
         if data != _framed(data[_HEADER_BYTES:]):
-            raise ValueError("its checksum does not match")
+            raise ValueError("the file's checksum does not match")
         return read_pledge(data[_HEADER_BYTES:])
     except FileNotFoundError:
         return Pledge()

@@ -1,4 +1,7 @@
-"""The file in which a survivor records its promise to leave a group that has lost its majority: magic, crc, fields."""
+"""Stores a surviving member's promise to leave a group that has lost its majority.
+
+The file contains a magic number, a CRC and the fields of the promise.
+"""
 
 from __future__ import annotations
 
@@ -18,38 +21,44 @@ _FIELDS = struct.Struct("<QQQQQ?")
 
 
 class Promise(NamedTuple):
-    """A member's promise to leave its group, and to support one candidate. The default value is no promise."""
+    """A member's promise to leave its group and to support one candidate in recovering the group.
 
-    #: Counts this member's promises.
+    The default value means that no promise was made.
+    """
+
+    #: The number of promises that this member has made.
     serial: int = 0
     #: The incarnation of the survivor that may recover the group, and the serial of that survivor's promise to itself.
     candidate: int = 0
     candidate_serial: int = 0
-    #: This member is the candidate and has all promises. Its next start creates the new group.
+    #: Whether this member is the candidate and has received all promises. Its next start then creates the new group.
     decided: bool = False
 
 
 def load_promise(files: Files, path: str, identity: StoredIdentity) -> Promise:
-    """Return the promise in the data directory `path`, unless it was made in an earlier group or incarnation. Raises
-    StorageError if the file is damaged or unreadable."""
+    """Return the promise stored in the data directory `path`.
+
+    A promise that was made in an earlier group or incarnation is ignored. Raises StorageError if the file is damaged or
+    unreadable.
+    """
     try:
         data = files.read(f"{path}/{PROMISE}", 0, _HEADER_BYTES + _FIELDS.size + 1)
         if data != _framed(data[_HEADER_BYTES:]):
-            raise ValueError("its checksum does not match")
+            raise ValueError("the file's checksum does not match")
         incarnation, group_number, *fields = _FIELDS.unpack(data[_HEADER_BYTES:])
     except FileNotFoundError:
         return Promise()
     except (OSError, ValueError, struct.error) as error:
         raise StorageError(
             f"Cannot read the file {PROMISE!r} in data_dir {path!r}: {error}. This member may have promised to leave "
-            "its group, so it has not started. Move the directory away to let it join as a new member."
+            "its group, so it was not started. Move the directory away so that the host can join as a new member."
         ) from error
     is_current = (incarnation, group_number) == (identity.incarnation, identity.group_number)
     return Promise(*fields) if is_current else Promise()
 
 
 def keep_promise(directory: DataDirectory, promise: Promise) -> None:
-    """Store `promise` durably. Blocks on the disk; may raise OSError."""
+    """Store `promise` durably. Blocks on disk I/O and may raise OSError."""
     directory.write(PROMISE, _framed(_FIELDS.pack(directory.incarnation, directory.group_number, *promise)))
 
 

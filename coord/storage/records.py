@@ -72,7 +72,7 @@ Buffer = bytes | memoryview
 
 
 class AcceptorWrite(NamedTuple):
-    """A write by the acceptor, which shares the log with the `Persist` records."""
+    """A write by the Paxos acceptor. These writes are stored in the same log as the Raft core's `Persist` records."""
 
     #: The sequence number of the last preceding Persist.
     seq: int
@@ -88,7 +88,7 @@ class DamagedRecord(ValueError):
 
 
 def unknown_format(file: str, version: int, readable: Collection[int]) -> IdentityError:
-    """Return the error for an intact file with an unsupported format version. Another release can still read it."""
+    """Return the error for a file that is intact but has a format version that this release cannot read."""
     known = ", ".join(map(str, sorted(readable)))
     age = "newer" if version > max(readable) else "older"
     return IdentityError(
@@ -101,7 +101,7 @@ class SegmentHeader:
     __slots__ = ("first_sequence", "number", "seed", "through", "version")
 
     def __init__(self, number: int, seed: int, first_sequence: int, through: int, version: int = PLAIN_FORMAT) -> None:
-        assert 0 < seed < 1 << 32, "a zero seed would make fresh zeros look like the start of a record"
+        assert 0 < seed < 1 << 32, "the seed must be a non-zero 32-bit number, or unused space would look like a record"
         self.number = number
         self.seed = seed
         self.first_sequence = first_sequence
@@ -191,7 +191,7 @@ def read_record(data: bytes, start: int, seed: int, previous: int | None) -> Rec
         raise DamagedRecord("the rest of the segment is too short for a record")
     found_seed, crc = _SEED_AND_CRC.unpack_from(data, start)
     if found_seed != seed:
-        raise DamagedRecord("no record begins here")
+        raise DamagedRecord("there is no record at this offset")
     header = _REST.unpack_from(data, start + _SEED_AND_CRC.size)
     end = start + RECORD_HEADER_BYTES + header[1]
     if end > len(data):
@@ -199,7 +199,7 @@ def read_record(data: bytes, start: int, seed: int, previous: int | None) -> Rec
     if zlib.crc32(memoryview(data)[start + _SEED_AND_CRC.size : end], seed) != crc:
         raise DamagedRecord("a record's checksum does not match")
     if previous is not None and header[0] != previous:
-        raise DamagedRecord("a record does not follow the one before it")
+        raise DamagedRecord("a record does not link to the previous record")
     return Record(data, start, header, crc)
 
 
@@ -224,14 +224,17 @@ def read_contents(record: Record) -> Contents:
             (contents.truncate_from,) = _INDEX.unpack_from(data, offset)
             offset += _INDEX.size
     except struct.error as error:
-        raise DamagedRecord(f"a record is shorter than its parts: {error}") from error
+        raise DamagedRecord(f"a record is too short for the fields that its header declares: {error}") from error
     for _ in range(record.batch_count):
         batch = read_batch(data, offset)
         contents.batches.append(batch)
         offset += len(batch.data)
     _check_numbers(contents)
     if offset != record.end or record.kind not in KIND_NAMES or parts >= TRUNCATE << 1:
-        raise DamagedRecord(f"a record of kind {record.kind} with parts {parts} does not fill its {record.end} bytes")
+        raise DamagedRecord(
+            f"the body of the record ending at byte {record.end} does not match its kind ({record.kind}) and flags "
+            f"({parts})"
+        )
     return contents
 
 
@@ -249,8 +252,10 @@ _ZEROS = bytes(32 << 10)
 
 
 def end_of_content(data: bytes, start: int) -> int:
-    """Return an offset, at least `start`, after which `data` contains only zeros. Most of a log file is preallocated
-    space, and this skips it much faster than `rstrip` does."""
+    """Return an offset, no lower than `start`, after which `data` contains only zeros.
+
+    Most of a log file is preallocated space, which this function skips much faster than `rstrip` would.
+    """
     end = len(data)
     while data.endswith(_ZEROS, start, end):
         end -= len(_ZEROS)
@@ -292,7 +297,7 @@ def encode_record(
 
 
 def encode_persist(persist: Persist) -> tuple[int, list[Buffer]]:
-    """Return the part flags and the body buffers of `persist`. The batches' bytes are not copied."""
+    """Encode `persist` as a record body, and return its flags and buffers. The batch data is not copied."""
     reset = persist.reset
     if reset is None and persist.hard_state is None and persist.truncate_from is None and len(persist.batches) == 1:
         return 0, [persist.batches[0].data]

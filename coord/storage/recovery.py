@@ -67,7 +67,7 @@ class Violation(ValueError):
 
 
 class Replay:
-    """The state that the records read so far describe."""
+    """The Raft state rebuilt from the records that have been read so far."""
 
     def __init__(self) -> None:
         self.hard_state = HardState()
@@ -104,7 +104,7 @@ class Replay:
     def _apply_checkpoint(self, contents: Contents) -> None:
         hard_state, position = contents.hard_state, contents.position
         if hard_state is None or position is None:
-            raise Violation("a checkpoint has no hard state or no position")
+            raise Violation("a checkpoint record is missing its hard state or its log position")
         if not self._started:
             self._started, self.hard_state, self.base = True, hard_state, position
         elif not self.batches and position[0] == self.base[0] and not self.base[1] and hard_state == self.hard_state:
@@ -124,7 +124,7 @@ class Replay:
         for batch in contents.batches:
             index, term = self.last
             if batch.first != index + 1 or batch.term < term:
-                raise Violation(f"{batch} follows index {index} of term {term}")
+                raise Violation(f"{batch} is out of order: it follows the entry with index {index} and term {term}")
             if batch.kind == MEMBERSHIP:
                 membership_in(batch)  # raises ValueError for a membership that no member could start with
             self.batches.append(batch)
@@ -146,7 +146,7 @@ class Replay:
         while self.batches and self.batches[-1].first >= index:
             self.batches.pop()
         if self.last[0] >= index:
-            raise Violation(f"a record truncates the log at index {index}, which would cut {self.batches[-1]} in two")
+            raise Violation(f"a record truncates the log at index {index}, in the middle of {self.batches[-1]}")
 
 
 @dataclass(slots=True)
@@ -227,7 +227,10 @@ def read_log(files: Files, directory: str) -> LogReading:
 
 
 def _first_loaded(files: Files, directory: str, headers: list[tuple[str, SegmentHeader]]) -> int:
-    """Return the position of the oldest segment to load. The last segment is always loaded, as startup rewrites it."""
+    """Return the position in `headers` of the oldest segment to load into memory.
+
+    The last segment is always loaded, because it is rewritten at startup.
+    """
     at, size = len(headers), 0
     while at and size < LOADED_BYTES:
         at -= 1
@@ -262,8 +265,11 @@ def _read_headers(files: Files, directory: str) -> tuple[list[tuple[str, Segment
 def _read_segment(
     files: Files, directory: str, name: str, header: SegmentHeader, limit: int | None, reading: LogReading, load: bool
 ) -> None:
-    """Read the records of one segment up to `limit`, the first of the next segment; without one, to the end. Unless
-    `load` is set, keep only the positions of batches and register writes."""
+    """Read the records of one segment.
+
+    limit: the sequence number at which the next segment starts, or None to read to the end.
+    load: if False, keep only the file positions of batches and register writes, instead of their data.
+    """
     path = f"{directory}/{name}"
     data = files.read(path, 0, files.size(path))
     segment = SegmentFile(name, header.number, header.first_sequence, len(data))
@@ -307,7 +313,7 @@ def _read_segment(
 
 
 def _stored(files: Files, path: str, record: Record, batches: list[Batch]) -> list[Batch]:
-    """Return references to the `batches` of `record`, which end where the record ends."""
+    """Return on-disk references to `batches`, which are stored at the end of `record`."""
     offset = record.end - sum(len(batch.data) for batch in batches)
     stored: list[Batch] = []
     for batch in batches:
@@ -319,7 +325,7 @@ def _stored(files: Files, path: str, record: Record, batches: list[Batch]) -> li
 def _read_single_entries(
     reading: LogReading, data: bytes, offset: int, seed: int, previous: int, sequence: int, limit: int | None
 ) -> int:
-    """Read consecutive single-entry records starting at `offset`, and return their number.
+    """Read consecutive single-entry records starting at `offset`, and return how many were read.
 
     With few concurrent callers, most records contain a single entry. This fast path does the work of `read_record`,
     `read_contents` and `Replay.apply` in half the time. It stops at any record that they would reject.

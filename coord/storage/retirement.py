@@ -1,4 +1,4 @@
-"""Sets the data of a removed member aside, so that its host can join an elastic group again as a new member.
+"""Archives the data of a removed member, so that its host can rejoin an elastic group as a new member.
 
 The directory itself stays, because the workers of the host keep their sockets and locks in it. A removed member only
 writes a marker. The next process that locks the directory renames the data, and repeats that if it was interrupted.
@@ -24,12 +24,12 @@ _DATA = (SEGMENT_PREFIX, snapshots.PREFIX, acceptor.NAME, PLEDGE)
 
 
 def retire(directory: DataDirectory) -> None:
-    """Record that the group has removed the member of this directory. Raises OSError."""
+    """Record that this directory's member was removed from its group. May raise OSError."""
     directory.write(_MARKER, _marker_of(directory.identity))
 
 
 def is_retired(files: Files, path: str, identity: StoredIdentity) -> bool:
-    """Return whether the member `identity` was recorded as removed. Raises OSError."""
+    """Return whether the directory records that the member `identity` was removed. May raise OSError."""
     try:
         return files.read(f"{path}/{_MARKER}", 0, 64) == _marker_of(identity)
     except FileNotFoundError:
@@ -37,8 +37,10 @@ def is_retired(files: Files, path: str, identity: StoredIdentity) -> bool:
 
 
 def set_aside_if_retired(directory: DataDirectory, fingerprint: int, mint: Callable[[], int]) -> bool:
-    """If the member was removed, rename its files and format the directory for a new member of the same
-    name. Return whether it was removed. Raises StorageError."""
+    """If the member was removed, rename its files and format the directory for a new member with the same name.
+
+    Return whether the member was removed. Raises StorageError if the directory cannot be changed.
+    """
     files, path, old = directory.files, directory.path, directory.identity
     try:
         if not is_retired(files, path, old):
@@ -49,14 +51,14 @@ def set_aside_if_retired(directory: DataDirectory, fingerprint: int, mint: Calla
                 files.rename(f"{path}/{name}", f"{path}/{prefix}{name}")
             elif name.startswith(PREVIOUS) and not name.startswith(prefix):
                 files.unlink(f"{path}/{name}")
-        directory.write(prefix + IDENTITY, old.encode())  # which also makes the new names durable
+        directory.write(prefix + IDENTITY, old.encode())  # this also makes the new names durable
         # The marker no longer matches after this step, so the new member never sees a part of the old data.
         directory.reformat(mint(), fingerprint)
         files.unlink(f"{path}/{_MARKER}")
     except OSError as error:
         raise StorageError(
-            f"Cannot set the data of the removed member aside in data_dir {path!r}: {error}. This host does not join "
-            "the group until that succeeds. Check the directory's permissions and free space."
+            f"Cannot archive the removed member's data in data_dir {path!r}: {error}. This host cannot rejoin the "
+            "group until the data is archived. Check the directory's permissions and free space."
         ) from error
     return True
 

@@ -1,4 +1,6 @@
-"""Snapshot files. Each is written under a temporary name, has its metadata in a footer, and is verified before use.
+"""Reads and writes snapshot files.
+
+A snapshot is written under a temporary name, has its metadata in a footer, and is verified before use.
 
 Layout, little endian::
 
@@ -46,13 +48,12 @@ _HEADER = struct.Struct("<8sH6x")
 _TRAILER = struct.Struct("<II8s")
 _READ_BYTES = 1 << 20
 #: A locally taken snapshot is synced at this interval, because the log's next sync may have to wait for all dirty
-#: pages,
-#: including those of other files.
+#: pages, including those of other files.
 _SYNCED_BYTES = 1 << 20
 
 
 class _Part(NamedTuple):
-    """Part of a partly downloaded snapshot: the bytes from `start` to the end of the file."""
+    """One file of an incomplete snapshot download. It holds the snapshot's bytes from offset `start` onwards."""
 
     snapshot: int
     sha256: str
@@ -100,9 +101,9 @@ def decode_meta(encoded: bytes, name: str = "a snapshot") -> SnapshotMeta:
     try:
         version, *row = msgpack.unpackb(encoded)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise DamagedSnapshot(f"its metadata cannot be read: {error}") from error
+        raise DamagedSnapshot(f"the snapshot's metadata cannot be read: {error}") from error
     if type(version) is not int:
-        raise DamagedSnapshot("its metadata does not start with a format version")
+        raise DamagedSnapshot("the snapshot's metadata does not start with a format version")
     if version not in _READERS:
         raise unknown_format(name, version, _READERS)
     return _READERS[version](row)
@@ -113,12 +114,12 @@ def _read_1(row: list[Any]) -> SnapshotMeta:
         index, term, time, membership, membership_index, size, sha256, state_hash = row
         numbers = (index, term, time, membership_index, size, state_hash)
         if not all(type(number) is int and number >= 0 for number in numbers) or type(sha256) is not bytes:
-            raise DamagedSnapshot("its metadata has values of the wrong types")
+            raise DamagedSnapshot("the snapshot's metadata has values of the wrong types")
         if max(index, term, time, membership_index, size) >= NUMBER_LIMIT or membership_index > index:
-            raise DamagedSnapshot("its metadata has a number that is out of range")
+            raise DamagedSnapshot("the snapshot's metadata has a number that is out of range")
         members = read_membership(membership)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise DamagedSnapshot(f"its metadata cannot be read: {error}") from error
+        raise DamagedSnapshot(f"the snapshot's metadata cannot be read: {error}") from error
     return SnapshotMeta(index, term, time, members, membership_index, size, sha256, state_hash)
 
 
@@ -131,30 +132,30 @@ def read_meta(files: Files, path: str) -> SnapshotMeta:
     IdentityError if it is intact but has an unsupported format version."""
     total = files.size(path)
     if total < _HEADER.size + _TRAILER.size:
-        raise DamagedSnapshot(f"it ends after {total} bytes")
+        raise DamagedSnapshot(f"the snapshot file ends after {total} bytes")
     header = files.read(path, 0, _HEADER.size)
     if not header.startswith(MAGIC):
-        raise DamagedSnapshot("its header has the wrong magic number")
+        raise DamagedSnapshot("the snapshot's header has the wrong magic number")
     length, crc, magic = _TRAILER.unpack(files.read(path, total - _TRAILER.size, _TRAILER.size))
     room = total - _HEADER.size - _TRAILER.size
     if magic != END_MAGIC or length > min(room, META_BYTES_MAX):
-        raise DamagedSnapshot("its trailer is invalid")
+        raise DamagedSnapshot("the snapshot's trailer is invalid")
     encoded = files.read(path, total - _TRAILER.size - length, length)
     if zlib.crc32(encoded) != crc:
-        raise DamagedSnapshot("its metadata checksum does not match")
+        raise DamagedSnapshot("the snapshot's metadata checksum does not match")
     # Trust the version in the metadata, because a checksum covers it and none covers the header.
     meta = decode_meta(encoded, path)
     if header != _HEADER.pack(MAGIC, FORMAT_VERSION):
-        raise DamagedSnapshot("its header does not match its format version")
+        raise DamagedSnapshot("the snapshot's header does not match its format version")
     if meta.size != room - length:
-        raise DamagedSnapshot(f"it contains {room - length} bytes instead of {meta.size}")
+        raise DamagedSnapshot(f"the snapshot contains {room - length} bytes instead of {meta.size}")
     return meta
 
 
 def verify_content(files: Files, path: str, meta: SnapshotMeta) -> None:
     """Raise DamagedSnapshot unless the content matches the SHA-256 in `meta`."""
     if _hash(files, path, meta.size) != meta.sha256:
-        raise DamagedSnapshot("its content does not match its sha256 checksum")
+        raise DamagedSnapshot("the snapshot's content does not match its sha256 checksum")
 
 
 def _hash(files: Files, path: str, size: int) -> bytes:
@@ -165,7 +166,10 @@ def _hash(files: Files, path: str, size: int) -> bytes:
 
 
 class SnapshotFile:
-    """An unfinished snapshot (`coord.storage.base.SnapshotSink`). Any thread may use it, and another may abandon it."""
+    """An unfinished snapshot file. Implements `coord.storage.base.SnapshotSink`.
+
+    One thread may abandon the file while another thread is writing to it.
+    """
 
     def __init__(
         self,
@@ -177,8 +181,11 @@ class SnapshotFile:
         pulled: tuple[int, bytes] | None = None,
         earlier: Sequence[tuple[str, int, int]] = (),
     ) -> None:
-        """Create the file. For a download, `pulled` is the size and SHA-256 of the complete snapshot, and `earlier`
-        lists the path, start and end of each part downloaded before."""
+        """Create the file.
+
+        pulled: for a download, the size and SHA-256 of the complete snapshot.
+        earlier: the path, start offset and end offset of each part that was downloaded previously.
+        """
         self.index = index
         self.term = term
         self.pulled = pulled
@@ -190,7 +197,7 @@ class SnapshotFile:
         self._lock = threading.Lock()
         #: The number of bytes written, assuming that they arrived in order.
         self.size = earlier[-1][2] if earlier else 0
-        # Content up to here went through `_digest`, in order; -1 once bytes came out of order.
+        # The offset up to which `_digest` has hashed the content, or -1 if any bytes arrived out of order.
         self._hashed = -1 if earlier else 0
         self._digest = hashlib.sha256()
         self._unsynced = 0
@@ -257,10 +264,10 @@ class SnapshotFile:
                     self._files.unlink(self._path)
                     self.drop_earlier()
                 except OSError:
-                    return  # mostly because the disk fails; the next start deletes what is left behind
+                    return  # usually a failing disk; the next start deletes any leftover files
 
     def leave(self) -> None:
-        """Close the file. Keep a partial download so that it can resume, and delete anything else."""
+        """Close the file. A partial download is kept so that it can be resumed. Any other file is deleted."""
         with self._lock:
             if self._handle is None:
                 return
@@ -302,14 +309,16 @@ class SnapshotFile:
     def _open_handle(self) -> int:
         if self._handle is None:
             raise StorageError(
-                f"Unfinished snapshot {self.index} was abandoned and deleted, probably because a newer one replaced "
-                "it. Start it again if it is still needed."
+                f"Unfinished snapshot {self.index} was abandoned and deleted, probably because a newer snapshot "
+                "replaced it. Start the snapshot again if it is still needed."
             )
         return self._handle
 
     def _write(self, handle: int, offset: int, data: bytes) -> None:
-        """Write `data`. On a full disk, release the reserve and retry, unless the snapshot is `optional`. The log can
-        only be compacted after a snapshot."""
+        """Write `data`. If the disk is full, release the reserved space and retry, unless the snapshot is `optional`.
+
+        Snapshots may use the reserved space because the log can only be compacted after a snapshot.
+        """
         try:
             self._files.write(handle, offset, [data])
         except OSError as error:
@@ -345,7 +354,9 @@ class SnapshotStore:
             try:
                 meta = read_meta(self._files, path)
                 if snapshot_name(meta.index) != name:
-                    raise DamagedSnapshot(f"its metadata has index {meta.index}, which does not match its name")
+                    raise DamagedSnapshot(
+                        f"the snapshot's metadata has index {meta.index}, which does not match its name"
+                    )
                 if newest is None:
                     verify_content(self._files, path, meta)
                     newest = meta
@@ -390,7 +401,7 @@ class SnapshotStore:
             return begun, held
 
     def find_parts(self) -> None:
-        """Find the parts that an earlier process downloaded, and delete obsolete ones. Call `load` first."""
+        """Find the snapshot parts that an earlier process downloaded, and delete obsolete parts. Call `load` first."""
         found = [part for name in self._files.names(self._directory) if (part := _read_part(name)) is not None]
         newest = max(self._kept, default=0)
         best = max((part[:3] for part in found if part.snapshot > newest), default=None)
@@ -422,8 +433,8 @@ class SnapshotStore:
                 snapshot = self._unfinished.pop(meta.index, None)
             if snapshot is None or snapshot.term != meta.term:
                 raise StorageError(
-                    f"There is no finished snapshot with index {meta.index} and term {meta.term}. A newer one may have "
-                    "replaced it. Nothing was changed."
+                    f"There is no finished snapshot with index {meta.index} and term {meta.term}. A newer snapshot may "
+                    "have replaced it. Nothing was changed."
                 )
             try:
                 temporary = snapshot.describe(meta)
@@ -455,7 +466,10 @@ class SnapshotStore:
 
     @property
     def log_needed_after(self) -> int:
-        """The index of the older of the two snapshots, or 0 if there are fewer. The log must keep all later entries."""
+        """The index after which the log must keep all entries.
+
+        This is the index of the older of the two stored snapshots, or 0 if fewer than two snapshots exist.
+        """
         kept = self._kept
         return next(iter(kept)) if len(kept) >= KEPT else 0
 

@@ -1,4 +1,4 @@
-"""Tracks the last log position and the hard state as `Persist`s are written.
+"""Tracks the last log position and the hard state while `Persist` records are written.
 
 Each storage uses a `StreamEnd` to validate writes before they reach the disk, and to build the checkpoint that starts
 the next segment.
@@ -10,7 +10,10 @@ from coord.raft.messages import HardState, Persist
 
 
 class StreamEnd:
-    """The state after the last write. Its assertions catch bugs that would look like corruption at the next start."""
+    """The log position and hard state after the most recent write.
+
+    The assertions in this class catch bugs that would otherwise look like corruption at the next start.
+    """
 
     def __init__(self) -> None:
         self.seq = 0
@@ -32,14 +35,16 @@ class StreamEnd:
 
     def extend(self, first: int, last: int, term: int) -> None:
         run_term = self._runs[-1][1]
-        assert first == self.last_index + 1, f"entry {first} after {self.last_index}"
-        assert term >= run_term, f"entry {first} of term {term} after term {run_term}"
+        assert first == self.last_index + 1, f"entry {first} cannot follow entry {self.last_index}"
+        assert term >= run_term, f"entry {first} has term {term}, which is lower than the previous term {run_term}"
         if term != run_term:
             self._runs.append((first - 1, term))
         self.last_index = last
 
     def truncate(self, index: int) -> None:
-        assert self._runs[0][0] < index <= self.last_index + 1, f"drop from {index}, the log ends at {self.last_index}"
+        assert self._runs[0][0] < index <= self.last_index + 1, (
+            f"cannot truncate from index {index}; the log ends at {self.last_index}"
+        )
         self.last_index = index - 1
         while len(self._runs) > 1 and self._runs[-1][0] >= self.last_index:
             self._runs.pop()
@@ -50,7 +55,7 @@ class StreamEnd:
             del self._runs[0]
 
     def follow(self, persist: Persist) -> None:
-        assert persist.seq > self.seq, f"Persist {persist.seq} after {self.seq}"
+        assert persist.seq > self.seq, f"write {persist.seq} is out of order; the previous write was {self.seq}"
         self.seq = persist.seq
         if persist.reset is not None:
             self.reset((persist.reset.index, persist.reset.term))
@@ -67,5 +72,5 @@ class StreamEnd:
             before = self.hard_state
             # Pitfall 3: a vote never changes within a term.
             kept = after.term > before.term or (after.term == before.term and before.vote in ("", after.vote))
-            assert kept, f"{after} after {before}"
+            assert kept, f"the hard state {after} cannot follow {before}"
             self.hard_state = after

@@ -76,8 +76,8 @@ class VolatileStorage:
             snapshot = self._unfinished.pop(meta.index, None)
             if snapshot is None or snapshot.finish() != (meta.size, meta.sha256):
                 raise StorageError(
-                    f"There is no finished snapshot with index {meta.index}, {meta.size} bytes and this sha256. "
-                    "Nothing was changed. Take or download the snapshot again."
+                    f"There is no finished snapshot with index {meta.index}, a size of {meta.size} bytes and the "
+                    "expected checksum. Nothing was changed. Take or download the snapshot again."
                 )
             kept = {**self._snapshots, meta.index: bytes(snapshot.data)}
             self._snapshots = dict(sorted(kept.items())[-_SNAPSHOTS_KEPT:])

@@ -1,4 +1,4 @@
-"""The writer of the write-ahead log: appends records, rolls segments, drops old ones.
+"""Writes the write-ahead log: appends records, starts new segments and deletes old segments.
 
 Any call may raise OSError, after which the log must never be written again (pitfall 37). `disk` enforces this.
 
@@ -138,7 +138,9 @@ class WriteAheadLog:
     # -- Starting -----------------------------------------------------------------------------------------------------
 
     def start(self, reading: LogReading, position: tuple[int, int] | None) -> None:
-        """Open the intact log in `reading` for appending. With `position`, discard its entries and restart after it.
+        """Open the log described by `reading` for appending. The log must be intact.
+
+        If `position` is given, the existing entries are discarded and the log restarts after that position.
 
         The last segment is copied to a new segment with the same sequence numbers, then deleted.
         """
@@ -206,11 +208,12 @@ class WriteAheadLog:
 
     @property
     def acceptor_backlog(self) -> int:
-        """Bytes of full segments that must be kept until the acceptor's next snapshot. Thread-safe."""
+        """The total size of the full segments that must be kept until the acceptor's next snapshot. Thread-safe."""
         return sum(one.size for one in dropwhile(lambda one: one.last_write <= self.saved_write, self._segments[:-1]))
 
     def commit(self) -> None:
-        """Make all appended records durable with one write and one sync. Rename a new segment into place."""
+        """Make all appended records durable with one write and one sync. If the segment is new, rename it into
+        place."""
         if not self._buffers:
             return
         assert self._handle is not None
@@ -235,7 +238,10 @@ class WriteAheadLog:
         self._buffered_from = self._offset
 
     def mark(self) -> None:
-        """Write an unsynced mark stating that all records are durable, so that later corruption can be detected."""
+        """Append a marker record which states that all earlier records are durable. The marker itself is not synced.
+
+        The marker lets recovery detect later corruption of those records.
+        """
         if not self.unmarked:
             return
         assert self._handle is not None
@@ -248,7 +254,7 @@ class WriteAheadLog:
 
     @property
     def unmarked(self) -> bool:
-        """Whether the last records still need a durability mark, and the segment has room for one."""
+        """Whether a durability mark should be written: the last records have none, and the segment has space left."""
         return self._stated < self._durable and self._offset + RECORD_HEADER_BYTES <= self._segments[-1].size
 
     def compact(self, index: int, *, waiting: bool) -> None:
@@ -276,7 +282,7 @@ class WriteAheadLog:
         return not self._prepared and self._offset * 2 >= self._segments[-1].size
 
     def prepare(self) -> None:
-        """Preallocate the next segment once the current one is half full, so that rolling over does not wait."""
+        """Preallocate the next segment once the current segment is half full, so that the switch is fast."""
         if not self.wants_room:
             return
         # Try only once per segment. If the disk is full, `_roll` tries again and may release the reserve.
@@ -296,7 +302,7 @@ class WriteAheadLog:
         self.release()
 
     def release(self) -> None:
-        """Close the files and write nothing."""
+        """Close the files without writing anything."""
         handles, self._handle, self._next_segment = (self._handle, self._next_segment), None, None
         for handle in handles:
             if handle is not None:
@@ -350,7 +356,8 @@ class WriteAheadLog:
         self._begin_segment(self._segments[-1].number + 1, size, checkpoint=True)
 
     def _set_room_aside(self, number: int, needed: int) -> int:
-        """Preallocate the next segment unless a large enough one is ready, and return its size."""
+        """Preallocate the next segment and return its size. Reuse an already preallocated segment if it is large
+        enough."""
         _, state = encode_parts(self._end.hard_state, self._end.position, None)
         size = max(self._segment_bytes, SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES + len(state) + needed)
         if self._next_segment is not None and size > self._segment_bytes:

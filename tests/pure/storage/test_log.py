@@ -458,7 +458,7 @@ def test_a_start_that_cannot_read_raises_and_changes_nothing() -> None:
     names = disk.names(PATH)
     disk.fail("read", 3)
     storage = open_storage(disk)
-    with pytest.raises(StorageError, match="Cannot read or continue the log"):
+    with pytest.raises(StorageError, match="Cannot read or append to the log"):
         storage.recover()
     assert storage.failure is not None
     storage.close()

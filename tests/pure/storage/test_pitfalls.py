@@ -290,7 +290,7 @@ def test_trap_42_zeros_in_the_middle_are_corruption() -> None:
         zero(disk, path, offsets[2], offsets[2] + length)
         recovered = open_storage(disk, segment_bytes=2000).recover()
         assert f"byte {offsets[2]}" in recovered.damage
-        assert "no record begins here" in recovered.damage
+        assert "there is no record at this offset" in recovered.damage
 
 
 def test_trap_43_the_commit_index_is_never_ahead_of_the_log() -> None:

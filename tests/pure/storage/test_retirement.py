@@ -100,5 +100,5 @@ def test_a_disk_error_names_the_directory() -> None:
     disk = MemoryDisk()
     run_member(disk, b"one")
     disk.fail("rename", 2, errno.EROFS)
-    with pytest.raises(StorageError, match="Cannot set the data of the removed member aside in data_dir '/data'"):
+    with pytest.raises(StorageError, match="Cannot archive the removed member's data in data_dir '/data'"):
         start(disk)

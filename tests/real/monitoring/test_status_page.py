@@ -335,7 +335,7 @@ def check_the_report_of_an_elastic_group(page):
         assert (page.text("#learners"), page.text("#spares")) == ("1", "12")
         assert re.sub(r"\d+ min", "N min", page.text("#notice")) == (
             "The group was recovered from a lost majority N min ago. Acknowledged writes may be lost. "
-            f"It grants no locks for 42 s more. This host: {HOSTILE}."
+            f"The group will start granting locks in 42 s. This host: {HOSTILE}."
         )
         elastic.update(spares=None, spare_count=None, started_empty=now)
         until(lambda: page.text("#spares") == "see leader", "a follower does not guess")

@@ -448,7 +448,7 @@ def test_where_there_is_no_place_for_a_short_one(directory: Path, monkeypatch: p
     for prepare in (_keep, _file, _link):
         prepare(taken)
         with pytest.raises(
-            coord.ConfigurationError, match=r"not a private directory of this user\. Use a data_dir of at most 9"
+            coord.ConfigurationError, match=r"not a private directory owned by this user\. Use a data_dir of at most 9"
         ):
             attach_address(deep)
     monkeypatch.setattr(places, "_OF_USER", str(directory / "absent" / "taken"))

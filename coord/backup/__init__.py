@@ -1,1 +1,1 @@
-"""Creates a new group from the data of an old one: from a surviving member's directory, or from a backup."""
+"""Creates a new group from an old group's data, using either a surviving member's directory or a backup."""

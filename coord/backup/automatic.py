@@ -1,4 +1,7 @@
-"""The on-disk step of automatic recovery. `coord.member.elastic.recovery` chooses the survivor that performs it."""
+"""Rewrites a surviving member's data directory during automatic recovery.
+
+`coord.member.elastic.recovery` chooses the member.
+"""
 
 from __future__ import annotations
 
@@ -29,24 +32,24 @@ def finish_recovery(
     """Convert the data directory `path` into a new group if its member has decided to recover. Otherwise do nothing.
 
     Call this before the member starts. It blocks on the disk, and can be repeated after a crash at any point.
-    Raises the errors of `open_stopped`, and ConfigurationError if the clock is too far ahead for an epoch.
+    Raises the errors of `open_stopped`, and ConfigurationError if the clock is too far ahead to derive a token epoch.
     """
     try:
         identity = read_identity(files, path)
     except (OSError, DamagedIdentity):
-        return  # the member's start reports it
+        return  # the member reports this error when it starts
     if identity is None or not load_promise(files, path, identity).decided:
         return
     stopped = open_stopped(path, mint=mint, files=files, segment_bytes=segment_bytes)
     try:
         if stopped.identity != identity:
-            return  # another process of this host had the lock first
+            return  # another process on this host acquired the directory lock first
         found = survey(stopped)
         try:
             close_gate = gate_command(found.replayed.machine, wall_clock(), session_ttl, recovered=True)
         except ValueError as error:
             raise ConfigurationError(f"Cannot recover group {found.group!r}. {error}") from error
-        # Its last step stores the new group number, which makes the promise obsolete.
+        # The last step of this call stores the new group number, which makes the recovery promise obsolete.
         done = force_new_group(stopped, found, mint(), close_gate)
     finally:
         stopped.close()

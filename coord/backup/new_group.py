@@ -1,4 +1,4 @@
-"""Defines how a new group inherits the state of an old one, and converts a stopped member into such a group.
+"""Builds a new group's initial state from an old group's state, and converts a stopped member into a new group.
 
 All sessions are ended, so no lock is held. Fencing tokens and revisions are higher than any that the old group issued.
 The group number is new, so that a member of the old group is never mistaken for a member of the new one.
@@ -39,7 +39,7 @@ class NewGroup:
     """The initial state of a new group."""
 
     meta: SnapshotMeta
-    #: Name of its one member.
+    #: Name of the group's only member.
     name: str
     epoch: int
     #: Index of the last entry inherited from the old group.
@@ -47,7 +47,7 @@ class NewGroup:
 
 
 def force_new_group(stopped: Stopped, found: Survey, group_number: int, set_epoch: bytes) -> NewGroup:
-    """Convert `stopped` into a new group with this single member. See `begin_anew` for `set_epoch`."""
+    """Convert the stopped member into a new single-member group. See `begin_anew` for `set_epoch`."""
     replayed = found.replayed
     known = replayed.membership
     address, version = "", FIRST_PROTOCOL
@@ -71,7 +71,7 @@ def force_new_group(stopped: Stopped, found: Survey, group_number: int, set_epoc
 
 
 def next_epoch(epoch: int) -> int:
-    """Return an epoch above `epoch`, and above the epoch of any group that was bootstrapped in an earlier minute.
+    """Return a token epoch that is higher than `epoch` and than the epoch of any group created before this minute.
 
     Raises CommandError if the epochs are exhausted, which only a wrong clock can cause.
     """
@@ -112,7 +112,7 @@ def _commands_to_begin(machine: Machine, term: int, set_epoch: bytes) -> Iterato
 
 
 def describe(cut: Cut, term: int, membership: Membership) -> SnapshotMeta:
-    """Return the metadata for `cut` as the initial snapshot of a group with this membership."""
+    """Return the snapshot metadata for `cut`, which is the initial state of a group with the given membership."""
     digest, size = sha256(), 0
     for chunk in cut.chunks():
         digest.update(chunk)

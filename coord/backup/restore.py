@@ -42,7 +42,7 @@ class Founding:
 
     @property
     def has_unique_ids(self) -> bool:
-        """Whether its transaction ids differ from those of another group with the same file, peers and attempt."""
+        """Whether transaction ids are unique even among groups restored with the same file, peers and attempt."""
         return self._has_id_prefix or len(self.meta.membership.members) == 1
 
     def row(self) -> dict[str, object]:
@@ -78,7 +78,7 @@ class Founding:
 def found(
     digest: str, state: State, term: int, version: int, group: str, peers: Mapping[str, str], attempt: int
 ) -> Founding:
-    """Return the group for restore number `attempt` of the backup with this `digest`.
+    """Build the group to restore from a backup. `digest` identifies the backup, and `attempt` numbers the restore.
 
     `state`, `term` and the cluster protocol `version` come from the backup. Raises IdentityError if a newer release
     wrote the backup.

@@ -11,7 +11,7 @@ from coord.storage.offline import Stopped
 
 
 def replay(stopped: Stopped, through: int) -> Replayed:
-    """Apply a stopped member's snapshot and log, up to the entry `through`.
+    """Load a stopped member's snapshot, and apply its log up to and including the index `through`.
 
     Raises StorageError if the snapshot is unreadable, and IdentityError if a newer, incompatible release wrote the
     data.

@@ -1,1 +1,1 @@
-"""The `coord` command: one module for each group of subcommands. Users of the library do not need it."""
+"""The `coord` command-line tool, with one module per group of subcommands. The library does not depend on it."""

@@ -1,4 +1,4 @@
-"""The entry point of the `coord` command, also as `python -m coord.cli`."""
+"""The entry point of the `coord` command, which can also be run as `python -m coord.cli`."""
 
 import sys
 

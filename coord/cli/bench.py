@@ -23,7 +23,7 @@ from coord.system.clock import clock
 CALLS = {"put": load.puts, "read": load.reads, "lock": load.own_lock}
 #: Prefix of all keys and locks that the benchmark uses. It deletes the keys at the end.
 PREFIX = "coord/bench/"
-#: Keys deleted in one transaction.
+#: Number of keys to delete per transaction.
 _DELETED = 100
 _QUANTILES = (0.5, 0.99, 0.999)
 _CALLERS_MAX = 1000
@@ -45,8 +45,16 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         f"affects other clients. The benchmark writes keys under {PREFIX!r} and deletes them afterwards.",
         epilog="exit codes: 0 all thresholds were met, 1 a threshold was missed",
     )
-    parser.add_argument("call", choices=CALLS, nargs="?", default="put", help="default: put; read is linearizable")
-    parser.add_argument("--callers", type=_callers, default=16, metavar="N", help="concurrent callers; default: 16")
+    parser.add_argument(
+        "call",
+        choices=CALLS,
+        nargs="?",
+        default="put",
+        help="operation to measure (reads are linearizable); default: put",
+    )
+    parser.add_argument(
+        "--callers", type=_callers, default=16, metavar="N", help="number of concurrent callers; default: 16"
+    )
     parser.add_argument("--seconds", type=_positive, default=5.0, metavar="SECONDS", help="how long to run; default: 5")
     parser.add_argument(
         "--rate",
@@ -59,7 +67,8 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         "--min-rate",
         type=_positive,
         metavar="N",
-        help=f"fail below N responses per second; default: {_LEAST_RATE:g}, or {100 * _KEPT_UP:g} %% of --rate",
+        help=f"fail if throughput is below N responses per second; default: {_LEAST_RATE:g}, or {100 * _KEPT_UP:g}%% "
+        "of --rate",
     )
     parser.add_argument(
         "--max-p99",
@@ -216,5 +225,5 @@ def _callers(text: str) -> int:
 
 def _positive(text: str) -> float:
     if not 0 < float(text) <= 1e6:
-        raise argparse.ArgumentTypeError(f"{text} must be greater than 0 and at most 1000000")
+        raise argparse.ArgumentTypeError(f"the value must be greater than 0 and at most 1000000, got {text}")
     return float(text)

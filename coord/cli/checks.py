@@ -106,20 +106,20 @@ def check_directory(place: Place) -> Finding:
     if not os.path.isdir(path):
         parent = existing_parent(path)
         if os.path.isdir(parent) and os.access(parent, os.W_OK | os.X_OK):
-            return Finding("directory", FINE, f"{path} will be created at the first start", why)
+            return Finding("directory", FINE, f"{path} will be created when the member first starts", why)
         return Finding(
             "directory",
             WRONG,
             f"{path} is not a directory and cannot be created",
             why,
-            f"Create it for user {os.geteuid()}.",
+            f"Create the directory, owned by user {os.geteuid()}.",
         )
     owner = os.stat(path).st_uid
     if owner != os.geteuid() or not os.access(path, os.R_OK | os.W_OK | os.X_OK):
         return Finding(
             "directory",
             WRONG,
-            f"{path} is owned by user {owner}, and this command runs as user {os.geteuid()}",
+            f"{path} is owned by user {owner}, and this command is running as user {os.geteuid()}",
             "The member needs write access to the directory, and anyone with write access can act as the member.",
             f"Run this command and the member as user {owner}, or run: chown -R {os.geteuid()} {path}",
         )
@@ -134,14 +134,15 @@ def check_directory(place: Place) -> Finding:
             "Treat this as a lost disk. See docs/operations/recovery.md.",
         )
     if identity is None:
-        return Finding("directory", FINE, f"{path} has no member yet", why)
+        return Finding("directory", FINE, f"{path} contains no member data yet", why)
     whose = f"{path} belongs to member {identity.name!r} of group {identity.group!r}"
     if place.name is None and place.says is None and identity.name != ALONE and not place.wanted_voters:
         return Finding(
             "directory",
             DOUBTFUL,
-            f"{whose}. It {'accepts no commands' if place.pid else 'is not running'}, and no settings were passed",
-            "Without the member's settings, the checks that are not about this machine assume a single-member group.",
+            f"{whose}. The member is not {'accepting commands' if place.pid else 'running'}, "
+            "and no settings were passed",
+            "Without the member's settings, the group-related checks assume a single-member group.",
             f"Pass the member's settings to this command: --name {identity.name}, --bind, --peers ...",
         )
     if place.name not in (None, identity.name) or identity.group != place.group:
@@ -191,7 +192,9 @@ def check_file_system(place: Place, mounts: Sequence[str] | None = None) -> Find
         return None
     found = f"{place.data_dir} is on {kind}"
     if place.wanted_voters and kind in (*_VOLATILE, *_LAYERS):
-        return Finding("file system", FINE, found, "With voters set, the group replaces a member that loses its data.")
+        return Finding(
+            "file system", FINE, found, "An elastic group automatically replaces a member that loses its data."
+        )
     if kind in _VOLATILE:
         return Finding(
             "file system",
@@ -205,7 +208,7 @@ def check_file_system(place: Place, mounts: Sequence[str] | None = None) -> Find
             "file system",
             WRONG,
             f"{found}, a network file system",
-            "Its file locks may not exclude a second process, and a network outage stalls the member.",
+            "File locks may be unreliable on a network file system, and a network outage stalls the member.",
             "Put --data-dir on a local disk.",
         )
     if kind in _LAYERS:
@@ -245,7 +248,7 @@ def check_disk(place: Place, seconds: float) -> tuple[Finding, float]:
 
 
 def check_lag(place: Place, lag: float) -> Finding:
-    """Check the scheduling delay. `lag` is the worst delay of a wake-up, in seconds."""
+    """Check the scheduling delay. `lag` is the longest time, in seconds, by which a thread woke up late."""
     running = place.says is not None
     found = f"{'the member' if running else 'a test thread'} had a scheduling delay of up to {ms(lag)}"
     why = "Scheduling delays hold up heartbeats and responses, which causes elections and expired leases."
@@ -262,7 +265,7 @@ def check_clock(place: Place, error: float, seconds: float) -> Finding:
     """Check the clock rate. `error` is the relative error of the rate, measured over `seconds`."""
     drift = place.options.clock_drift
     found = f"the clock's rate was corrected by {100 * abs(error):.4f} % over {seconds:.1f} s"
-    why = f"Leases assume that clock rates differ by at most clock_drift={100 * drift:g} %. Offsets do not matter."
+    why = f"Leases assume that clock rates differ by at most clock_drift={100 * drift:g} %. Clock skew is harmless."
     if abs(error) <= drift:
         return Finding("clock", FINE, found, why)
     fix = "Make the time service slew the clock more slowly (chrony: maxslewrate), or raise clock_drift on all members."
@@ -286,7 +289,8 @@ def check_timeouts(place: Place, disk: float, lag: float, round_trip: float) -> 
         return Finding("timeouts", FINE, found, why)
     wanted = math.ceil(100 * answer) / 10
     fix = (
-        f"Find the cause of the delay, or set on all members: --option election_timeout=[{wanted:g},{2 * wanted:g}] "
+        "Find the cause of the delay, or start all members with "
+        f"--option election_timeout=[{wanted:g},{2 * wanted:g}] "
         f"--option session_ttl={max(place.options.session_ttl, math.ceil(4 * wanted + 2)):g}"
     )
     return Finding("timeouts", WRONG if shortest < 2 * answer else DOUBTFUL, found, why, fix)
@@ -299,7 +303,7 @@ def check_timeouts(place: Place, disk: float, lag: float, round_trip: float) -> 
 def check_port(place: Place) -> Finding:
     why = "Other members and clients connect to this address."
     if place.bind is None:
-        return Finding("port", FINE, "no listen address: a single-member group for this process or machine only", why)
+        return Finding("port", FINE, "no listen address is set, so this is a local, single-member group", why)
     try:
         address = parse_bind(place.bind)
         if place.pid is not None and listens(place.pid, address):
@@ -325,7 +329,11 @@ def check_port(place: Place) -> Finding:
         return Finding("port", WRONG, found.removeprefix("bind: "), why, fix or "see --bind")
     if taken:
         return Finding(
-            "port", WRONG, f"another process listens on {place.bind}", why, "Stop that process, or choose another path."
+            "port",
+            WRONG,
+            f"another process is listening on {place.bind}",
+            why,
+            "Stop that process, or choose another path.",
         )
     if is_lent(address.port):
         found = f"{place.bind} is free now, but the port is in the ephemeral range used for outgoing connections"
@@ -358,7 +366,7 @@ def check_addresses(place: Place, hosts: Mapping[str, Sequence[str]]) -> Finding
 
 
 def check_dialled(place: Place) -> Finding | None:
-    """Warn if the peers connect to a different port or path than the member listens on. Otherwise return None."""
+    """Return a warning if the address that peers connect to differs from the member's listen address, or None."""
     dialled = place.peers.get(place.name or "")
     try:
         if place.bind is None or not dialled or leads_to(dialled, place.bind):
@@ -390,12 +398,14 @@ def check_members(place: Place, answers: Mapping[str, Answer]) -> Finding:
         )
     fix = "Start the members. If they are running, check routes, firewalls, keys and the group name."
     if not trips and place.says is None:
-        return Finding("members", DOUBTFUL, f"no member responds, which is normal for a new group: {found}", why, fix)
+        return Finding(
+            "members", DOUBTFUL, f"no member is responding, which is normal for a new group: {found}", why, fix
+        )
     return Finding("members", WRONG, found, why, fix)
 
 
 def check_group(place: Place, answers: Mapping[str, Answer]) -> Finding | None:
-    """Check for a second group of this name. Returns None if there is no sign of one."""
+    """Check whether a second group has the same name. Returns None if no such group is detected."""
     why = "Two groups with the same name can grant the same lock twice and run the same job twice."
     if conflict := read_conflict(OsFiles(), place.data_dir):
         return Finding("group", WRONG, conflict, why, "Keep only one group. This check passes once the member starts.")
@@ -407,7 +417,7 @@ def check_group(place: Place, answers: Mapping[str, Answer]) -> Finding | None:
     others = [name for name, answer in answers.items() if own and answer.group_number not in (0, own)]
     if not others:
         return None
-    found = f"another group named {place.group!r} responds at the address of {', '.join(others)}"
+    found = f"another group named {place.group!r} is responding at the address of {', '.join(others)}"
     return Finding("group", WRONG, found, why, "Keep only one group. See docs/operations/members.md.")
 
 
@@ -419,8 +429,10 @@ def check_software(place: Place) -> Finding:
     found = f"coord {__version__}, Python {platform.python_version()}, {libraries}"
     runs = __version__ if place.says is None else place.says["release"]
     if runs != __version__:
-        found = f"the member runs coord {runs}; installed here: {found}"
-        return Finding("software", DOUBTFUL, found, why, "Restart the members one by one: docs/operations/upgrade.md")
+        found = f"the member is running coord {runs}, but this machine has {found}"
+        return Finding(
+            "software", DOUBTFUL, found, why, "Restart the members one at a time. See docs/operations/upgrade.md."
+        )
     if msgpack.Packer.__module__ == "msgpack.fallback":
         why = "msgpack encodes every message and command, and is much slower without its C extension."
         return Finding(
@@ -435,7 +447,7 @@ def check_versions(place: Place) -> Finding | None:
         return None
     force, speaks = place.says["protocol"], {name: number for name, number in place.says["speaks"].items() if number}
     told = ", ".join(f"{name} {number}" for name, number in speaks.items())
-    found = f"the cluster protocol version is {force}; highest version supported by each: {told or 'not yet known'}"
+    found = f"the cluster protocol version is {force}; highest version per member: {told or 'not yet known'}"
     why = "New protocol features are enabled only when every member supports them."
     if problem := version.objection(force, version.NEWEST):
         return Finding(
@@ -453,14 +465,20 @@ def check_versions(place: Place) -> Finding | None:
 def check_voters(place: Place) -> Finding:
     count, wanted = place.voters, place.wanted_voters
     if not count:
-        why = "A spare, or a process that is still waiting for its group, has no member list."
-        return Finding("voters", DOUBTFUL, "this process is not a member", why, "Check its log, /readyz or a member.")
+        why = "A process has no member list while it is a spare or is still waiting for its group."
+        return Finding(
+            "voters",
+            DOUBTFUL,
+            "this process is not a member",
+            why,
+            "Check this process's log or /readyz, or run this command on a member.",
+        )
     spare = count - majority(count)
     found = f"{count} voter{'s' * (count != 1)}; failures tolerated: {spare or 'none'}"
     if count < wanted:
-        why = f"voters={wanted} needs that many running replicas, and DNS seeds must list them."
+        why = f"voters={wanted} requires that many running replicas. With DNS seeds, DNS must list all of them."
         return Finding("voters", DOUBTFUL, found, why, "Start more replicas, unless this size is intended.")
-    why = "An even number of voters tolerates no more failures than one voter fewer, and adds a member that can fail."
+    why = "An odd number of voters is best: 4 voters tolerate no more failures than 3, and have more ways to fail."
     if count % 2:
         return Finding("voters", FINE, found, why)
     fix = f"Add a voter with coord member add, or shrink the group to {count - 1} with coord member remove."
@@ -479,11 +497,17 @@ def check_encryption(place: Place) -> Finding:
             return Finding("keys", WRONG, str(error), why, "Correct the --allowed file.")
         return Finding("keys", FINE, "connections are encrypted, and unknown peers are rejected", why)
     if place.bind is None or is_local(place.bind):
-        return Finding("keys", FINE, "no keys, and only this machine can connect", why)
+        return Finding("keys", FINE, "no keys are configured, but only this machine can connect", why)
     fix = "Create a key with coord keygen, and give it to all members and clients. See docs/operations/security.md."
     if place.insecure or place.says is not None:
-        return Finding("keys", DOUBTFUL, f"no keys, and other machines can reach {place.bind}", why, fix)
-    return Finding("keys", WRONG, f"no keys, and other machines could reach {place.bind}: it will not start", why, fix)
+        return Finding("keys", DOUBTFUL, f"no keys are configured, and other machines can reach {place.bind}", why, fix)
+    return Finding(
+        "keys",
+        WRONG,
+        f"the member will not start, because it has no keys and other machines could reach {place.bind}",
+        why,
+        fix,
+    )
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -532,20 +556,20 @@ def check_metrics(place: Place, environment: Mapping[str, str]) -> Finding | Non
 
 
 def check_host(place: Place) -> Finding | None:
-    """Check for uWSGI or gevent in the member's process. Returns None if it uses neither or is not running."""
+    """Check for uWSGI or gevent in the member's process. Returns None if neither is found or no member is running."""
     if place.pid is None:
         return None
     arguments = arguments_of(place.pid)
     if arguments and os.path.basename(arguments[0]).startswith("uwsgi"):
         found = f"process {place.pid} is uWSGI"
-        why = "Without thread support, uWSGI workers run the member only while they handle a request."
+        why = "Without thread support, uWSGI workers run the member only while they are handling a request."
         given = {argument.partition("=")[0] for argument in arguments}
         if "--enable-threads" in given:
             return Finding("host", FINE, f"{found}, with threads", why)
         fix = "Start uWSGI with --enable-threads, and with --py-call-uwsgi-fork-hooks or --lazy-apps."
         return Finding("host", DOUBTFUL, f"{found}, and its arguments do not enable threads", why, fix)
     if has_loaded(place.pid, "gevent"):
-        found = f"process {place.pid} has loaded gevent, and runs the member itself"
+        found = f"process {place.pid} has loaded gevent and is running the member in-process"
         why = "If gevent replaces threads with greenlets, every CPU-bound greenlet blocks the member."
         fix = "Call gevent.monkey.patch_all() before starting coord, so that the member runs in its own process."
         return Finding("host", DOUBTFUL, found, why, fix)

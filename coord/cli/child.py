@@ -1,4 +1,4 @@
-"""Starts and signals a command that runs under a lock or leadership, and kills it in time even if this process dies.
+"""Runs a command that holds a lock or leadership, and kills it before the lease expires, even if this process dies.
 
 The command runs in its own Unix session and process group. Our signals therefore reach all of its descendants, and
 signals from the terminal reach only this process. Two mechanisms work even after this process dies. A watchdog process
@@ -36,7 +36,7 @@ _PR_SET_PDEATHSIG = 1
 
 
 class Signals:
-    """Catches signals while a command runs, and makes them pollable. Use it as a context manager in the main thread."""
+    """A context manager that catches signals and exposes them through a file descriptor. Use it in the main thread."""
 
     def __init__(self) -> None:
         #: The number of termination signals received, and the most recent signal.
@@ -94,10 +94,10 @@ def _do_nothing(number: int, frame: object) -> None:
 
 
 def find(command: str) -> None:
-    """Raise CommandError if the command is missing or not executable, so that this is reported before any waiting."""
+    """Raise CommandError if the command is missing or not executable. Call this before waiting for a lock."""
     if shutil.which(command) is None:
         if os.path.dirname(command) and os.path.exists(command):
-            raise CommandError(f"{command}: cannot be run: it is a directory or is not executable", NOT_RUNNABLE)
+            raise CommandError(f"{command}: cannot be run because it is a directory or is not executable", NOT_RUNNABLE)
         raise CommandError(f"{command}: command not found", NOT_FOUND)
 
 
@@ -127,8 +127,10 @@ class Child:
         self._group = self._process.pid
 
     def must_end_by(self, at: float) -> None:
-        """Set or move the time (`coord.system.clock`) at which the command is killed, even if this process is
-        paused."""
+        """Set the deadline at which the command is killed, even if this process is paused.
+
+        `at` is a time on `coord.system.clock`. Each call replaces the previous deadline.
+        """
         if at != self._told:
             self._guard.order(at, self._group)
             self._told = at
@@ -140,7 +142,7 @@ class Child:
         self._signal(signal.SIGKILL)
 
     def ended(self) -> int | None:
-        """Return the command's exit code, 128 plus the signal number if it was killed, or None while it is running.
+        """Return the command's exit code (128 plus the signal number if it was killed), or None if it is still running.
 
         Once the command has exited, this kills any processes that remain in its process group.
         """
@@ -160,7 +162,7 @@ class Child:
 
 
 def _has_ended(process: subprocess.Popen[bytes]) -> bool:
-    """Return whether the process has exited, without reaping it, so that its PID cannot be reused yet.
+    """Return whether the process has exited. The process is not reaped, so its PID cannot be reused yet.
 
     On macOS with Python before 3.13, `os.waitid` is unavailable and the process is reaped.
     """
@@ -205,7 +207,7 @@ class _Guard:
             os.write(self._write, _ORDER.pack(at, group))
 
     def dismiss(self) -> None:
-        """Stop the watchdog. It kills no process after this method returns."""
+        """Stop the watchdog. Once this method returns, the watchdog can no longer kill anything."""
         os.kill(self._pid, signal.SIGKILL)
         os.waitpid(self._pid, 0)
         os.close(self._write)

@@ -63,11 +63,11 @@ _MODULES = (
 
 
 def build_parser() -> Parser:
-    """Return the parser of the whole command line."""
+    """Build the top-level argument parser, including all subcommands."""
     parser = Parser(
         prog="coord",
-        description="Run, inspect and manage a coord group: locks, elections and a config map, "
-        "replicated in Python processes.",
+        description="Run, inspect and manage a coord group, which provides distributed locks, leader elections\n"
+        "and a replicated config map to Python processes.",
         epilog=EXIT_CODES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

@@ -106,7 +106,7 @@ _coord_next() {{
     esac
 }}
 
-# The word that is completed, the one before it, and all words between `coord` and it.
+# Arguments: the word being completed, the previous word, and all words between `coord` and the current word.
 _coord_look() {{
     local current=$1 before=$2
     shift 2
@@ -127,7 +127,7 @@ _SCRIPTS = {
 _coord() {
     local current=${COMP_WORDS[COMP_CWORD]} before=${COMP_WORDS[COMP_CWORD - 1]} names= word
     local -a follow=()
-    # The "=" of --output=json is a word to readline.
+    # Readline treats the "=" in --output=json as a separate word.
     [[ $current == "=" ]] && current=
     [[ $before == "=" ]] && before=${COMP_WORDS[COMP_CWORD - 2]}
     _coord_look "$current" "$before" "${COMP_WORDS[@]:1:COMP_CWORD - 1}"

@@ -18,7 +18,7 @@ from coord.system.texts import decode
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = subparsers.add_parser(
         "get",
-        help="print a key's value; exit code 1 if it is absent",
+        help="print a key's value; exits with 1 if the key does not exist",
         description="Print a key's value. Strings and bytes are printed unchanged, and other types as JSON.",
     )
     parser.add_argument("key", metavar="KEY")
@@ -32,9 +32,11 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 
     parser = subparsers.add_parser("put", help="set a key and print its new revision")
     parser.add_argument("key", metavar="KEY")
-    parser.add_argument("value", metavar="VALUE", help="a string, or JSON with --json; use - to read from stdin")
+    parser.add_argument("value", metavar="VALUE", help="a string, or JSON if --json is set; pass - to read from stdin")
     parser.add_argument("--json", action="store_true", help="parse the value as JSON")
-    parser.add_argument("--if-revision", type=int, metavar="N", help="require revision N; 0 requires an absent key")
+    parser.add_argument(
+        "--if-revision", type=int, metavar="N", help="write only if the key is at revision N; 0 means it must not exist"
+    )
     parser.add_argument(
         "--ttl", type=seconds, metavar="SECONDS", help="expire the key after at least this many seconds"
     )
@@ -42,9 +44,9 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     add_node_arguments(parser)
     parser.set_defaults(func=put)
 
-    parser = subparsers.add_parser("delete", help="delete a key; exit code 1 if it was absent")
+    parser = subparsers.add_parser("delete", help="delete a key; exits with 1 if the key does not exist")
     parser.add_argument("key", metavar="KEY")
-    parser.add_argument("--if-revision", type=int, metavar="N", help="only if the key is at revision N")
+    parser.add_argument("--if-revision", type=int, metavar="N", help="delete the key only if it is at revision N")
     add_timeout(parser)
     add_node_arguments(parser)
     parser.set_defaults(func=delete)
@@ -74,7 +76,7 @@ def get(args: argparse.Namespace) -> int:
 
 def print_entry(args: argparse.Namespace, entry: dict[str, Any] | None) -> int:
     if entry is None:
-        raise CommandError(f"{args.key!r} is absent", FAILED)
+        raise CommandError(f"key {args.key!r} does not exist", FAILED)
     value = entry["value"]
     if args.output == "json":
         print_json(entry)
@@ -103,8 +105,10 @@ def value_of(args: argparse.Namespace) -> Any:
         try:
             value = from_json(decode(data))
         except ValueError as error:
-            raise CommandError(f"VALUE is not JSON: {error}. Omit --json to store it as a string.", USAGE) from error
-        encode_value(value)  # names the part that cannot be stored
+            raise CommandError(
+                f"VALUE is not valid JSON: {error}. Omit --json to store it as a string.", USAGE
+            ) from error
+        encode_value(value)  # raises an error that identifies any part that cannot be stored
         return value
     try:
         text = data.decode()
@@ -122,7 +126,7 @@ def _read_stdin() -> bytes:
 
 
 def _looks_like_json(text: str) -> bool:
-    """Return whether `text` is JSON for a non-string value. This catches mistakes such as "false", which is truthy."""
+    """Return whether `text` parses as a JSON value other than a string, such as `false` or `3`."""
     try:
         return not isinstance(from_json(text), str)
     except ValueError:
@@ -135,7 +139,7 @@ def delete(args: argparse.Namespace) -> int:
     if args.output == "json":
         print_json({"key": args.key, "deleted": existed})
     if not existed:
-        raise CommandError(f"{args.key!r} was absent; nothing changed", FAILED)
+        raise CommandError(f"key {args.key!r} does not exist, so nothing was deleted", FAILED)
     return OK
 
 

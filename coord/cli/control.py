@@ -1,4 +1,4 @@
-"""Finds the member that a command connects to, from the command line and the environment."""
+"""Determines which member a command connects to, based on its flags and environment variables."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from coord.transports.address import Address
 REMOTE = {
     "group": ("NAME", "the group name; default: coord"),
     "key": ("FILE", "this client's secret key file, if the group uses keys"),
-    "allowed": ("FILE", "the list of trusted public keys"),
+    "allowed": ("FILE", "file that lists the trusted public keys"),
 }
 
 
@@ -54,7 +54,7 @@ def add_timeout(parser: argparse.ArgumentParser) -> None:
 
 
 def seconds(text: str) -> float:
-    """Parse a duration, as the `type` of an argument."""
+    """Parse a duration in seconds. Intended for the `type` parameter of `add_argument`."""
     value = float(text)
     if not 0 <= value < 1e9:
         raise ValueError(text)

@@ -93,21 +93,21 @@ class Demo:
         self._go_on(_BEFORE_KILL)
 
     def _lose(self, old: str) -> float:
-        """Kill the leader, and return for how many seconds writes were paused."""
+        """Kill the leader, and return how long writes were paused, in seconds."""
         group, screen = self._group, self._screen
         others = [name for name in NAMES if name != old]
         self._applied_at_kill = self._applied(old)
         at = clock()
         group.kill(old)
         self._killed.add(old)
-        screen.tell(f"{old}, the leader, is killed (SIGKILL)", RED)
+        screen.tell(f"killed the leader, {old}, with SIGKILL", RED)
 
         def recovered() -> bool:
             return group.leader() in others and all(self._wrote_since(name, at) for name in others)
 
-        self._until(recovered, "the others did not recover")
+        self._until(recovered, "the remaining members did not recover")
         screen.tell(f"{self._leads()}; the failover was automatic", GREEN)
-        # Several heartbeats, so that every pause caused by the kill has ended.
+        # Run for several heartbeat intervals, so that every pause caused by the kill has ended.
         self._go_on(_BEFORE_RESTART)
         pauses = {name: _longest_pause(group.times[name], at) for name in others}
         shown = ", ".join(f"{seconds * 1000:.0f} ms at {name}" for name, seconds in pauses.items())
@@ -120,11 +120,11 @@ class Demo:
         group.start(old)
         group.members[old].order("work")
         self._killed.discard(old)
-        screen.tell(f"{old} is restarted with its existing data directory", YELLOW)
+        screen.tell(f"restarted {old} with its existing data directory", YELLOW)
         self._until(lambda: group.status(old) is not None, f"{old} did not start")
         target = self._commit()
         self._until(lambda: self._applied(old) >= target, f"{old} did not catch up")
-        self._until(lambda: self._wrote_since(old, at), f"{old} did not write again")
+        self._until(lambda: self._wrote_since(old, at), f"{old} did not resume writing")
         missed = target - self._applied_at_kill
         screen.tell(
             f"{old} has caught up on {missed} entries and is writing again, {clock() - at:.1f} s after restarting",
@@ -133,7 +133,7 @@ class Demo:
         self._go_on(_AFTER_RESTART)
 
     def _check(self) -> list[str]:
-        """Stop all workers, then compare the members' states with each other and with the acknowledged writes."""
+        """Stop all workers, then verify that the replicas match and contain every acknowledged write."""
         group, screen = self._group, self._screen
         group.resting.clear()
         group.order("rest")
@@ -172,7 +172,7 @@ class Demo:
         for problem in problems:
             print(f"  {style('wrong', RED)}  {problem}")
         if not problems:
-            unknown = f"; {group.unknown} of unknown outcome" if group.unknown else ""
+            unknown = f"; {group.unknown} with an unknown outcome" if group.unknown else ""
             print(
                 f"  {style('ok', GREEN)}  {sum(group.counts.values())} writes acknowledged, none lost{unknown}; "
                 f"the failover paused writes for {pause * 1000:.0f} ms"
@@ -230,7 +230,7 @@ class Demo:
         return bool(times) and times[-1] > at
 
     def _all_hold_the_newest(self) -> bool:
-        """Return whether all members have reported the same index, and query them again if the indexes differ.
+        """Return whether all members have reported the same index. If the indexes differ, request new reports.
 
         The workers have stopped, and each member has applied the writes that were acknowledged to its own worker. A
         common index therefore covers every acknowledged write.
@@ -258,7 +258,7 @@ def missing_writes(written: dict[str, dict[str, int]], held: dict[str, dict[str,
     for name, values in sorted(held.items()):
         lost = [key for keys in written.values() for key, number in keys.items() if values.get(key, -1) < number]
         if lost:
-            problems.append(f"{name} lacks {len(lost)} acknowledged writes, including {min(lost)}")
+            problems.append(f"{name} is missing {len(lost)} acknowledged writes, including {min(lost)}")
     return problems
 
 

@@ -27,7 +27,7 @@ WRITE_TIMEOUT_SECONDS = 10.0
 
 
 def key_of(name: str, number: int) -> str:
-    """Return the key that worker `name` uses for its write number `number`."""
+    """Return the config key for the given worker and write sequence number."""
     return f"demo/{name}/{number % SLOTS:04d}"
 
 

@@ -21,7 +21,7 @@ _TIMES_KEPT = 1000
 
 
 class DemoProcess:
-    """One member's process and its latest status. `life` distinguishes it from earlier processes of that member."""
+    """A member's process and its latest status. `life` is a serial number that is unique to each process started."""
 
     def __init__(self, name: str, directory: str, peers: dict[str, str], first_number: int, life: int) -> None:
         self.name = name
@@ -76,19 +76,19 @@ class DemoProcess:
 
 
 class Group:
-    """All members by name, and the writes acknowledged to their workers."""
+    """The demo's member processes, and a record of the writes that were acknowledged to their workers."""
 
     def __init__(self, directory: str, names: tuple[str, ...]) -> None:
         self._directory = directory
         self.peers = {name: f"ipc://{directory}/{name}.sock" for name in names}
         self.members: dict[str, DemoProcess] = {}
-        #: By worker, the number of the last write known to have been acknowledged at each of its keys.
+        #: For each worker and key, the sequence number of the last write that is known to be acknowledged.
         self.written: dict[str, dict[str, int]] = {name: {} for name in names}
-        #: By worker, when its latest writes were acknowledged, oldest first.
+        #: For each worker, the times at which its latest writes were acknowledged, oldest first.
         self.times: dict[str, list[float]] = {name: [] for name in names}
         self.counts = dict.fromkeys(names, 0)
         self.unknown = 0
-        #: By member, the state it reported: "values", and the "applied" index and "hash" that belong to them.
+        #: The state that each member reported: its "values", with the corresponding "applied" index and "hash".
         self.held: dict[str, dict[str, Any]] = {}
         #: Members whose worker has stopped writing.
         self.resting: set[str] = set()
@@ -97,7 +97,8 @@ class Group:
         self._expected_ends: set[int] = set()
 
     def start(self, name: str) -> None:
-        """Start the process of `name`. Its worker numbers its writes above all those of earlier processes."""
+        """Start the process for member `name`. Its write sequence numbers start above those of all earlier
+        processes."""
         self._lives += 1
         first_number = 1_000_000 * self._lives
         member = DemoProcess(name, os.path.join(self._directory, name), self.peers, first_number, self._lives)
@@ -129,7 +130,7 @@ class Group:
         return None if member is None else member.status
 
     def leader(self) -> str | None:
-        """Return the member that a majority follows in the highest reported term, or None."""
+        """Return the leader that a majority reports for the highest term, or None if there is no such leader."""
         statuses = [status for name in self.members if (status := self.status(name)) is not None]
         newest = max((status["term"] for status in statuses), default=0)
         followed = [status["leader"] for status in statuses if status["term"] == newest]

@@ -15,7 +15,7 @@ _RIGHT = frozenset(("term", "commit", "applied", "writes"))
 
 
 class Screen:
-    """Prints the events. The table is drawn only if `live` is true, which requires a capable terminal on stdout."""
+    """Prints events, and draws a live status table if stdout is a terminal that supports redrawing."""
 
     def __init__(self) -> None:
         self._began = clock()
@@ -25,11 +25,11 @@ class Screen:
         self._footer = ""
 
     def tell(self, text: str, colour: str = "") -> None:
-        """Print one event, with the seconds since the start."""
+        """Print an event, prefixed with the elapsed time in seconds."""
         self.say(f"{style(f'{clock() - self._began:5.1f} s', DIM)}  {style(text, colour)}")
 
     def say(self, text: str = "") -> None:
-        """Print one line without a time."""
+        """Print a line without a timestamp."""
         self._canvas.erase()
         print(text, flush=True)
         self._draw()

@@ -1,4 +1,4 @@
-"""The check of `coord doctor` for DNS seeds: whether the answer allows a bootstrap, and lists every running member."""
+"""The DNS check of `coord doctor`. Verifies that DNS lists every running member, and enough addresses to bootstrap."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _LIST_ALL = (
 
 
 def check_dns(place: Place, running: Mapping[str, str], timeout: float) -> Finding | None:
-    """Resolve the seeds as the member does, within `timeout` seconds. Returns None without DNS seeds.
+    """Resolve the DNS seeds as the member would, within `timeout` seconds. Returns None if DNS seeds are not used.
 
     running: the addresses of the other members that have responded, by name.
     """
@@ -31,16 +31,20 @@ def check_dns(place: Place, running: Mapping[str, str], timeout: float) -> Findi
     answer = DnsResolver(seeds, family_of(given)).wait(timeout)
     listed = answer.addresses
     if not listed:
-        found = answer.error or f"the name server did not respond for {seeds.host}"
+        found = answer.error or f"the name server did not respond to the query for {seeds.host}"
         return Finding("dns", WRONG, found, _WHY, f"Check the name in --seeds. {_LIST_ALL}")
     shown = ", ".join(listed[:_SHOWN_MAX]) + (", ..." if len(listed) > _SHOWN_MAX else "")
     found = f"{seeds.host} has {len(listed)} address{'es' * (len(listed) > 1)}: {shown}"
     if missing := [f"{name} at {address}" for name, address in running.items() if address not in listed]:
-        return Finding("dns", WRONG, f"{found}. It omits running members: {', '.join(missing)}", _WHY, _LIST_ALL)
+        return Finding(
+            "dns", WRONG, f"{found}. These running members are not listed: {', '.join(missing)}", _WHY, _LIST_ALL
+        )
     host = own_address(given) or local_address(listed)
     if host is None or endpoint_of(host, seeds.port) not in listed:
         why = "A process that DNS does not list can join a group, but cannot bootstrap one or become a voter."
-        return Finding("dns", DOUBTFUL, f"{found}. It omits this machine{f' ({host})' * bool(host)}", why, _LIST_ALL)
+        return Finding(
+            "dns", DOUBTFUL, f"{found}. This machine{f' ({host})' * bool(host)} is not listed", why, _LIST_ALL
+        )
     if len(listed) < place.expect and not place.peers:
         why = f"A new group bootstraps only when DNS lists expect={place.expect} addresses."
         return Finding("dns", DOUBTFUL, found, why, "Start more replicas, or pass --expect 1 for one or two replicas.")

@@ -135,7 +135,7 @@ def _check_settings(settings: NodeSettings, place: Place) -> Finding | None:
 
 
 def _look_around(settings: NodeSettings, control: Address) -> Place:
-    """Collect the member's settings. Those that a running member reports override those passed to this command."""
+    """Collect the member's settings. Values reported by a running member override the command-line settings."""
     keys, key_problem = None, ""
     try:
         keys = Keys.load(settings.key, settings.allowed) if settings.key else None
@@ -188,11 +188,11 @@ def _look_around(settings: NodeSettings, control: Address) -> Place:
 
 
 def _with_dns_defaults(place: Place, settings: NodeSettings) -> Place:
-    """Add the DNS seeds, if there are any, and the addresses that the member would choose."""
+    """Return `place` with any DNS seeds filled in, along with the addresses that the member would choose."""
     try:
         make(replace(settings, insecure=True), None)
     except ConfigurationError:
-        return place  # the check of the settings reports it
+        return place  # `_check_settings` reports this error
     dns = parse_dns(settings.seeds, "seeds")
     if dns is None:
         return place

@@ -17,7 +17,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     add_node_arguments(parser)
     parser.set_defaults(func=members)
 
-    parser = subparsers.add_parser("leader", help="print the leader's name; exit code 3 if no leader is known")
+    parser = subparsers.add_parser("leader", help="print the leader's name; exits with 3 if there is no known leader")
     add_node_arguments(parser)
     parser.set_defaults(func=leader)
 
@@ -30,7 +30,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     add_node_arguments(parser)
     parser.set_defaults(func=history)
 
-    parser = subparsers.add_parser("transfer", help="transfer leadership to another member; run it on the leader")
+    parser = subparsers.add_parser("transfer", help="transfer leadership to another member; must be run on the leader")
     parser.add_argument("to", metavar="NAME", nargs="?", help="the new leader; default: the most up-to-date member")
     add_node_arguments(parser)
     add_timeout(parser)
@@ -58,7 +58,8 @@ def leader(args: argparse.Namespace) -> int:
     name = reply["leader"]
     if name is None:
         raise CommandError(
-            f"no leader is known to {reply['name']!r}. The group has no quorum or is in an election. See coord status.",
+            f"{reply['name']!r} does not know of a leader. The group has no quorum, or an election is in progress. "
+            "See coord status.",
             NO_QUORUM,
         )
     if args.output == "json":

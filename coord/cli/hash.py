@@ -25,17 +25,17 @@ DIVERGED, NOT_COMPARABLE = FAILED, NO_QUORUM
 #: Seconds between queries while the members' indexes differ.
 _PAUSE_SECONDS = 0.1
 
-#: By index, the state hash of each member that reported one.
+#: Maps each log index to the state hashes that members reported for it, by member name.
 Hashes = dict[int, dict[str, str]]
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = subparsers.add_parser(
         "hash",
-        help="compare the members' states by their hashes",
-        description="Compare the members' state hashes at the same log index. Any member knows the hashes that all "
-        "members reported at recent snapshots. If you select several members by repeating --data-dir or --control, "
-        "their current states are compared too.",
+        help="check that the members have the same state hash",
+        description="Compare the members' state hashes at the same log index. Querying one member is enough to compare "
+        "the hashes that all members reported at recent snapshots. If you select several members by repeating "
+        "--data-dir or --control, their current states are compared too.",
         epilog="exit codes: 0 all members match, 1 members have diverged, 3 some members cannot be compared",
     )
     add_node_arguments(parser, several=True)
@@ -99,7 +99,7 @@ def _gather(hashes: Hashes, reply: Mapping[str, Any]) -> None:
 
 
 def odd_ones(hashes: Hashes, voters: Sequence[str]) -> dict[str, int]:
-    """Return the members whose hash differs from a majority of `voters`, each with the last index where it differs.
+    """Return the members that disagree with a majority of `voters`, mapped to the last index at which they disagree.
 
     If no hash has a majority at an index, all members that reported a hash there count as diverged.
     """
@@ -115,7 +115,7 @@ def odd_ones(hashes: Hashes, voters: Sequence[str]) -> dict[str, int]:
 
 
 def not_compared(hashes: Hashes, members: Sequence[str]) -> list[str]:
-    """Return the members outside the largest comparable set.
+    """Return the members whose hashes cannot be compared with those of the largest set of comparable members.
 
     Two members are comparable if both reported a hash at the same index, or if a chain of such pairs links them.
     """

@@ -1,5 +1,6 @@
-"""The helper process for running workers of earlier releases, after the package was upgraded in place. Not a command.
+"""The helper process entry point for workers that still run an older release after an in-place package upgrade.
 
+This module is not a `coord` subcommand.
 Those workers start this module by name, talk to it over stdin and stdout, and have no other way to run the member with
 `mode="process"` or gevent. Workers with protocol 1 run it with `python -m`; those with protocol 2 call `main()`.
 """
@@ -27,13 +28,13 @@ _COUNTERS_2 = _COUNTERS_1 | {"jobs", "transactions", "registers"}
 
 
 def main(known: frozenset[str] = _COUNTERS_2) -> int:
-    """Run the member for the parent process, and return the exit status. `known`: the counters to report."""
+    """Run the member for the parent process, and return the exit status. `known` lists the counters to report."""
 
     def report_known(reader: MemberReader) -> tuple[dict[str, Any], dict[str, Any]]:
         counters = reader.current_counters()
         return asdict(reader.status()), {name: _encoded(getattr(counters, name)) for name in known}
 
-    # Anything that is printed goes to stderr, not between the messages.
+    # Redirect stdout to stderr, so that printed output cannot corrupt the message stream.
     sender = Sender(os.dup(1))
     os.dup2(2, 1)
     sender.send("loaded")

@@ -52,11 +52,13 @@ def _unmark(value: dict[str, Any]) -> object:
     try:
         return base64.b64decode(value[key], validate=True)
     except ValueError:
-        raise ValueError(f'"{_BYTES}" needs base64 (for a dict with this key, write "${_BYTES}")') from None
+        raise ValueError(
+            f'"{_BYTES}" must be a base64 string (to use it as a literal dict key, write "${_BYTES}")'
+        ) from None
 
 
 def _marker_key(value: dict[Any, Any]) -> str | None:
-    """Return the key of a dict that has the form of a marker, escaped or not."""
+    """Return the only key of `value` if it is a `$bytes` marker or an escaped marker. Otherwise return None."""
     if len(value) != 1:
         return None
     ((key, item),) = value.items()

@@ -1,4 +1,4 @@
-"""Generates load on a group from threads of this process, and measures it.
+"""Generates load on a group from local threads, and measures throughput and latency.
 
 There are three load models. In `closed_loop`, each caller waits for its response before it calls again. In `pipelined`,
 one thread keeps many writes in flight. In `open_loop`, calls start at a fixed rate regardless of earlier responses, as
@@ -49,7 +49,7 @@ class Histogram:
     _WIDTH = math.log(1.02)
 
     def __init__(self) -> None:
-        #: Number of calls by the number of their bucket; each bucket ends 2 % above the one before.
+        #: Call counts by bucket index. Each bucket's upper bound is 2% above the previous bound.
         self._buckets: Counter[int] = Counter()
         self.longest = 0.0
 
@@ -81,7 +81,7 @@ class Histogram:
             seen += self._buckets[bucket]
             if seen >= rank:
                 return min(math.exp((bucket + 0.5) * self._WIDTH), self.longest)
-        raise AssertionError("the buckets hold every call")
+        raise AssertionError("the bucket counts do not add up to the total number of calls")
 
     def to_json(self) -> dict[str, Any]:
         return {"longest": self.longest, "buckets": sorted(self._buckets.items())}
@@ -104,7 +104,7 @@ class Result:
     took: Histogram
     #: Failed calls by error name. Only `open_loop` counts them; the other load models raise the first error.
     failed: Counter[str] = field(default_factory=Counter)
-    #: The longest time in which no call was answered; only from `open_loop`, else 0.
+    #: The longest interval without any response. Only `open_loop` measures it; otherwise it is 0.
     gap: float = 0.0
 
     @property
@@ -114,7 +114,7 @@ class Result:
 
     @classmethod
     def joined(cls, results: Iterable[Result]) -> Result:
-        """Combine the results of closed loops that ran at the same time. Gaps cannot be combined."""
+        """Combine the results of concurrent closed-loop runs. The `gap` field is not combined."""
         whole = cls(0.0, Histogram())
         for result in results:
             whole.seconds = max(whole.seconds, result.seconds)
@@ -132,12 +132,12 @@ class Result:
 # ---------------------------------------------------------------------------------------------------------------------
 # Load models.
 
-#: The call that a caller repeats. Its argument is a number that is new each time.
+#: The operation that a caller repeats. It receives a different number on each call.
 Call = Callable[[int], object]
 
 
 def closed_loop(make: Callable[[], Call], callers: int, seconds: float) -> Result:
-    """Run `callers` threads, each of which calls again as soon as its previous call returns.
+    """Run `callers` threads, each of which makes its next call as soon as the previous call returns.
 
     Each thread first creates its own `Call` with `make`.
     """
@@ -158,7 +158,7 @@ def closed_loop(make: Callable[[], Call], callers: int, seconds: float) -> Resul
 
 
 def open_loop(make: Callable[[], Call], rate: float, callers: int, seconds: float) -> Result:
-    """Start `rate` evenly spaced calls per second from `callers` threads, which must cover all calls in flight.
+    """Start `rate` evenly spaced calls per second. Each call in flight occupies one of the `callers` threads.
 
     Latency is measured from each call's scheduled start, so it includes the wait for a free thread. This avoids
     coordinated omission, where a stall shows in only a few calls instead of all calls that were due during it.
@@ -279,7 +279,7 @@ class Target:
     """The operations to measure. A subclass overrides only those that its system supports."""
 
     def put(self, key: str, value: bytes) -> object:
-        """Write a key, and return once the write is committed."""
+        """Write a key, and block until the write is committed."""
         raise NotImplementedError
 
     def put_async(self, key: str, value: bytes) -> Callable[[], object]:
@@ -299,7 +299,7 @@ class Target:
         raise NotImplementedError
 
     def watch(self, key: str, told: Callable[[bytes], object]) -> Callable[[], object]:
-        """Call `told` with every new value of a key; returns a function that ends the watch."""
+        """Call `told` with each new value of `key`. Returns a function that cancels the watch."""
         raise NotImplementedError
 
 
@@ -371,7 +371,7 @@ def own_lock(target: Target) -> Call:
 
 
 def shared_lock(target: Target) -> Call:
-    """Return a call that acquires and releases a lock that all callers contend for, so each call is a handoff."""
+    """Return a call that acquires and releases a single lock that all callers contend for."""
     return _lock(target.lock("shared"))
 
 
@@ -385,7 +385,7 @@ def _lock(lock: contextlib.AbstractContextManager[object]) -> Call:
 
 @contextlib.contextmanager
 def fan_out(target: Target, watchers: int = WATCHERS) -> Iterator[Call]:
-    """Yield a call that writes a key and waits until all watchers are notified. It supports only one caller."""
+    """Yield a function that writes a key and blocks until all watchers are notified. Call it from one thread only."""
     told = threading.Semaphore(0)
     closes = [target.watch("watched", lambda _: told.release()) for _ in range(watchers)]
 

@@ -1,4 +1,4 @@
-"""`coord lock ls`, `run` and `release`: list locks, run a command under a lock, or take a lock from a hung program."""
+"""`coord lock ls`, `run` and `release`: list locks, run a command under a lock, or force the release of a lock."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from coord.cli.stopped import reader_of
 from coord.cli.supervisor import HOW_IT_ENDS, Lost, Supervisor, add_grace, ask_for_hold, say
 from coord.control.errors import FAILED, OK, CommandError
 
-#: The node may answer this much later than the timeout it was given.
+#: Extra seconds to wait for the node's response, beyond the request's timeout.
 _MARGIN_SECONDS = 5.0
 #: How long to wait for the group's answer with --no-wait.
 _ANSWER_SECONDS = 10.0
 
 _DESCRIPTION = """\
-Wait for the lock, run the command, and release the lock. This works like flock(1), but across machines. The command's
-environment has COORD_LOCK_NAME, COORD_SEQUENCER and COORD_LOCK_TOKEN. The fencing token increases with each grant.
-Pass it to the protected resource, so that the resource can reject stale holders."""
+Wait for the lock, run the command, and release the lock. This works like flock(1), but across machines.
+COORD_LOCK_NAME, COORD_SEQUENCER and COORD_LOCK_TOKEN are set in the command's environment. The fencing token increases
+with each grant. Pass it to the protected resource, so that the resource can reject stale holders."""
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -54,7 +54,9 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     parser.add_argument("command", metavar="COMMAND", nargs="+")
     parser.add_argument("--shared", action="store_true", help="acquire the lock in shared mode")
     parser.add_argument("--permits", type=int, default=1, metavar="N", help="allow up to N holders; default: 1")
-    parser.add_argument("--priority", type=int, default=0, metavar="N", help="higher is granted first; default: 0")
+    parser.add_argument(
+        "--priority", type=int, default=0, metavar="N", help="higher priorities get the lock first; default: 0"
+    )
     waiting = parser.add_mutually_exclusive_group()
     waiting.add_argument("--timeout", type=seconds, metavar="SECONDS", help="how long to wait; default: forever")
     waiting.add_argument("--no-wait", action="store_true", help="fail if the lock is not available immediately")
@@ -62,7 +64,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         "--lock-delay",
         type=seconds,
         metavar="SECONDS",
-        help="how long the lock stays unavailable after its holder is lost, 0 to 60; default: the session TTL",
+        help="how long the lock stays unavailable after its holder fails, from 0 to 60; default: the session TTL",
     )
     add_grace(parser)
     add_node_arguments(parser)
@@ -70,7 +72,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 
     parser = commands.add_parser(
         "release",
-        help="take a lock away from a hung program",
+        help="force the release of a lock held by a hung program",
         description="End the sessions of the lock's holders.",
         epilog=HOW_A_SESSION_ENDS,
         formatter_class=argparse.RawDescriptionHelpFormatter,

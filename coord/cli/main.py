@@ -1,4 +1,4 @@
-"""The `coord` command: runs a subcommand, and turns every error into one line and an exit code."""
+"""Runs a `coord` subcommand, and reports any error as a one-line message and an exit code."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     sys.stdout = sys.stdout or os.fdopen(os.open(os.devnull, os.O_WRONLY), "w")
     sys.stderr = sys.stderr or os.fdopen(os.open(os.devnull, os.O_WRONLY), "w")
     if isinstance(sys.stdout, io.TextIOWrapper):
-        # As on stderr: a name that the locale cannot encode must not end the command.
+        # As on stderr, text that the locale cannot encode must not crash the command.
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
         return _run(arguments)
@@ -55,7 +55,7 @@ def _run(arguments: Sequence[str]) -> int:
             parser.print_help(sys.stderr)
             return USAGE
         if arguments[0].startswith("-") and not arguments[0].startswith(("-h", "--h", "--v")):
-            parser.error(f"{arguments[0]!r} comes before the command. Write 'coord COMMAND [options]'.")
+            parser.error(f"{arguments[0]!r} must come after the command. Use 'coord COMMAND [options]'.")
         args = parser.parse(arguments)
         code: int = args.func(args)
         return code

@@ -23,7 +23,7 @@ from coord.storage.files import OsFiles
 from coord.system.clock import clock
 from coord.transports.address import Address, look_up, parse_bind
 
-#: Size and number of the test writes. Like a member's log writes they go to a file that already has its full size.
+#: Size and number of the test writes. Like a member's log writes, they go to a preallocated file.
 _SYNCED_BYTES, _SYNCS = 512, 300
 #: Polling intervals, in seconds, for the clock and for a member.
 _WAKE_SECONDS, _LOOK_SECONDS = 0.01, 0.05
@@ -167,7 +167,7 @@ def _ask_member(name: str, address: str, group: str, keys: Keys | None, timeout:
 
 
 def holder_of(directory: str) -> int | None:
-    """Return the PID that has locked a data directory, or None if there is no such process or it is not visible."""
+    """Return the PID of the process that has locked a data directory, or None if no such process is visible."""
     if not is_locked(directory):
         return None
     path = f"{directory}/{LOCK}"

@@ -16,9 +16,12 @@ LIST contains the current members and the new member. The new member becomes a v
 _REMOVE = """A leader transfers leadership before it is removed. The member stops when it learns of its removal,
 and its data directory cannot be reused."""
 _REPLACE = """Use this if a member's disk was lost or erased. The member rejoins under the same name with an empty data
-directory, receives the group's data, and becomes a voter once it has caught up. Until then, a quorum needs as many
-of the other members as before."""
-_FORCE = "proceed even if too few responsive voters would remain; a majority must still agree (see coord recover)"
+directory, receives the group's data, and becomes a voter once it has caught up. Until then, the same number of other
+members is still needed for a quorum."""
+_FORCE = (
+    "proceed even if too few responsive voters would remain; the change still needs a majority (if there is none, see "
+    "coord recover)"
+)
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -30,8 +33,8 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     add.add_argument(
         "--learner", action="store_true", help="add the member as a non-voting replica until you promote it"
     )
-    _parser(changes, "promote", "make a learner a voter once it has caught up")
-    _parser(changes, "demote", "make a voter a learner, provided that three voters remain")
+    _parser(changes, "promote", "promote a learner to voter once it has caught up")
+    _parser(changes, "demote", "demote a voter to learner, provided that at least three voters remain")
     remove = _parser(changes, "remove", "remove a member", _REMOVE)
     remove.add_argument("--force", action="store_true", help=_FORCE)
     replace = _parser(changes, "replace", "replace a member whose disk was lost", _REPLACE)

@@ -40,9 +40,15 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         description="Close the group to writes and lock grants, wait until all locks are released, and copy the keys "
         "to etcd. An interrupted move can be repeated or undone.",
     )
-    parser.add_argument("--to", metavar="ADDRESS", help="etcd://HOST:PORT,...; shown to callers without credentials")
+    parser.add_argument(
+        "--to",
+        metavar="ADDRESS",
+        help="the etcd cluster, as etcd://HOST:PORT,...; the address is shown to clients with any credentials removed",
+    )
     parser.add_argument("--undo", action="store_true", help="reopen the group, unless the move is complete")
-    parser.add_argument("--without-registers", action="store_true", help="leave registers and decisions behind")
+    parser.add_argument(
+        "--without-registers", action="store_true", help="move the group without its registers and decisions"
+    )
     parser.add_argument(
         "--wait", type=seconds, default=300.0, metavar="SECONDS", help="how long to wait for held locks; default: 300"
     )
@@ -93,7 +99,7 @@ class _Mover:
             claim = target.find(claim.id)
             self._check_attempt(claim)
             if not claim.opened:
-                raise CommandError("The move is incomplete because the claim in etcd was modified. Repeat the move.")
+                raise CommandError("The move is incomplete because its marker key in etcd was modified. Run it again.")
         return self._seen.to
 
     def _close(self, target: Target) -> None:
@@ -145,7 +151,9 @@ class _Mover:
             # Do this even if the group is open, because another `coord move` may be about to close it.
             self._step(OPEN)
         if self._seen.stage != OPEN:
-            raise CommandError("The move was undone, but another move has since closed the group. Find out who ran it.")
+            raise CommandError(
+                "The move was undone, but another coord move has since closed the group. Find out who ran that command."
+            )
         if self._args.to or self._seen.to:
             self._delete_copy()
 
@@ -156,11 +164,11 @@ class _Mover:
                 if claim is not None and (claim.id == self._seen.claim or claim.source == self._source):
                     target.begin_anew(claim, self._source, self._attempt + 1)
         except (CommandError, CoordError) as error:
-            complain(f"Copied keys may be left in etcd until the next move, or an --undo with --to: {error}")
+            complain(f"Copied keys may remain in etcd until the next move, or until you run --undo with --to: {error}")
 
     def _check_attempt(self, claim: Claim) -> None:
         if self._seen.attempt != self._attempt:
-            raise CommandError("The move was undone while this command was running. Repeat it if you still want it.")
+            raise CommandError("The move was undone while this command was running. To move the group, run it again.")
         if claim.attempt != self._attempt:
             raise CommandError("The move was undone in etcd. Run coord move --undo before you move the group again.")
 
@@ -172,7 +180,7 @@ class _Mover:
             )
 
     def _step(self, after: str, to: str = "", claim: str = "") -> None:
-        """Advance from the last observed stage, unless another process has already done so."""
+        """Advance the move to the stage `after`, unless another process has changed the stage since it was read."""
         self._seen = self._ask(self._attempt, self._seen.stage, after, to, claim)
 
     def _ask(self, *step: int | str) -> Progress:
@@ -189,4 +197,4 @@ class _Mover:
 
 def _awaited(seen: Progress) -> str:
     counts = (seen.locks, "locks and elections (coord lock ls)"), (seen.transactions, "transactions (coord txn ls)")
-    return " and ".join(f"{count} of its {what}" for count, what in counts if count)
+    return " and ".join(f"{count} of the group's {what}" for count, what in counts if count)

@@ -1,4 +1,4 @@
-"""The etcd side of `coord move`: claims the namespace to keep sessions out, copies the keys, and opens the namespace.
+"""The etcd operations of `coord move`: reserve the group's namespace, copy the keys, and open it to clients.
 
 Every write of a config key requires the claim to be unchanged. Writes are therefore idempotent, and have no effect once
 the namespace is open or a later attempt has started. `coord.cli.move` orders the steps.
@@ -30,14 +30,14 @@ Key = tuple[str, bytes, float | None]
 
 
 class Claim(NamedTuple):
-    #: Random, and the same in all attempts.
+    #: A random id that stays the same across attempts.
     id: str
     #: The cluster id of the old group.
     source: str
     attempt: int
     #: The revision of the claim's key.
     revision: int = 0
-    #: The move is complete.
+    #: Whether the move is complete.
     opened: bool = False
 
     def encode(self) -> bytes:
@@ -66,10 +66,16 @@ class Target:
             claim = Claim(**json.loads(pair.value), revision=pair.revision, opened=bool(moved))
             if type(claim.id) is type(claim.source) is str and type(claim.attempt) is int:
                 return claim
-        raise CommandError(f"{pair.key.decode()} in {self.address} was not written by coord move. Check who uses it.")
+        raise CommandError(
+            f"{pair.key.decode()} in {self.address} was not written by coord move. "
+            "Check whether another application uses this key."
+        )
 
     def claim(self, source: str, attempt: int) -> Claim:
-        """Claim the namespace to keep sessions out. It must be empty, except for earlier copies from `source`."""
+        """Reserve the namespace, so that clients cannot open sessions in it.
+
+        The namespace must be empty, except for keys that were copied from `source` earlier.
+        """
         layout = self._layout
         spans = [self._moving, kv.one(self._moved), *map(kv.under, (layout.config, layout.sessions, layout.locks))]
         put = kv.put(layout.moving, Claim(secrets.token_hex(16), source, attempt).encode())
@@ -77,7 +83,8 @@ class Target:
         claim = self.read_claim()
         if claim is None or claim.source != source:
             raise CommandError(
-                f"{self.address} has data, clients or another move for group {layout.group!r}. Nothing was changed. "
+                f"{self.address} already has data, clients or another move in progress for group {layout.group!r}. "
+                "Nothing was changed. "
                 f"Use another etcd cluster, or delete the keys under {layout.root.decode()} if they are not needed."
             )
         return self.begin_anew(claim, source, attempt)
@@ -96,7 +103,7 @@ class Target:
         return claim
 
     def find(self, id: str) -> Claim:
-        """Return the claim. Raises CommandError if it is missing or has a different id."""
+        """Return the namespace's claim. Raises CommandError if there is no claim with this id."""
         claim = self.read_claim()
         if claim is None or claim.id != id:
             raise CommandError(

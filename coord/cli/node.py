@@ -86,12 +86,12 @@ def make(settings: NodeSettings, keys: Keys | None) -> Node:
     )
 
 
-#: Why the process has to end: None for a signal, else the error that stopped the member.
+#: A queue of shutdown reasons: None for a signal, or the error that stopped the member.
 _Endings = queue.SimpleQueue[CoordError | None]
 
 
 def _catch_signals() -> _Endings:
-    """Install handlers so that SIGTERM and SIGINT request a clean shutdown. Repeating the signal exits immediately."""
+    """Install SIGTERM and SIGINT handlers that request a clean shutdown. A repeated signal kills the process."""
     endings: _Endings = queue.SimpleQueue()
 
     def ask(number: int, frame: object) -> None:
@@ -129,7 +129,7 @@ def _say_hello(member: Node, settings: NodeSettings, control: Address) -> None:
 
 
 def _log_to_console() -> None:
-    """Log changes of role to stdout, as part of the command's output, and warnings and errors to stderr."""
+    """Log role changes to stdout, and log warnings and errors to stderr."""
     # Otherwise logging would print a traceback for every line once the pipe is broken.
     logging.raiseExceptions = False
     roles = logging.StreamHandler(sys.stdout)

@@ -32,9 +32,9 @@ from coord.transports.address import Address
 _ANSWER_SECONDS, _NOTE_SECONDS, _PAUSE_SECONDS = 10.0, 60.0, 0.5
 #: The start of a run conflicts only with calls that restore a finished record, which is rare.
 _CONFLICTS_MAX = 10
-#: The fields of a record that identify a run. Others change when its period is superseded.
+#: The record fields that identify a run. The other fields change when the run's period is superseded.
 _RUN_FIELDS = ("state", "tries", "by", "began")
-_CONFLICT = "another writer changes or owns its keys under coord/once"
+_CONFLICT = "another writer is modifying or owns the job's keys under coord/once"
 
 _WHY_NOT = {DONE: "already done", RESTING: "waiting for the retry delay", GIVEN_UP: "no attempts are left"}
 
@@ -44,14 +44,14 @@ machine, more often than the job is due. For example, call it every minute from 
 
     * * * * *  coord once run report "$(date -u +\\%F)" -d DIR -- send-report
 
-The job is done when the command exits with 0. After any other exit code it is retried. The command's environment has
-COORD_JOB_NAME, COORD_JOB_KEY and COORD_LOCK_TOKEN.
+The job is done when the command exits with 0. After any other exit code it is retried. COORD_JOB_NAME, COORD_JOB_KEY
+and COORD_LOCK_TOKEN are set in the command's environment.
 
-If the group has only one member and it is not running, this command runs it in DIR for as long as it needs it."""
+If the group's only member is not running, coord starts that member from DIR temporarily."""
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = subparsers.add_parser("once", help="run a command once in each period, or list such jobs")
+    parser = subparsers.add_parser("once", help="run a command once per period, or list job runs")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 
     description = "List the runs of all jobs, and the next due time of each schedule."
@@ -82,10 +82,10 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         help=f"time between a failure and the next attempt; default: {RETRY_SECONDS:g}",
     )
     parser.add_argument(
-        "--backfill", action="store_true", help="KEY is a past period: keep the record of the current period as it is"
+        "--backfill", action="store_true", help="treat KEY as a past period; the current period's record is not changed"
     )
     parser.add_argument(
-        "--create", action="store_true", help="create a group of one if the data directory is absent or empty"
+        "--create", action="store_true", help="create a single-member group if the data directory is missing or empty"
     )
     add_grace(parser)
     add_node_arguments(parser)
@@ -102,7 +102,7 @@ def _read(client: ControlClient, path: str, linearizable: bool) -> tuple[Any, in
 
 
 def _is_settled(period: Period, client: ControlClient) -> bool:
-    """Return whether the period is done, and its record needs no update."""
+    """Return whether the job has completed for this period and its record does not need to be updated."""
     check = job_rules.check(period, partial(_read, client), timestamp())
     if check.done and check.came_back:
         complain(job_rules.came_back_warning(period))
@@ -126,7 +126,7 @@ class _Records:
 
     @property
     def host(self) -> str | None:
-        """The name of this machine's member, if the command uses one."""
+        """The name of the local member, or None if the node was selected by address."""
         return self.status["name"] if self._is_local else None
 
     @property
@@ -138,9 +138,9 @@ class _Records:
             return _read(client, path, linearizable)
 
     def commit(self, update: Update, sequencer: str | None) -> bool:
-        """Commit `update`, conditional on the hold that `sequencer` identifies. Returns False after a conflict.
+        """Commit `update` only if the lock that `sequencer` identifies is still held. Returns False on a conflict.
 
-        With a member of an older release, the puts are separate and are not conditional on the hold.
+        With a member of an older release, each key is written separately, and the lock is not checked.
         """
         if self.has_transactions:
             return bool(self._call("commit", revisions=update.revisions, puts=update.puts, sequencer=sequencer))
@@ -156,7 +156,7 @@ class _Records:
         return bool(self._call("job_start", **job, revisions=update.revisions, puts=update.puts, sequencer=sequencer))
 
     def count_run(self, name: str, seconds: float, *, failed: bool) -> None:
-        """Count a run in the metrics, unless the member is too old or has stopped."""
+        """Record a run in the member's metrics, unless the member has stopped or its release does not support this."""
         if "job_ran" in self.status.get("operations", ()):
             with suppress(CommandError), ControlClient(self._address) as client:
                 client.call("job_ran", 0.0, name=name, seconds=seconds, failed=failed)
@@ -192,8 +192,10 @@ class _Run:
                 self._records.commit(check.renewal, None)
 
     def start(self, token: int, sequencer: str) -> Child:
-        """Record the start of the run and start the command, with the lock held. Raises _NothingToDo to skip the
-        run."""
+        """Record the start of the run, and start the command. The job's lock must be held.
+
+        Raises _NothingToDo if the run should be skipped.
+        """
         period = self._period
         self._sequencer = sequencer
         try:
@@ -219,7 +221,7 @@ class _Run:
         raise CommandError(_CONFLICT)
 
     def end(self, code: int) -> None:
-        """Record the command's exit code, retrying while the group is unavailable unless a signal arrives.
+        """Record the command's exit code. If the group is unavailable, retry until a timeout or a termination signal.
 
         Raises CommandError if the result cannot be recorded, for example because the lock was lost.
         """
@@ -233,7 +235,8 @@ class _Run:
                 may_pass = isinstance(error, Unreachable) or error.code in (NO_QUORUM, TIMEOUT)
                 if not may_pass or time.monotonic() >= give_up_at or self._signals.wait(_PAUSE_SECONDS):
                     raise CommandError(
-                        f"job {self._period.name!r} ran, but could not be recorded, so it will run again: {error}",
+                        f"job {self._period.name!r} ran, but its result could not be recorded, so it will run again: "
+                        f"{error}",
                         FAILED,
                     ) from error
 
@@ -246,7 +249,7 @@ class _Run:
         if not records.has_transactions:
             # The write cannot be conditional on the hold, so require that the record still belongs to this run.
             if not isinstance(stored, dict) or any(stored.get(field) != self._record[field] for field in _RUN_FIELDS):
-                raise CommandError("another run has started since")
+                raise CommandError("another run of the job has started in the meantime")
             update.revisions[period.path] = revision
         if not records.commit(update, self._sequencer):
             raise CommandError(_CONFLICT)
@@ -258,7 +261,7 @@ def run(args: argparse.Namespace) -> int:
     check_name(args.name, "job", NAME_BYTES_MAX)
     check_key(args.key)
     if args.attempts is not None and args.attempts < 1:
-        raise CommandError(f"--attempts {args.attempts}: expected 1 or more", USAGE)
+        raise CommandError(f"--attempts must be at least 1, got {args.attempts}", USAGE)
     period = Period(args.name, args.key, args.backfill, args.attempts, args.retry)
     with Signals() as signals:
         client = connect(args, period, signals, partial(_is_settled, period))
@@ -287,7 +290,7 @@ def _run_job(args: argparse.Namespace, period: Period, client: ControlClient, si
             return _nothing(args, str(error))
         raise
     if outcome.lost:
-        complain(f"the lock of job {args.name!r} was at risk, so the command was terminated: {outcome.why}")
+        complain(f"job {args.name!r} was about to lose its lock, so the command was terminated: {outcome.why}")
     return outcome.exit_code(signals)
 
 

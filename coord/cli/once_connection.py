@@ -1,7 +1,7 @@
-"""Connects `coord once run` to its group, and runs the member itself if the group has one member and that is stopped.
+"""Connects `coord once run` to its group. If the group's only member is stopped, the command runs that member itself.
 
-A lock that a member holds for a command ends with the member's process. With `coord.open` on a single machine, that
-process can be any worker or another cron job, so there the command holds the lock in a session of its own.
+A lock that a member holds on behalf of a command is lost when the member's process exits. With `coord.open` on a single
+machine, that process can be any worker or another cron job. In that case, the command uses its own session instead.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def connect(args: argparse.Namespace, period: Period, signals: Signals, is_done:
 
 
 def _has_workers(path: str) -> bool:
-    """Return whether the running member belongs to `coord.open`, rather than to a `Node`."""
+    """Return whether the running member was started by `coord.open` rather than as a `Node`."""
     return somebody_listens(look_up(parse_peer(f"ipc://{find_socket(path, ATTACH)}", "data_dir"))[0])
 
 
@@ -84,8 +84,9 @@ def _connect_stopped(
     if stored is None:
         if not create:
             raise Unreachable(
-                f"No member is reachable in {path!r}, and the directory holds no group that this user can read. The "
-                "job was not run. Check the path and start the application, or pass --create to create a group of one."
+                f"No member is reachable in {path!r}, and the directory has no member data that this user can read. "
+                "The job was not run. Check the path and start the application, or pass --create to create a "
+                "single-member group."
             )
         return _start_worker(path, ALONE, "coord", period, signals)
     require_single(stored)
@@ -103,7 +104,7 @@ def _require_shared_socket(path: str) -> None:
     if owner != os.geteuid() and os.path.dirname(place_of(path, ATTACH)) != path:
         raise CommandError(
             f"Cannot run the member in {path!r} for user {owner}. The directory cannot hold a socket, so that user's "
-            "workers could not start meanwhile. Run this command as that user."
+            "workers would be unable to start while the job is running. Run this command as that user."
         )
 
 
@@ -135,6 +136,9 @@ def _await_dead_holder(worker: Client, path: str, lock: str, signals: Signals) -
 
 
 def _is_dead(path: str, owner: str) -> bool:
-    """Return whether `owner` is a client without a liveness lock. A standby member serves only clients with one."""
+    """Return whether `owner` is a client whose process has exited.
+
+    A standby member serves only clients that hold a liveness lock, so a client without that lock is dead.
+    """
     _, is_client, instance = owner.rpartition("~")
     return bool(is_client) and (not lives.exists(path, instance) or lives.is_over(path, instance))

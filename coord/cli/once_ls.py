@@ -1,4 +1,4 @@
-"""`coord once ls`: the runs of jobs, and the next due time of each schedule.
+"""`coord once ls`: lists job runs, and the next due time of each schedule.
 
 It only reads config keys, so the member need not know about schedules, and may be stopped.
 """
@@ -21,7 +21,7 @@ from coord.wire.timetable import SCHEDULES, period_key
 
 #: A schedule is shown as overdue only after this many seconds, because every run starts slightly after its due time.
 _LATE = 5
-#: The fields of a record, for a schedule that has none. This state is never stored.
+#: The record fields to show for a schedule that has no record. This state is never stored.
 _NO_RECORD = {
     "state": "scheduled",
     "tries": 0,
@@ -56,7 +56,7 @@ def ls(args: argparse.Namespace) -> int:
 
 
 def _items(client: ControlClient, prefix: str, name: str | None) -> Iterator[tuple[str, Any]]:
-    """Yield the config keys of the form PREFIX NAME/ID with their values; those of all jobs if `name` is None."""
+    """Yield the keys and values under `prefix` that belong to job `name`, or to all jobs if `name` is None."""
     for path, value in client.stream("items", patience=60.0, prefix=prefix if name is None else f"{prefix}{name}/"):
         if name is None or path.rpartition("/")[0] == prefix + name:
             yield path, value
@@ -68,7 +68,7 @@ def _read_schedules(client: ControlClient, name: str | None) -> list[StoredSched
     except CommandError as error:
         if error.code != FAILED or isinstance(error, Unreachable):
             raise
-        # A client's key may have the permission to read only the records.
+        # The client may have permission to read only the job records.
         complain(f"Schedules are not listed, because {SCHEDULES} cannot be read: {error}")
         return []
 

@@ -36,7 +36,7 @@ def print_json(value: object) -> None:
 
 
 def print_value(value: object) -> None:
-    """Print a stored value. Strings and bytes are escaped for a terminal, and unchanged for a pipe or a file."""
+    """Print a stored value. Strings and bytes are escaped if stdout is a terminal, and written unchanged otherwise."""
     if not isinstance(value, str | bytes):
         print_json(value)
         return
@@ -118,12 +118,11 @@ def style(text: str, colour: str, stream: TextIO | None = None) -> str:
 
 
 class Canvas:
-    """The last lines on a terminal, which are redrawn in place. Call `erase` before anything else is printed there."""
+    """An area at the bottom of a terminal that is redrawn in place. Call `erase` before printing anything else."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
-        #: Whether `stream` can be drawn on; if not, nothing is drawn. NO_COLOR does not matter here, only what the
-        #: terminal can do.
+        #: Whether `stream` supports redrawing. If it does not, nothing is drawn. NO_COLOR has no effect on this.
         self.live = stream.isatty() and os.environ.get("TERM", "dumb") != "dumb"
         self._drawn = 0
 

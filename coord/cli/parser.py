@@ -17,7 +17,10 @@ _MASK = "\0--"
 
 
 class Parser(argparse.ArgumentParser):
-    """Only the first `--` is a separator, and `~` is expanded in paths. Subparsers inherit this class."""
+    """An argument parser that treats only the first `--` as a separator, and expands `~` in paths.
+
+    Subparsers use this class too.
+    """
 
     def parse(self, arguments: Sequence[str]) -> argparse.Namespace:
         """Parse a whole command line. Raises SystemExit for a usage error, and ConfigurationError for a bad path."""
@@ -33,8 +36,11 @@ class Parser(argparse.ArgumentParser):
         return args
 
     def _command(self, parsed: list[str], after_separator: list[str], operands: int) -> list[str]:
-        """Return the command to run, which follows `operands` other positional arguments. argparse fills these from
-        both sides of `--`, which would run a different command than the user wrote."""
+        """Return the command to run, which follows `operands` other positional arguments.
+
+        argparse fills positional arguments from both sides of `--`, so its result could be a different command than
+        the user intended.
+        """
         if parsed == after_separator:
             return parsed
         if len(parsed) > len(after_separator):

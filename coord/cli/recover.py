@@ -29,7 +29,8 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         "recover",
         help="create a new group from a surviving member",
         description=_DESCRIPTION,
-        epilog="exit codes: 0 success; 1 the data is damaged or in use; 2 no member data was found, or not confirmed",
+        epilog="exit codes: 0 success; 1 the data is damaged or in use; 2 no member data was found, or the recovery "
+        "was not confirmed",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument(
@@ -104,7 +105,7 @@ def _survey_lines(found: Survey) -> list[str]:
     machine, index = found.replayed.machine, found.replayed.index
     lines = [
         f"{printable(found.path)}: member {found.name} of group {printable(found.group)}",
-        f"its log ends with entry {index} of term {found.replayed.term}",
+        f"the member's log ends with entry {index} of term {found.replayed.term}",
     ]
     if found.commit < index:
         lines.append(
@@ -113,13 +114,14 @@ def _survey_lines(found: Survey) -> list[str]:
         )
     lines += [
         f"any entries that the lost members had after entry {index} are lost, even if they were acknowledged",
-        f"it has {len(machine.store)} keys, {len(machine.sessions)} sessions, {len(machine.locks.copy().holds)} "
-        "lock holds; recovery ends all sessions, releases their locks and deletes their ephemeral keys",
+        f"the member has {len(machine.store)} keys, {len(machine.sessions)} sessions and "
+        f"{len(machine.locks.copy().holds)} held locks; recovery ends all sessions, releases their locks and deletes "
+        "their ephemeral keys",
     ]
     if found.has_registers:
         lines.append(
-            "registers and decisions are kept as this member stored them: writes that it missed are lost, "
-            "and a learner has none"
+            "registers and decisions are kept as this member stored them, so any writes that it missed are lost; "
+            "a learner stores no registers or decisions"
         )
     return lines
 

@@ -1,4 +1,4 @@
-"""`coord register get`, `set`, `ls` and `forget`."""
+"""`coord register get`, `set`, `ls` and `forget`: read, write and list registers, and delete decisions."""
 
 from __future__ import annotations
 
@@ -11,24 +11,26 @@ from coord.control.errors import FAILED, OK, CommandError
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = subparsers.add_parser("register", help="read, set or list the registers; forget a decision")
+    parser = subparsers.add_parser("register", help="read, set or list registers, or delete a decision")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 
-    getting = commands.add_parser("get", help="print a register's value; exit code 1 if it has none")
+    getting = commands.add_parser("get", help="print a register's value; exits with 1 if the register is unset")
     getting.add_argument("key", metavar="NAME")
     getting.add_argument("--json", action="store_true", help="print the value as JSON")
 
     setting = commands.add_parser("set", help="set a register and print its new version")
     setting.add_argument("key", metavar="NAME")
-    setting.add_argument("value", metavar="VALUE", help="a string, or JSON with --json; use - to read from stdin")
-    setting.add_argument("--json", action="store_true", help="the value is JSON")
-    setting.add_argument("--if-version", type=int, metavar="N", help="require version N; 0 requires an unset register")
+    setting.add_argument("value", metavar="VALUE", help="a string, or JSON if --json is set; pass - to read from stdin")
+    setting.add_argument("--json", action="store_true", help="parse the value as JSON")
+    setting.add_argument(
+        "--if-version", type=int, metavar="N", help="write only if the register is at version N; 0 means it is unset"
+    )
 
     listing = commands.add_parser("ls", help="list the registers")
     listing.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     listing.add_argument("--decisions", action="store_true", help="list decisions instead of registers")
 
-    forgetting = commands.add_parser("forget", help="remove a decision; exit code 1 if there is none")
+    forgetting = commands.add_parser("forget", help="delete a decision; exits with 1 if the decision does not exist")
     forgetting.add_argument("key", metavar="NAME")
 
     for parser, func in ((getting, get), (setting, put), (listing, ls), (forgetting, forget)):
@@ -67,5 +69,7 @@ def forget(args: argparse.Namespace) -> int:
     if args.output == "json":
         print_json({"name": args.key, "forgotten": existed})
     if not existed:
-        raise CommandError(f"no decision is named {args.key!r}. `coord register ls --decisions` lists them.", FAILED)
+        raise CommandError(
+            f"Decision {args.key!r} does not exist. To list the decisions, run `coord register ls --decisions`.", FAILED
+        )
     return OK

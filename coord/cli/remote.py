@@ -56,7 +56,7 @@ def attach(endpoints: str, *, group: str | None, key: str | None, allowed: str |
 
 
 def start_within_limit(make: Callable[[Options], Client], timeout: float, ttl_max: int = 0) -> Attached:
-    """Start the client that `make` returns, and replace it if its `session_ttl` is too long for an elastic group.
+    """Start the client that `make` returns. If the group requires a shorter `session_ttl`, retry with a new client.
 
     `timeout` is in seconds, for each start. `ttl_max` is the group's limit in nanoseconds, if it is already known.
     """
@@ -72,7 +72,7 @@ def start_within_limit(make: Callable[[Options], Client], timeout: float, ttl_ma
 
 
 def _options_within(ttl_max: int) -> Options:
-    """Return the default options, with a `session_ttl` of at most `ttl_max` nanoseconds unless that is 0."""
+    """Return the default options, with `session_ttl` capped at `ttl_max` nanoseconds. 0 means no limit."""
     defaults = Options()
     return Options(session_ttl=min(defaults.session_ttl, ttl_max / NANOSECONDS)) if ttl_max else defaults
 

@@ -1,4 +1,4 @@
-"""`coord run-if-leader`: runs a command while this machine leads an election, and again each time it is elected."""
+"""`coord run-if-leader`: runs a command whenever this machine is the leader of an election."""
 
 from __future__ import annotations
 
@@ -34,15 +34,15 @@ class Pauses:
 _DESCRIPTION = f"""\
 Campaign in an election, and run the command while elected, so that it runs on one machine at a time. When the command
 exits or leadership is lost, campaign again. If the command ran for less than {_STEADY_SECONDS:g} s, the delay before
-the next campaign doubles, up to one minute. The command's environment has COORD_ELECTION, COORD_SEQUENCER and
-COORD_TOKEN. The fencing token increases with each leader. Pass it to the resources that the leader writes to, so that
+the next campaign doubles, up to one minute. COORD_ELECTION, COORD_SEQUENCER and COORD_TOKEN are set in the command's
+environment. The fencing token increases with each leader. Pass it to the resources that the leader writes to, so that
 they can reject stale leaders."""
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = subparsers.add_parser(
         "run-if-leader",
-        help="run a command while this host leads an election",
+        help="run a command while this machine is the leader of an election",
         usage="coord run-if-leader [options] -- COMMAND [ARGUMENT ...]",
         description=_DESCRIPTION,
         epilog=f"{HOW_IT_ENDS}\n\nexit codes: 0 after SIGTERM or Ctrl-C; 1 no node is reachable; 2 usage error; 126 or "
@@ -53,7 +53,9 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     parser.add_argument("command", metavar="COMMAND", nargs="+")
     parser.add_argument("--election", default="leader", metavar="NAME", help="default: leader")
     parser.add_argument("--value", metavar="TEXT", help="a value to publish while leading; see Election.leader()")
-    parser.add_argument("--priority", type=int, default=0, metavar="N", help="higher is elected first; default: 0")
+    parser.add_argument(
+        "--priority", type=int, default=0, metavar="N", help="higher priorities are elected first; default: 0"
+    )
     parser.add_argument("--once", action="store_true", help="run the command once, and exit with its exit code")
     add_grace(parser)
     add_node_arguments(parser)
@@ -107,7 +109,7 @@ def _stand(args: argparse.Namespace, signals: Signals) -> Outcome:
             signals,
             start,
             grace=args.term_grace,
-            waiting=lambda holder: say(f"{holder} leads {args.election!r}; waiting"),
+            waiting=lambda holder: say(f"waiting for election {args.election!r}, currently led by {holder}"),
             holding=lambda token: say(f"elected in {args.election!r} with token {token}: running {args.command[0]}"),
         ).run()
 

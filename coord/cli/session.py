@@ -89,4 +89,4 @@ def end_all(args: argparse.Namespace, client: ControlClient, rows: list[dict[str
         return
     for row in rows:
         held = f"; it holds {', '.join(row['locks'])}" if row["locks"] else ""
-        print(printable(f"{row['owner']}: its session ends within {row['ttl']:g} s{held}"))
+        print(printable(f"the session of {row['owner']} will end within {row['ttl']:g} s{held}"))

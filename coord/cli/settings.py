@@ -19,13 +19,14 @@ from coord.system.texts import decode_settings, split_list, unquote, variable
 
 #: String settings and their help texts. The environment variables are COORD_NAME and so on.
 TEXTS = {
-    "name": "this member's name; omit it for a single-member group, or to derive it from the host name with DNS seeds",
+    "name": "this member's name; optional for a single-member group, and derived from the host name if omitted with "
+    "DNS seeds",
     "bind": "address to listen on, tcp://ADDRESS:PORT or ipc://PATH",
     "advertise": "address that other members connect to, if it differs from --bind",
-    "seeds": "instead of --peers: comma-separated addresses of some members, or dns+tcp://HOST:PORT with --voters; "
-    "join their group, or bootstrap it",
-    "on_majority_lost": "wait, or recover: with DNS seeds, continue with the survivors, which may lose acknowledged "
-    "writes; default: wait",
+    "seeds": "addresses used to join or bootstrap a group, as an alternative to --peers; either a comma-separated list "
+    "of member addresses, or dns+tcp://HOST:PORT, which requires --voters",
+    "on_majority_lost": "what to do if the majority is lost: 'wait' (the default) or 'recover'. Recovery requires DNS "
+    "seeds, continues with the surviving members, and may lose acknowledged writes",
     "data_dir": "directory for this member's log and snapshots; it must not be shared",
     "group": "name of the group; default: coord",
     "key": "this process's secret key file, from coord keygen; default: no encryption",
@@ -37,12 +38,12 @@ TEXTS = {
 SWITCHES = {
     "insecure": "allow connections from other machines without encryption or authentication",
     "join": "never bootstrap a group; wait to be added with coord member add",
-    "leave_on_stop": "on a clean shutdown, become a learner until the next start, provided that three voters remain",
+    "leave_on_stop": "on a clean shutdown, become a learner until the next start if at least three voters remain",
 }
 #: Integer settings and their help texts. The environment variables are COORD_EXPECT and so on.
 COUNTS = {
     "expect": "how many of the peers or seeds must be up to bootstrap a group",
-    "voters": "3, 5 or 7: keep that many voters, and add and remove members automatically; needs --seeds",
+    "voters": "number of voters to maintain (3, 5 or 7) by adding and removing members automatically; requires --seeds",
 }
 _METAVARS = {
     "on_majority_lost": "ACTION",
@@ -63,7 +64,7 @@ _OPTION = re.compile(r"[^\s,=]*\s*=\s*(?:[\[(][^\])]*[\])]|[^\s,])*|[^\s,]+")
 
 @dataclass(frozen=True)
 class NodeSettings:
-    """Everything `coord node` needs; not yet checked by `coord.Node`."""
+    """The settings of `coord node`, before `coord.Node` has validated them."""
 
     data_dir: str
     options: Options
@@ -96,7 +97,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--peers",
         metavar="LIST",
-        help="all members, this one included: a=tcp://..,b=tcp://..,c=.. or app-{0..2}.app:7400 or "
+        help="all members, including this one; for example a=tcp://..,b=tcp://..,c=.. or app-{0..2}.app:7400 or "
         "dns+tcp://app.internal:7400?members=3 (COORD_PEERS)",
     )
     parser.add_argument(
@@ -104,8 +105,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         dest="options",
         metavar="NAME=VALUE",
         action="append",
-        help="a field of coord.Options: heartbeat=0.1, election_timeout=[1,2], metric_patterns=[a/*,b/*]; may be "
-        "repeated (COORD_OPTIONS, separated by spaces)",
+        help="set a field of coord.Options, such as heartbeat=0.1, election_timeout=[1,2] or "
+        "metric_patterns=[a/*,b/*]; may be repeated (COORD_OPTIONS, separated by spaces)",
     )
     for name, text in SWITCHES.items():
         flag = {"action": "store_true", "default": None, "help": f"{text} (COORD_{name.upper()}=1)"}
@@ -113,12 +114,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     for name, text in COUNTS.items():
         parser.add_argument(f"--{name}", type=int, metavar="COUNT", help=f"{text} (COORD_{name.upper()})")
     parser.add_argument(
-        "--config", metavar="FILE", help="TOML with the same names, and tables [peers] and [options] (COORD_CONFIG)"
+        "--config",
+        metavar="FILE",
+        help="TOML file with settings named like these flags, plus [peers] and [options] tables (COORD_CONFIG)",
     )
 
 
 def settings_of(args: argparse.Namespace, environment: Mapping[str, str]) -> NodeSettings:
-    """Merge the settings from all sources. Raises ConfigurationError with the invalid setting and its source."""
+    """Merge the settings from all sources. Raises ConfigurationError, naming the setting, if a value is invalid."""
     path = args.config or variable("COORD_CONFIG", environment)
     found = _read_file(expand_path(path)) if path else {}
     found.update(_from_environment(environment))
@@ -130,12 +133,12 @@ def settings_of(args: argparse.Namespace, environment: Mapping[str, str]) -> Nod
     found["data_dir"] = expand_path(found["data_dir"])
     if found.get("allowed") and not found.get("key"):
         raise ConfigurationError(
-            "key is missing. A member with a list of allowed keys needs its own key. Create one with coord keygen."
+            "--key is missing. A member with a list of allowed keys needs its own key. Create one with coord keygen."
         )
     if found.get("control") and found.get("voters") is not None:
         raise ConfigurationError(
-            "control cannot be combined with voters, which needs the control socket in the data directory. Remove "
-            "--control or COORD_CONTROL, and pass --data-dir to the other commands."
+            "--control cannot be combined with --voters, because an elastic group needs the control socket in the data "
+            "directory. Remove --control or COORD_CONTROL, and pass --data-dir to the other commands."
         )
     options = found.pop("options", {})
     for name in options:
@@ -169,13 +172,13 @@ def _from_environment(environment: Mapping[str, str]) -> dict[str, Any]:
     for name in SWITCHES:
         if value := variable(f"COORD_{name.upper()}", environment):
             if value.lower() not in _BOOLEANS:
-                raise ConfigurationError(f"COORD_{name.upper()}={value!r}: expected true or false")
+                raise ConfigurationError(f"COORD_{name.upper()} must be true or false, got {value!r}")
             found[name] = _BOOLEANS[value.lower()]
     for name in COUNTS:
         if value := variable(f"COORD_{name.upper()}", environment):
             found[name] = _parse_number(value)
             if not isinstance(found[name], int):
-                raise ConfigurationError(f"COORD_{name.upper()}={value!r}: expected a number of members")
+                raise ConfigurationError(f"COORD_{name.upper()} must be an integer, got {value!r}")
     return found
 
 
@@ -189,15 +192,15 @@ def _parse_options(parts: Iterable[str], where: str) -> dict[str, Any]:
     for part in parts:
         name, separator, text = map(str.strip, part.partition("="))
         if not separator:
-            raise ConfigurationError(f"{where}: {part!r} is not NAME=VALUE, such as heartbeat=0.1")
+            raise ConfigurationError(f"{where}: {part!r} must have the form NAME=VALUE, such as heartbeat=0.1")
         if name in options:
-            raise ConfigurationError(f"{where}: {name!r} is given twice")
+            raise ConfigurationError(f"{where}: {name!r} is set more than once")
         options[name] = _parse_option(unquote(text), _OPTION_DEFAULTS.get(name))
     return options
 
 
 def _parse_option(text: str, default: object) -> object:
-    """Convert `text` to the type of the option's default. If that fails, leave it for `Options` to reject."""
+    """Convert `text` to the type of the option's default. Invalid text is returned as is, for `Options` to reject."""
     if isinstance(default, bool):
         return _BOOLEANS.get(text.lower(), text)
     if isinstance(default, tuple):
@@ -228,7 +231,7 @@ def _read_file(path: str) -> dict[str, Any]:
         elif name == "metrics" and type(value) is int:
             found[name] = str(value)
         elif type(value) is not wanted and (name, type(value)) != ("seeds", list):
-            raise ConfigurationError(f"{path}: {name} is a {type(value).__name__}; expected {_KINDS[wanted]}")
+            raise ConfigurationError(f"{path}: {name} must be {_KINDS[wanted]}, got {type(value).__name__}")
     return found
 
 
@@ -245,5 +248,5 @@ def _load_toml(path: str) -> dict[str, Any]:
         except OSError as error:
             raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
         except (ValueError, RecursionError) as error:
-            raise ConfigurationError(f"{path} is not TOML: {error}") from error
+            raise ConfigurationError(f"{path} is not valid TOML: {error}") from error
     raise ConfigurationError("--config needs Python 3.11 or later. Use flags or environment variables instead.")

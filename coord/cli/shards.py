@@ -1,4 +1,4 @@
-"""`coord shards ls`: the shard sets with their workers, or the items of one set with their owners.
+"""`coord shards ls`: lists the shard sets and their workers, or the owner of each item in a set.
 
 It only reads config keys and locks, so the member need not know about shards, and may be stopped.
 """
@@ -27,10 +27,10 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     parser = commands.add_parser(
         "ls",
-        help="list the shard sets, or the items of one",
+        help="list all shard sets, or the items in one set",
         description="List the shard sets and the number of items that each worker owns, according to this node.",
     )
-    parser.add_argument("name", metavar="NAME", nargs="?", help="list the items of this set instead")
+    parser.add_argument("name", metavar="NAME", nargs="?", help="list the items in this shard set")
     add_node_arguments(parser)
     parser.set_defaults(func=ls)
 
@@ -62,7 +62,7 @@ def _list_items(args: argparse.Namespace) -> int:
     entries = []
     for item in items:
         lock = shard_layout.lock_name(stored.name, item)
-        # A lock that the plan does not name may belong to an earlier layout.
+        # A lock that is missing from the assignment plan may belong to an earlier layout.
         hold = holds.get(lock, {}) if lock in stored.assigned else {}
         fields = {field: hold.get(field) for field in ("owner", "token", "held_s")}
         entries.append({"item": item, **fields, "assigned": stored.assigned.get(lock)})
@@ -76,7 +76,7 @@ def _list_items(args: argparse.Namespace) -> int:
 
 
 def _read_sets(client: ControlClient, prefix: str) -> list[StoredSet]:
-    # The member sends only values. The readers need a session in the record of a worker, whose key is ephemeral.
+    # The member sends only values. `read_set` expects a worker's key to be ephemeral, so use a placeholder session id.
     rows = [
         (key, Record(encode_value(value), 0, 0, 0, 1, 0, 0))
         for key, value in client.stream("items", patience=_TIMEOUT, prefix=prefix)

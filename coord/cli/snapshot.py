@@ -51,13 +51,13 @@ _TRANSFER_SECONDS = 600.0
 
 
 class DamagedFile(CommandError):
-    """The file is not a complete, undamaged backup. The message gives the reason."""
+    """The file is not a valid backup, or is damaged. The message gives the reason."""
 
 
 _SHARED_IDS = (
-    "This backup was saved before protocol version 3, so only the attempt number keeps the transaction ids of its "
-    "restored groups apart. If you use transactions and have restored another copy of this file with the same peers, "
-    "restore all members again with a higher --attempt."
+    "This backup was saved before protocol version 3, so groups restored from it need different attempt numbers to "
+    "get distinct transaction ids. If you use transactions and have restored another copy of this file with the same "
+    "peers, restore all members again with a higher --attempt."
 )
 _HAS_REGISTERS = (
     "This group uses registers, decisions or three-phase commit, which backups do not include. Nothing was "
@@ -117,18 +117,18 @@ def _add_restore(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -
     )
     parser.add_argument("file", metavar="FILE")
     parser.add_argument(
-        "-d", "--data-dir", metavar="DIR", required=True, help="the new data directory; absent or empty"
+        "-d", "--data-dir", metavar="DIR", required=True, help="the new data directory, which must be missing or empty"
     )
     parser.add_argument("--name", required=True, metavar="NAME", help="this member's name in --peers")
     parser.add_argument(
         "--peers",
         required=True,
         metavar="LIST",
-        help="all members of the new group, this one included, as for coord node",
+        help="all members of the new group, including this one, in the same format as for coord node",
     )
     parser.add_argument("--group", metavar="NAME", help="name of the new group; default: the old group's name")
     parser.add_argument(
-        "--attempt", type=int, metavar="N", help="number of this restore, from 1; must be the same for all members"
+        "--attempt", type=int, metavar="N", help="restore attempt number, starting at 1; use the same for all members"
     )
     _add_output(parser)
     parser.set_defaults(func=restore)
@@ -211,8 +211,8 @@ def _read_description(path: str, file: Any) -> Saved:
         raise DamagedFile(f"{path} is not a coord backup: the magic number is wrong")
     if version != FORMAT_VERSION:
         raise DamagedFile(
-            f"{path} has format version {version}, and this software reads {FORMAT_VERSION}. The file is not damaged. "
-            "Use the release that wrote it, or a newer one."
+            f"{path} has format version {version}, but this release supports only version {FORMAT_VERSION}. "
+            "The file is not damaged. Use the release that wrote it, or a newer one."
         )
     if header != _HEADER.pack(MAGIC, FORMAT_VERSION):
         raise DamagedFile(f"{path} is damaged: its header is invalid")
@@ -395,7 +395,7 @@ def _row(saved: Saved) -> dict[str, Any]:
 def _contents(state: State) -> dict[str, Any]:
     locks = state.locks.copy()
     return {
-        # `open_file` has computed sha256 and state hash again from the bytes, and raises if one is wrong.
+        # `open_file` has already recomputed and verified the sha256 and the state hash.
         "verified": True,
         "revision": state.store.revision,
         "epoch": state.locks.epoch,
@@ -413,7 +413,7 @@ def _contents(state: State) -> dict[str, Any]:
 
 def restore(args: argparse.Namespace) -> int:
     if args.attempt is not None and not 1 <= args.attempt <= ATTEMPTS_MAX:
-        raise CommandError(f"--attempt {args.attempt}: expected 1 to {ATTEMPTS_MAX}", USAGE)
+        raise CommandError(f"--attempt must be between 1 and {ATTEMPTS_MAX}, got {args.attempt}", USAGE)
     peers = peer_list.find(args.peers, field="--peers")
     with open_file(args.file) as (saved, state):
         group = saved.group if args.group is None else args.group
@@ -441,7 +441,7 @@ def restore(args: argparse.Namespace) -> int:
 
 
 class Notes:
-    """The file next to a backup that records which groups were restored from it on this machine.
+    """The history of restores from a backup on this machine, which is stored in a file next to the backup.
 
     A later group needs a different group number and higher tokens than earlier groups, even within the same minute.
     """
@@ -487,7 +487,7 @@ class Notes:
         return attempt if joins else attempt + 1
 
     def least_epoch(self, attempt: int) -> int:
-        """Return the lowest epoch above those of earlier attempts, in case the clock has been set back."""
+        """Return the lowest token epoch that exceeds those of all earlier attempts, even if the clock was set back."""
         return max((row["epoch"] + 1 for row in self._of_this_file() if row["attempt"] < attempt), default=0)
 
     def add(self, attempt: int, name: str, epoch: int, *, must: bool) -> None:

@@ -1,4 +1,4 @@
-"""A `coord.open` worker for commands on a single machine, which runs the member only while the application does not.
+"""Lets a command on a single machine run the member while the application is stopped, as a `coord.open` worker would.
 
 The command does not know the application's arguments, such as `bind`, `keys` and `metrics`. So its member, the standby
 member, listens only in the data directory, keeps the stored limits and protocol version, and stops as soon as a worker
@@ -41,14 +41,14 @@ _STOP_SECONDS = 2.0
 
 
 def standby_worker(path: str, name: str, group: str, options: Options) -> Client:
-    """Return a worker for the member `name` in the data directory `path`. It is not started."""
+    """Create a worker for the member `name` in the data directory `path`, without starting it."""
     client = Client(attach_address(path), group=group, options=options)
     set_backend(client, _StandbyBackend(client, MemberConfig(name=name, group=group, data_dir=path)))
     return client
 
 
 def is_standby(path: str) -> bool:
-    """Return whether the member that serves the data directory `path` is a standby member."""
+    """Return whether a `coord` command, rather than the application, is running the member in `path`."""
     return any(name.startswith(lives.PREFIX + _PREFIX) for name in os.listdir(path))
 
 
@@ -58,7 +58,7 @@ def require_single(stored: Stored) -> None:
     if members != [name]:
         raise Unavailable(
             f"Member {name!r} in {stored.path!r} is not running. Its group has the members {', '.join(members)}, and "
-            "this command can run only a group of one by itself. Start the member, or pass --endpoints."
+            "this command can start a member only in a single-member group. Start the member, or pass --endpoints."
         )
 
 
@@ -76,7 +76,7 @@ class _StandbyMember(HostMember):
         return super()._build(loop, rng, directory)
 
     def serves_application(self) -> bool:
-        """Return whether any client is attached that is not a command."""
+        """Return whether any client other than a `coord` command is attached."""
         clients = list(member_of(self._caller.running_loop()).service.clients.values())
         return any(not client.name.startswith(_PREFIX) for client in clients)
 
@@ -112,7 +112,7 @@ class _StandbyBackend(SharedBackend):
 
 
 def _make_member(attach: str, config: MemberConfig) -> _StandbyMember:
-    """Return a member that matches the directory as it is now: the application may have changed the group."""
+    """Create a member from the directory's current contents, because the application may have changed the group."""
     stored = read_directory(str(config.data_dir))
     if stored is None:
         return _StandbyMember(attach, config, NEWEST)

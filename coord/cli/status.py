@@ -45,7 +45,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         "-w",
         "--watch",
         action="store_true",
-        help="refresh until Ctrl-C, even if a node does not respond; a terminal is redrawn in place",
+        help="refresh the status until Ctrl-C, even if a node is not responding; redraws in place on a terminal",
     )
     parser.add_argument(
         "--interval", type=_interval, default=1.0, metavar="SECONDS", help="refresh interval for --watch; default: 1"
@@ -108,9 +108,11 @@ class Asked:
             self._settle(None, error)
 
     def miss(self) -> None:
-        """Record that the node did not answer in time. Its answer may still come."""
+        """Record that the node did not respond in time. The response may still arrive."""
         self.reply = None
-        self.problem = CommandError(f"the node at {self._address.text} does not answer; it may be overloaded", TIMEOUT)
+        self.problem = CommandError(
+            f"the node at {self._address.text} is not responding; it may be overloaded", TIMEOUT
+        )
 
     def fileno(self) -> int:
         assert self._client is not None
@@ -123,7 +125,10 @@ class Asked:
 
 
 def ask(asked: Sequence[Asked], deadline: float) -> None:
-    """Query all nodes, and wait for responses until `deadline`. Raises CommandError if their groups differ."""
+    """Query all nodes, and wait for responses until `deadline`.
+
+    Raises CommandError if the nodes belong to different groups.
+    """
     for each in asked:
         each.ask()
     while owing := [each for each in asked if each.owes]:

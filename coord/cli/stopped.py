@@ -1,4 +1,4 @@
-"""Answers read-only commands from the data directory of a member that is not running.
+"""Serves read-only commands from the data directory of a stopped member.
 
 The directory is neither locked nor changed, so a member can start there at any moment.
 """
@@ -45,14 +45,14 @@ class Stored:
     written_at: float
 
     def warning(self) -> str:
-        """Return the line for stderr that marks the data as possibly stale."""
+        """Return a warning that the data may be stale."""
         moment = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(self.written_at))
         text = (
             f"Member {self.coordinator.name!r} is not reachable, so this data was read from {self.path!r} and may be "
-            f"old. It was last written at {moment} ({_ago(timestamp() - self.written_at)})."
+            f"stale. It was last written at {moment} ({_ago(timestamp() - self.written_at)})."
         )
         if self.omitted:
-            text += f" Log entries that are not known to be committed are left out: {self.omitted}."
+            text += f" Log entries ignored because they may be uncommitted: {self.omitted}."
         return text
 
 
@@ -69,8 +69,10 @@ def reader_of(args: argparse.Namespace) -> ControlClient:
 
 
 def read_directory(path: str) -> Stored | None:
-    """Read the data directory `path`. Returns None if it holds no group that this user can read. Raises StorageError if
-    the data is damaged, and IdentityError if a newer release wrote it."""
+    """Read the data directory `path`. Returns None if it contains no member data that this user can read.
+
+    Raises StorageError if the data is damaged, and IdentityError if a newer release wrote it.
+    """
     if not os.access(os.path.join(path, IDENTITY), os.R_OK):
         return None
     for _ in range(_READ_ATTEMPTS - 1):
@@ -99,8 +101,10 @@ def _ago(seconds: float) -> str:
 
 
 class StoredClient(ControlClient):
-    """A connection to a thread of this process that runs the member's operations on `stored`. It needs no socket file,
-    so it works on a read-only file system."""
+    """A control client that runs operations on a stopped member's data, in a local thread.
+
+    It needs no socket file, so it works on a read-only file system.
+    """
 
     def __init__(self, stored: Stored) -> None:
         self._coordinator = stored.coordinator

@@ -53,7 +53,7 @@ The command can use the terminal, but without job control."""
 
 #: The termination reason when this process receives a signal.
 _ASKED = "coord received a signal"
-#: Starts the command, given token and sequencer.
+#: Starts the command, given the fencing token and the sequencer.
 Start = Callable[[int, str], Child]
 
 
@@ -96,7 +96,7 @@ def ask_for_hold(
 
 
 class Lost(Exception):
-    """The hold was lost before the command was started."""
+    """The lock or leadership was lost before the command started."""
 
 
 @dataclass(frozen=True)
@@ -112,7 +112,7 @@ class Outcome:
     lost: bool = False
 
     def exit_code(self, signals: Signals) -> int:
-        """Return the exit code for the shell: the command's own code, but 1 instead of 0 if the hold was lost."""
+        """Return the command's exit code for the shell. If the lock or leadership was lost, 0 is replaced with 1."""
         if self.code is None:
             return 128 + signals.number
         return self.code or (FAILED if self.lost else OK)
@@ -120,11 +120,11 @@ class Outcome:
 
 @dataclass
 class _Hold:
-    """The state of the hold, as reported by the node."""
+    """The state of the lock or leadership, as reported by the node."""
 
     token: int = 0
     sequencer: str = ""
-    #: Times of `coord.system.clock`.
+    #: Times on `coord.system.clock`.
     jeopardy_at: float = -math.inf
     ends_at: float = -math.inf
     #: The reason why the hold must be released, and the reason why it was lost.
@@ -135,7 +135,7 @@ class _Hold:
     problem: CommandError | None = None
 
     def take(self, kind: str, value: Any) -> str:
-        """Process one response from the node. Returns the current holder while waiting for the lock, and otherwise "".
+        """Process a response from the node. Returns the holder's name if the command is still waiting, or else "".
 
         Raises ValueError or TypeError for a malformed response.
         """
@@ -166,7 +166,7 @@ class _Hold:
 
 
 class Supervisor:
-    """Supervises one command under one hold. The caller must already have requested the hold from the node."""
+    """Supervises a command that runs under a lock or leadership, which the caller must already have requested."""
 
     def __init__(
         self,
@@ -184,7 +184,7 @@ class Supervisor:
 
         grace: seconds from SIGTERM to SIGKILL, if the lease allows it.
         patience: seconds to wait for the node's response.
-        waiting: called with the present holder, while the node waits for the hold.
+        waiting: called with the current holder while the node is waiting for the lock or leadership.
         holding: called with the token, once the command has been started.
         ended: called with the command's exit code, before the hold is released.
         """
@@ -204,7 +204,10 @@ class Supervisor:
         self._killed = False
 
     def run(self) -> Outcome:
-        """Wait for the hold and run the command. Raises CommandError or Lost if the command was not started."""
+        """Wait for the lock or leadership, then run the command.
+
+        Raises CommandError or Lost if the command was not started.
+        """
         try:
             if not self._wait_for_it():
                 return Outcome(None)
@@ -232,7 +235,7 @@ class Supervisor:
     # -- before the command runs
 
     def _wait_for_it(self) -> bool:
-        """Wait until the hold is granted with enough lease time left. Returns False after a termination signal."""
+        """Block until the lock is granted with enough lease time left. Returns False on a termination signal."""
         hold = self._hold
         give_up_at = clock() + self._patience
         while True:
@@ -248,7 +251,7 @@ class Supervisor:
             if hold.token and now < hold.jeopardy_at:
                 return True
             if now >= give_up_at:
-                hold.problem = Unreachable("the node does not answer; it may be overloaded", TIMEOUT)
+                hold.problem = Unreachable("the node is not responding; it may be overloaded", TIMEOUT)
                 continue
             self._listen(give_up_at)
 
@@ -292,7 +295,7 @@ class Supervisor:
     # -- after the command has ended
 
     def _release(self) -> None:
-        """Release the hold or leave the wait queue, now that no command depends on it.
+        """Release the lock or leadership, or leave the wait queue. The command must not be running.
 
         The node need not confirm. Once this connection closes, the node releases the hold when the lease expires.
         """
@@ -332,7 +335,7 @@ class Supervisor:
 
 
 def say(text: str) -> None:
-    """Print one line on stderr unless that would block, because a slow reader must not delay killing the command."""
+    """Print a line on stderr, or drop it if writing would block. A slow reader must not delay killing the command."""
     line = f"coord: {printable(' '.join(text.split()))}"[: _LINE_BYTES // 4] + "\n"
     # A closed or missing stderr must not terminate the command.
     with contextlib.suppress(OSError, ValueError):

@@ -1,4 +1,4 @@
-"""`coord txn ls`, `show` and `resolve`: two-phase commits that are in doubt."""
+"""`coord txn ls`, `show` and `resolve`: inspect and resolve in-doubt two-phase commits."""
 
 from __future__ import annotations
 
@@ -13,17 +13,18 @@ BY_HAND = """\
 Without options, this command is always safe. Use the options only if no worker can reach a database any more, or if
 the group cannot know the outcome, for example after a restore. Incorrect values break atomicity."""
 _FOREIGN = (
-    "It began in another group, or before a restore. It may have committed: compare the data before you roll it back."
+    "This transaction began in another group or before a restore, and may have committed. "
+    "Compare the data in your databases before you roll it back."
 )
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = subparsers.add_parser("txn", help="list the transactions in doubt, or resolve one")
+    parser = subparsers.add_parser("txn", help="list, inspect or resolve in-doubt transactions")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     for func, about in (
-        (ls, "list the transactions that are not finished, oldest first"),
+        (ls, "list unfinished transactions, oldest first"),
         (show, "show the status of a transaction"),
-        (resolve, "abort a transaction unless it is already decided; exit code 1 if it remains unfinished"),
+        (resolve, "abort a transaction unless it is already decided; exits with 1 if it remains unfinished"),
     ):
         parser = commands.add_parser(func.__name__, help=about, description=f"{about.capitalize()}.")
         if func is not ls:
@@ -33,14 +34,14 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         parser.set_defaults(func=func)
     parser.epilog = BY_HAND
     parser.add_argument(
-        "--outcome", choices=("committed", "aborted"), help="the outcome of an intent, or of a transaction in doubt"
+        "--outcome", choices=("committed", "aborted"), help="set the outcome if the state is 'intent' or 'in doubt'"
     )
     parser.add_argument(
         "--finished",
         metavar="NAME",
         action="append",
         default=[],
-        help="mark this resource's branch as finished by hand",
+        help="record that you have manually finished the transaction on this resource",
     )
 
 
@@ -67,12 +68,14 @@ def resolve(args: argparse.Namespace) -> int:
         status = client.call("resolve", args.timeout, id=args.id, outcome=args.outcome, finished=args.finished)
     _print(args, status)
     if status["state"] == "in doubt" and status["pending"]:
-        raise CommandError("The group cannot know the outcome. Compare the data, then pass --outcome.", FAILED)
+        raise CommandError(
+            "The group cannot determine the outcome. Compare the data in your databases, then pass --outcome.", FAILED
+        )
     if awaited := _awaited(status):
-        remedy = "A running worker that registers the resource finishes it within seconds."
+        remedy = "Any running worker that has registered the resource will finish the transaction within seconds."
         if status["state"] == "intent":
-            remedy += " If the intent came from a backup and stays, compare the data, then pass --outcome."
-        raise CommandError(f"The transaction waits for {awaited}. {remedy}", FAILED)
+            remedy += " If it was restored from a backup and stays unresolved, compare the data and pass --outcome."
+        raise CommandError(f"The transaction is waiting for {awaited}. {remedy}", FAILED)
     return OK
 
 

@@ -37,7 +37,7 @@ _DESCRIPTION = "Print or verify the log of a running or stopped member. The data
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add `wal` with its two commands; each sets `func`, which takes the parsed arguments and returns an exit code."""
+    """Add the `wal` command, with its `dump` and `verify` subcommands."""
     parser = subparsers.add_parser(
         "wal",
         help="print or verify a member's log",
@@ -55,7 +55,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 
 
 def dump(args: argparse.Namespace) -> int:
-    """Print every segment and record, up to the end or the first damage in each segment."""
+    """Print every segment and its records. Within each segment, stop at the first damaged record."""
     files = OsFiles()
     if not _is_data_directory(files, args.directory):
         return USAGE
@@ -65,7 +65,7 @@ def dump(args: argparse.Namespace) -> int:
 
 
 def verify(args: argparse.Namespace) -> int:
-    """Read the directory as a member does at startup, and report any damage and its remedy."""
+    """Check the data directory as a member does at startup, and report any damage and how to fix it."""
     files = OsFiles()
     if not _is_data_directory(files, args.directory):
         return USAGE
@@ -116,7 +116,7 @@ def _examine(files: Files, directory: str) -> Row:
     if reading.damage:
         damage.append(reading.damage)
     elif reading.cut is not None:
-        notes.append(f"torn tail, which the next start will truncate (or a write is in progress): {reading.cut}")
+        notes.append(f"torn tail (either a write is in progress, or the next start will truncate it): {reading.cut}")
     usable = _examine_snapshots(files, directory, damage)
     begin = reading.replay.base[0]
     if reading.segments and begin > max(usable, default=0):

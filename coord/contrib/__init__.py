@@ -1,1 +1,1 @@
-"""Integrations that need more than `coord.open`. Each may import its framework, and coord imports none of them."""
+"""Integrations with Celery, systemd and tooz. `import coord` does not load them, so they may import their framework."""

@@ -36,8 +36,10 @@ _POLL_SECONDS = 1.0
 
 
 class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
-    """A beat scheduler that sends tasks only while it leads the election "celery-beat/NAME", where NAME is the app
-    name."""
+    """A Celery beat scheduler that sends tasks only while this process is the leader.
+
+    The election is named "celery-beat/NAME", where NAME is the app name.
+    """
 
     def __init__(self, app: Any, *arguments: Any, lazy: bool = False, **keywords: Any) -> None:
         self._election: Election | None = None
@@ -52,7 +54,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
         found = symbol_by_name(found, imp=import_from_cwd) if isinstance(found, str) else found
         self._coordinator = found.sync if isinstance(found, coord.aio.Coordinator) else found
         if not isinstance(self._coordinator, Coordinator):
-            raise TypeError('app.conf.coordinator: expected a coordinator, or its import path as "module:name"')
+            raise TypeError('app.conf.coordinator must be a coordinator or an import path such as "module:name"')
         election = self._election = self._coordinator.election(f"celery-beat/{app.main}", lock_delay=0.0)
         election.on_elected(self._elected)
         election.on_revoked(self._revoked)
@@ -67,7 +69,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
         self.install_default_entries(self.schedule)
 
     def tick(self, *arguments: Any, **keywords: Any) -> float:
-        """Send the due tasks and return the seconds until the next tick. After a coord error, the next tick retries."""
+        """Send due tasks, and return the seconds until the next tick. Coord errors are retried on the next tick."""
         leadership = self._leadership
         if leadership is None or not leadership.held():
             return _POLL_SECONDS
@@ -76,7 +78,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
                 self._read(leadership)
             seconds: float = super().tick(*arguments, **keywords)
         except CoordError as error:
-            _logger.warning("beat: nothing was sent: %s", error)
+            _logger.warning("beat: could not send due tasks: %s", error)
             self._read_under = None
             return _POLL_SECONDS
         return min(seconds, _POLL_SECONDS)
@@ -109,7 +111,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
         self._leadership = None
 
     def _read(self, leadership: Leadership) -> None:
-        """Continue where the last leader stopped, forget removed entries, and store the start time of new ones."""
+        """Load the previous leader's state, delete removed entries, and store the start time of each new entry."""
         config = self._coordinator.config
         rows = dict(config.items(self._key(""), linearizable=True))
         for key in rows.keys() - {self._key(name) for name in self.schedule}:
@@ -128,10 +130,13 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
         self._read_under = leadership
 
     def _restore(self, entry: Any, row: list[Any] | None) -> None:
-        """Set the entry's last run and count from its row, or start the entry now if it has no valid row."""
+        """Restore the entry's last run time and run count from `row`. Without a valid row, treat the entry as new."""
         if row is not None and _settings_changed(row[2:], self._settings()):
             _logger.warning(
-                "beat: reset %s: timezone and enable_utc changed from %s to %s", entry.name, row[2:], self._settings()
+                "beat: reset entry %s because [timezone, enable_utc] changed from %s to %s",
+                entry.name,
+                row[2:],
+                self._settings(),
             )
             row = None
         if row is None:
@@ -163,12 +168,12 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
 
 
 def _settings_changed(stored: list[Any], current: list[Any]) -> bool:
-    """Compare as Celery does: a setting that was unset or not stored matches every value."""
+    """Return whether the time zone settings have changed. As in Celery, an unset stored value matches anything."""
     return any(old is not None and old != new for old, new in zip(stored, current, strict=False))
 
 
 def _with_zone(moment: datetime, zone: tzinfo | None) -> datetime:
-    """Return `moment` in `zone`, if that is the zone that it was recorded in.
+    """Convert `moment` to `zone` if their UTC offsets match. Otherwise return `moment` unchanged.
 
     An ISO string keeps only the UTC offset. Celery adds days to the local time of the last run, so without the zone's
     rules the next run would be an hour off after a daylight-saving change.

@@ -35,7 +35,9 @@ def notify(coordinator: Coordinator | coord.aio.Coordinator) -> None:
     if not address:
         return
     if address[0] not in "/@":
-        raise ConfigurationError(f"NOTIFY_SOCKET={address!r}: expected a path, or @ and a name; systemd sets it")
+        raise ConfigurationError(
+            f"NOTIFY_SOCKET must be an absolute path or start with '@', got {address!r}. It is normally set by systemd."
+        )
     sync = coordinator if isinstance(coordinator, Coordinator) else coordinator.sync
 
     def begin(loop: Loop) -> None:
@@ -63,7 +65,7 @@ class _Teller:
         self._status = ""
 
     def look(self, loop: Loop) -> None:
-        """Send any updates and schedule the next check. Runs on the loop's thread."""
+        """Send any updates to systemd, and schedule the next check. Runs on the background thread."""
         why_not = self._health.ready()
         status = why_not or ("leads its group" if not self._health.leads() else "follows its leader")
         lines = []

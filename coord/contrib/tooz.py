@@ -1,4 +1,4 @@
-"""A driver for tooz, the coordination library of OpenStack, so that programs written for tooz need no server.
+"""A driver for tooz, OpenStack's coordination library, that lets tooz programs run without a separate server.
 
     tooz.coordination.get_coordinator("coord://10.0.0.1:7400", b"worker-1")
 
@@ -75,7 +75,7 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
     def client(self) -> Client:
         """The underlying coord client. Raises ToozError if the driver is not running."""
         if self._client is None:
-            raise ToozError("the coordinator is not started")
+            raise ToozError("the coordinator is not running")
         return self._client
 
     @property
@@ -87,7 +87,7 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
         try:
             timeout = float(options.get("timeout", _START_SECONDS))
         except ValueError:
-            raise ToozError(f"timeout={options['timeout']}: expected seconds") from None
+            raise ToozError(f"timeout must be a number of seconds, got {options['timeout']!r}") from None
         with translated():
             keys = Keys.load(options["key"], options.get("allowed")) if "key" in options else None
             self._client = connect(self._addresses, group=self._group, keys=keys, timeout=timeout)
@@ -190,7 +190,7 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
         return self.client.lock(f"tooz-group/{_quoted(group_id)}", shared=shared, fenced=True, timeout=None)
 
     def _members(self, group_id: bytes) -> dict[bytes, Any]:
-        """The members' capabilities, by member."""
+        """Return a dict that maps each member id to its capabilities."""
         group = _member_key(group_id)
         found = dict(self._config.items(group, linearizable=True))
         if found.pop(group, None) is None:
@@ -318,7 +318,7 @@ def translated() -> Iterator[None]:
 
 @contextmanager
 def _released_on_error(hold: Hold) -> Iterator[None]:
-    """Release `hold` if the block raises an exception, because the caller would not know that it holds the lock."""
+    """Release `hold` if the block raises an exception. Otherwise the caller would unknowingly keep the lock."""
     try:
         yield
     except BaseException:
@@ -337,5 +337,5 @@ def _quoted(name: bytes) -> str:
 
 
 def _bytes(name: bytes | str) -> bytes:
-    """Return `name` as bytes. Some programs pass strings instead."""
+    """Return `name` as bytes, because some programs pass names as strings."""
     return name.encode() if isinstance(name, str) else name

@@ -105,7 +105,10 @@ class ControlClient:
         return value
 
     def stream(self, operation: str, *, patience: float | None = None, **arguments: Any) -> Iterator[Any]:
-        """Send a request and yield the response items. Raises CommandError after `patience` seconds, unless None."""
+        """Send a request and yield the response items.
+
+        Raises CommandError if the response is not complete after `patience` seconds. None means no limit.
+        """
         for kind, value in self._ask(operation, arguments, patience):
             if kind == ITEM:
                 yield value
@@ -123,8 +126,10 @@ class ControlClient:
             send_frame(self._socket, message)
 
     def arrived(self) -> list[tuple[str, Any]]:
-        """Return the responses received so far. Raises CommandError for an error reply, or Unreachable on
-        disconnect."""
+        """Return the responses received so far, without blocking.
+
+        Raises CommandError for an error response, and Unreachable if the connection was closed.
+        """
         with self._explained():
             try:
                 data = self._socket.recv(CHUNK_BYTES)
@@ -158,14 +163,14 @@ class ControlClient:
             yield
         except TimeoutError as error:
             raise CommandError(
-                f"the node at {self.address.text} does not answer; it may be overloaded", TIMEOUT
+                f"the node at {self.address.text} is not responding; it may be overloaded", TIMEOUT
             ) from error
         except Gone as error:
             raise Unreachable(
                 f"the node at {self.address.text} has closed the connection and may have stopped"
             ) from error
         except BadControlFrame as error:
-            raise CommandError(f"the exchange with {self.address.text} failed: {error}") from error
+            raise CommandError(f"communication with {self.address.text} failed: {error}") from error
         except (TypeError, ValueError, OverflowError) as error:
             raise CommandError(f"the request cannot be sent: {error}", USAGE) from error
         except OSError as error:
@@ -173,7 +178,7 @@ class ControlClient:
 
     def _nobody(self, error: OSError) -> str:
         why = error.strerror or error
-        return f"no node is listening at {self.address.text}: {why}. Check that it is running as the same user."
+        return f"no node is listening at {self.address.text}: {why}. Check that the node is running as this user."
 
 
 def _answer_of(answer: object) -> tuple[str, Any]:

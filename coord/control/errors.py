@@ -8,7 +8,7 @@ OK, FAILED, USAGE, NO_QUORUM, NOT_LEADER, TIMEOUT = range(6)
 
 
 class CommandError(Exception):
-    """Ends a command with a one-line message for stderr and an exit code."""
+    """An error that ends a command. It carries a one-line message for stderr and an exit code."""
 
     def __init__(self, text: str, code: int = FAILED) -> None:
         super().__init__(text)

@@ -51,7 +51,7 @@ HOLDS_MAX = 48
 _LOOK_SECONDS = 1.0
 #: Seconds that `--timeout 0` waits for the group's response; less than the command waits for this member.
 _TRY_SECONDS = 4.0
-#: Seconds within which the rest of a frame has to arrive.
+#: Seconds to wait for the rest of a partial frame.
 _FRAME_SECONDS = 1.0
 #: The command is notified only when its lease has been extended by more than this many seconds.
 _GAIN_SECONDS = 0.001
@@ -59,10 +59,10 @@ _STOPPING = "the node is being stopped"
 
 
 class Holds:
-    """All holds of a node for commands. Each is served by the thread of its connection."""
+    """The locks and leaderships that a node holds on behalf of commands. Each connection's thread serves one lock."""
 
     def __init__(self, caller: Caller, directory: str | None) -> None:
-        """Create an empty set of holds. Promised leases are persisted in `directory`, unless it is None."""
+        """Create an empty registry. If `directory` is set, the leases granted to commands are persisted there."""
         self._caller = caller
         self._ending = False
         self._changed = threading.Condition()
@@ -70,7 +70,7 @@ class Holds:
         self._promises = Promises(directory) if directory is not None else None
 
     def serve(self, connection: socket.socket, timeout: float | None, **arguments: Any) -> None:
-        """Serve one hold, from the request to the release.
+        """Serve a command's lock request, from acquisition to release.
 
         Raises Gone, BadControlFrame or OSError if the connection fails. The hold has ended even in that case.
         """
@@ -83,7 +83,9 @@ class Holds:
                 if self._ending:
                     raise CommandError(_STOPPING)
                 if len(self._all) >= HOLDS_MAX:
-                    raise CommandError(f"{HOLDS_MAX} commands already hold or wait for a lock here; try again later")
+                    raise CommandError(
+                        f"{HOLDS_MAX} commands are already holding or waiting for locks on this node; try again later"
+                    )
                 self._all.add(held)
             held.serve(timeout)
         finally:
@@ -93,7 +95,7 @@ class Holds:
             held.close()
 
     def find(self, sequencer: str) -> Hold:
-        """Return the hold that was granted with `sequencer`. Raises LockLost if it has ended."""
+        """Return the lock hold that `sequencer` identifies. Raises LockLost if the lock is no longer held."""
         with self._changed:
             for held in self._all:
                 if held.sequencer == sequencer:
@@ -101,14 +103,14 @@ class Holds:
         raise LockLost("The command no longer holds its lock. Nothing was changed.")
 
     def wind_up(self) -> None:
-        """Reject new holds, and ask all commands to terminate their programs. Idempotent."""
+        """Reject new lock requests, and ask all commands to terminate their programs. Idempotent."""
         with self._changed:
             self._ending = True
             for held in self._all:
                 held.wake()
 
     def gave_back(self, timeout: float) -> bool:
-        """Wait until all programs have exited or their leases have expired, which takes at most `Options.lease`.
+        """Block until all supervised programs have exited or their leases have expired (at most `Options.lease`).
 
         Call this after `wind_up`, while the node is running. Returns False if `timeout` was too short. The most recent
         leases stay in the file. Idempotent.
@@ -129,7 +131,7 @@ class Holds:
         return self._ending
 
     def promised(self) -> None:
-        """Persist the promised leases after one of them has changed."""
+        """Persist the lease expiry times. Call this whenever a command's lease changes."""
         if self._promises is not None:
             with self._changed:
                 self._promises.write(
@@ -139,7 +141,7 @@ class Holds:
 
 
 class _Held:
-    """One hold. Only the thread of its connection calls its methods, except for `wake`."""
+    """A lock or leadership held for one command. Only `wake` may be called from outside the connection's thread."""
 
     def __init__(
         self,
@@ -156,7 +158,7 @@ class _Held:
         value: Any,
         wait: bool,
     ) -> None:
-        """Prepare the hold. Raises ConfigurationError, ValueError or TypeError for an invalid argument."""
+        """Prepare the lock request. Raises ConfigurationError, ValueError or TypeError for an invalid argument."""
         #: Expiry of the lease promised to the command, on `clock`; 0 if there is no lease.
         self.promised = 0.0
         #: The sequencer that was sent to the command; None until the lock is granted.
@@ -204,7 +206,7 @@ class _Held:
     # -- before it is granted
 
     def _acquire(self, deadline: float) -> bool:
-        """Wait for the grant. Returns False if the command cancels its request."""
+        """Block until the lock is granted. Returns False if the command cancels its request."""
         request, told = request_of(self.hold), ""
         while not request.outcome:
             now = clock()
@@ -262,7 +264,7 @@ class _Held:
     # -- while it is held
 
     def _keep(self) -> None:
-        """Serve the command until it releases the lock, or loses it."""
+        """Keep the command's lease up to date until the lock is released or lost."""
         hold, ending = self.hold, False
         options = self._loop.engine.options
         try:
@@ -284,7 +286,7 @@ class _Held:
         self._send(LOST, reason_of(hold))
 
     def _tell_lease(self, options: Options) -> None:
-        """Send the command an extended lease, if the lease has been renewed."""
+        """Send the new expiry time to the command if the lease has been renewed."""
         # In this order, a pause between the two lines makes the promised lease shorter, and never longer.
         now = clock()
         ends_at = now + self.hold.remaining()
@@ -330,7 +332,7 @@ class _Held:
         if self._connection.fileno() not in ready:
             return False
         if receive_frame(self._connection, clock() + _FRAME_SECONDS) != [RELEASE]:
-            raise BadControlFrame("expected a release frame during a hold")
+            raise BadControlFrame("only a release frame is allowed while a lock is requested or held")
         return True
 
     def _drain(self) -> None:
@@ -359,11 +361,11 @@ def _checked(
         name = ELECTION + name
     elif kind == "lock":
         if value is not None:
-            raise ConfigurationError("value: only an election can have a value")
+            raise ConfigurationError("value can be set only for an election")
         Lock(caller, name, shared=shared, permits=permits, priority=priority, lock_delay=delay)
         data = b""
     else:
-        raise ConfigurationError(f"kind={kind!r}: expected lock or election")
+        raise ConfigurationError(f"kind must be 'lock' or 'election', got {kind!r}")
     check_delay(delay)
     return {
         "name": name,

@@ -40,7 +40,7 @@ def target_of(address: Address) -> Target:
 
 
 class Listener:
-    """Listens at `address` from construction until `close`. Raises ConfigurationError if listening fails.
+    """A socket that listens at `address` until it is closed. Raises ConfigurationError if it cannot listen.
 
     No other process can listen at the same path in the meantime, and only the socket file's owner can connect.
     """
@@ -58,18 +58,21 @@ class Listener:
             raise
 
     def renew(self) -> socket.socket | None:
-        """Create the socket file again if it was deleted or replaced. Returns the new socket, for `replace`."""
+        """Recreate the socket file if it was deleted or replaced. Returns the new socket, to be passed to `replace`."""
         return self._claim.renew() if self._claim is not None else None
 
     def replace(self, new: socket.socket) -> None:
-        """Continue with the socket that `renew` returned. The file descriptor keeps its number, because another thread
-        may be using it. That thread has to poll it again."""
+        """Switch to the socket that `renew` returned.
+
+        The file descriptor number stays the same, because another thread may be using it. That thread must poll the
+        descriptor again.
+        """
         with new:
             new.setblocking(False)
             os.dup2(new.fileno(), self.socket.fileno(), inheritable=False)
 
     def close(self) -> None:
-        """Stop listening; from a forked child, this leaves the parent's listener alone. Idempotent."""
+        """Stop listening. In a forked child, this does not affect the parent's listener. Idempotent."""
         self.socket.close()
         claim, self._claim = self._claim, None
         if claim is not None:

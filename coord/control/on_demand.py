@@ -31,7 +31,10 @@ _AGAIN_SECONDS = 0.5
 
 
 class Control:
-    """Waits for the first command. Create it before starting the background thread, which then opens the socket."""
+    """Starts the control server when the first command connects.
+
+    Create this object before starting the background thread, which opens the socket.
+    """
 
     def __init__(
         self,
@@ -84,7 +87,7 @@ class Control:
 
     def _rebind(self, listener: Listener) -> None:
         """Listen again if the socket file was deleted or replaced."""
-        # An earlier chore fails the member if the whole data directory is gone. Nothing may be created there then.
+        # If the whole data directory is gone, an earlier periodic task has failed the member. Do not recreate anything.
         if self._loop.engine.failure is not None or not self._lock.acquire(blocking=False):
             return
         try:
@@ -119,12 +122,14 @@ class Control:
                 self._rest(listener, error)
 
     def _let_go(self, listener: Listener) -> None:
-        """Close the listener when the loop ends or after a fork. A started server keeps reporting errors until
-        `close`."""
+        """Close the listener when the event loop ends, or in a forked child.
+
+        If the server has started in this process, it keeps the listener and returns errors until `close` is called.
+        """
         if os.getpid() != self._pid or not self._begun:
             listener.close()
 
-    # -- on a thread of its own
+    # -- on a separate thread
 
     def _serve(self, listener: Listener) -> None:
         try:
@@ -146,14 +151,16 @@ class Control:
 
     @property
     def in_use(self) -> bool:
-        """Whether stopping the member would end a running command."""
+        """Whether a command is connected or holds a lock, so that stopping the member would interrupt it."""
         return self._server is not None and self._server.in_use
 
     # -- shutdown steps, in order
 
     def wind_up(self) -> None:
-        """Stop accepting commands, and ask `coord lock run` and `coord run-if-leader` programs to exit, without
-        waiting."""
+        """Stop accepting commands, and ask the supervised programs to exit. Does not wait for them.
+
+        Supervised programs are those started by `coord lock run` and `coord run-if-leader`.
+        """
         with self._lock:
             self._ending = True
         if self._server is not None:
@@ -167,8 +174,10 @@ class Control:
         return self._server is None or self._server.gave_back(timeout)
 
     def close(self, timeout: float) -> None:
-        """Give running commands `timeout` seconds to finish, then close all sockets. Call it after the loop has
-        ended."""
+        """Give running commands `timeout` seconds to finish, then close all sockets.
+
+        Call this after the event loop has ended.
+        """
         self.wind_up()
         if self._server is not None:
             self._server.close(timeout)

@@ -99,7 +99,7 @@ def _history(request: Request, timeout: float) -> list[dict[str, Any]]:
 def _transfer(request: Request, to: str | None, timeout: float) -> str | None:
     status = request.node.status()
     if status.role not in ("leader", "client"):
-        known = f"Run this command on {status.leader!r}." if status.leader else "No leader is known."
+        known = f"Run this command on {status.leader!r}." if status.leader else "It does not know of a leader."
         raise CommandError(f"{status.name!r} is not the leader, so it cannot transfer leadership. {known}", NOT_LEADER)
     if to is not None and to not in {member.name for member in status.members}:
         raise CommandError(f"{to!r} is not a member of the group. `coord members` lists the members.", USAGE)
@@ -159,9 +159,11 @@ def _delete(request: Request, key: str, revision: int | None, timeout: float) ->
 def _commit(
     request: Request, revisions: dict[str, int], puts: list[Any], sequencer: str | None, timeout: float
 ) -> bool:
-    """Write each `(key, value, ttl)` of `puts` in one transaction. Each key of `revisions` must be at that revision.
-    With a `sequencer`, the transaction requires that hold, which this server must have granted. Returns False after a
-    conflict."""
+    """Write each `(key, value, ttl)` in `puts` in a single transaction. Returns False on a conflict.
+
+    Each key in `revisions` must be at the given revision. If `sequencer` is set, it must identify a lock that this
+    server granted and that is still held.
+    """
     transaction = request.node.config.transaction(timeout=timeout)
     if sequencer is not None:
         transaction.require(request.holds.find(sequencer))
@@ -188,17 +190,17 @@ def _job_start(
     sequencer: str,
     timeout: float,
 ) -> bool:
-    """Commit the start of a `coord once run` run, like `commit`, and delete the job's old records."""
+    """Record the start of a job run, as `commit` does, and delete the job's old records."""
     period = Period(check_name(name, "job", NAME_BYTES_MAX), job_records.check_key(key), explicit, attempts)
     return commit_start(request.caller, period, partial(_commit, request, revisions, puts, sequencer, timeout))
 
 
 @_operation("job_ran")
 def _job_ran(request: Request, name: str, seconds: float, failed: bool, timeout: float) -> None:
-    """Count a run of `coord once run` in the metrics."""
+    """Record a job run from `coord once run` in the metrics."""
     check_name(name, "job", NAME_BYTES_MAX)
     if not 0 <= seconds < math.inf:
-        raise CommandError(f"seconds={seconds!r}: expected a duration", USAGE)
+        raise CommandError(f"seconds must be a finite, non-negative number, got {seconds!r}", USAGE)
     request.caller.running_loop().engine.counters.job_ran(job_records.LOCK + name, seconds, failed=failed)
     count(request.caller, job_records.FAILED if failed else job_records.RAN)
 
@@ -218,7 +220,7 @@ def _items(request: Request, prefix: str) -> None:
 def _watch(request: Request, prefix: str, from_revision: int | None, initial: bool) -> None:
     watch = request.node.config.watch(prefix, from_revision=from_revision, initial=initial, timeout=_POLL_SECONDS)
     with watch:
-        # The command sends nothing more, so a readable connection has ended, or the server is closing.
+        # The command sends no more data, so a readable socket means that the command or the server is closing it.
         while not wait_readable([request.connection.fileno()], 0.0):
             for event in watch:
                 request.send(asdict(event))
@@ -295,7 +297,10 @@ def _resolve(request: Request, id: str, outcome: str | None, finished: list[str]
 
 
 def _described(request: Request, status: TransactionStatus, timeout: float) -> dict[str, Any]:
-    """Add `foreign`: for a transaction of another group, "no longer known" does not mean that it was aborted."""
+    """Return the status as a dict, with a `foreign` flag that marks a transaction from another group.
+
+    For such a transaction, the state "no longer known" does not mean that it was aborted.
+    """
     return {**asdict(status), "foreign": Records(request.caller, timeout).is_known_foreign(status.id)}
 
 
@@ -333,7 +338,7 @@ def _forget(request: Request, name: str, timeout: float) -> bool:
 
 @_operation("snapshot", needs_member=True)
 def _snapshot(request: Request, linearizable: bool, timeout: float) -> None:
-    """Send the current state: first its description, then its bytes. This does not delay later writes."""
+    """Send the backup metadata, followed by the current state. This does not block writes."""
     if linearizable:
         request.node.config.entry("coord", linearizable=True, timeout=timeout)
     description, cut = request.caller.running_loop().call(partial(cut_state, request.caller), timeout)
@@ -360,7 +365,7 @@ def _move(request: Request, step: list[Any], timeout: float) -> list[Any]:
 
 @_operation("move_keys")
 def _move_keys(request: Request, timeout: float) -> None:
-    """Send all keys, except those that belong to sessions or describe them."""
+    """Send all config keys, except ephemeral keys and internal session keys."""
     for key, record in request.caller.config_as_of(True, timeout).range("")[1]:
         if not record.session and not key.startswith(ENDING):
             request.send([key, record.value, record.expires_at])

@@ -1,4 +1,4 @@
-"""Requests of `coord` commands: how an operation is declared, and how a request is checked against it."""
+"""Defines control operations, and validates incoming requests against their signatures."""
 
 from __future__ import annotations
 
@@ -38,16 +38,16 @@ class Request(NamedTuple):
     connection: socket.socket
 
     def send(self, item: object) -> None:
-        """Send one item of the answer."""
+        """Send one item of a streamed response."""
         send_frame(self.connection, [ITEM, item])
 
     def send_pages(self, rows: Sequence[object], size: int = _ROWS_PER_ITEM) -> None:
-        """Send `rows` in items of up to `size` rows."""
+        """Send `rows` as a series of response items, with up to `size` rows per item."""
         for start in range(0, len(rows), size):
             self.send(rows[start : start + size])
 
     def exit_code(self, error: CoordError) -> int:
-        """Return the exit code for `error`. It distinguishes a group without a quorum from one that was too slow."""
+        """Return the exit code for `error`, distinguishing a lost quorum from a timeout."""
         if isinstance(error, Unavailable) and has_quorum(self.caller):
             return TIMEOUT
         return exit_code(error)
@@ -55,12 +55,14 @@ class Request(NamedTuple):
 
 @dataclass(frozen=True, eq=False, repr=False)
 class Operation:
-    """An operation of the control protocol. A request must have exactly the arguments that `function` takes after its
-    `Request`, with the annotated types."""
+    """An operation of the control protocol.
+
+    A request must pass exactly the arguments that `function` takes after its `Request`, with the annotated types.
+    """
 
     name: str
     function: Callable[..., Any]
-    #: A client of the group cannot answer it.
+    #: Whether the operation requires a member. A client of the group cannot run such an operation.
     needs_member: bool
     timeout_max: float
 
@@ -76,17 +78,18 @@ class Operation:
             raise BadControlFrame(f"wrong arguments for {self.name}; expected {', '.join(self.parameters) or 'none'}")
         for name, hint in self.parameters.items():
             if not _has_type(arguments[name], hint):
-                raise BadControlFrame(f"{self.name}: {name} has the wrong type, {type(arguments[name]).__name__}")
+                raise BadControlFrame(f"{self.name}: {name} has the wrong type ({type(arguments[name]).__name__})")
         timeout = arguments.get("timeout")
         if timeout is not None and not 0 <= timeout <= self.timeout_max:
-            raise BadControlFrame(f"{self.name}: timeout must be from 0 to {self.timeout_max:g}")
+            raise BadControlFrame(f"{self.name}: timeout must be between 0 and {self.timeout_max:g} seconds")
         return arguments
 
     def run(self, request: Request, arguments: dict[str, Any]) -> object:
         """Run the operation with checked arguments, and return its result."""
         if self.needs_member and not isinstance(request.caller.view, LocalView | StoredView):
             raise CommandError(
-                f"{self.name} needs a member. Run this command on a member's machine, with --data-dir.", USAGE
+                f"The {self.name} operation needs a member. Run this command on a member's machine, with --data-dir.",
+                USAGE,
             )
         return self.function(request, **arguments)
 
@@ -106,13 +109,15 @@ def parse_request(frame: object, operations: Mapping[str, Operation]) -> tuple[O
             USAGE,
         )
     if not isinstance(name, str) or name not in operations:
-        raise BadControlFrame("a request for an unknown operation")
+        raise BadControlFrame("the request names an unknown operation")
     return operations[name], operations[name].check(arguments)
 
 
 def _has_type(value: object, hint: Any) -> bool:
-    """Return whether a decoded value fits an annotation. A bool is not a number, and the items of a container are not
-    checked."""
+    """Return whether a decoded value matches a type annotation.
+
+    A bool does not count as a number, and the items of a container are not checked.
+    """
     if isinstance(hint, UnionType):
         return any(_has_type(value, each) for each in get_args(hint))
     if hint is float:

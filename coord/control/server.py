@@ -38,7 +38,7 @@ _END_SECONDS = 1.0
 
 
 class ControlServer:
-    """Serves one node's commands, from construction to `close`."""
+    """Serves `coord` commands for one node until it is closed."""
 
     def __init__(
         self,
@@ -80,8 +80,10 @@ class ControlServer:
         return bool(self._connections or self._holds.count)
 
     def listener_changed(self) -> None:
-        """Wake the accepting thread, which may still wait on the socket that `Listener.replace` replaced. Must not be
-        called during or after `wind_up`."""
+        """Wake the accept thread after `Listener.replace`, because the thread may still be polling the old socket.
+
+        Must not be called during or after `wind_up`.
+        """
         self._wake_write.send(b"x")
 
     def wind_up(self) -> None:
@@ -111,7 +113,7 @@ class ControlServer:
         with self._lock:
             connections = list(self._connections.items())
         for connection, thread in connections:
-            # This wakes a thread that waits for the next request, and does not disturb one that still answers.
+            # This wakes a thread that is waiting for a request, without disturbing a thread that is still responding.
             _shut(connection, socket.SHUT_RD)
             thread.join(max(0.0, deadline - clock()))
             _shut(connection, socket.SHUT_RDWR)
@@ -186,8 +188,10 @@ class ControlServer:
 
 
 def answer_next(request: Request) -> None:
-    """Receive one request, run its operation, and send the result or the error. Raises the errors of `parse_request`
-    and of the connection."""
+    """Receive one request, run its operation, and send the result or the error.
+
+    Connection errors and the errors of `parse_request` propagate to the caller.
+    """
     connection = request.connection
     operation, arguments = parse_request(receive_frame(connection), OPERATIONS)
     try:

@@ -48,7 +48,7 @@ class Saved:
 
 
 def report_hashes(caller: Caller) -> dict[str, Any]:
-    """Return the state hashes that this member knows. Call it on the loop thread."""
+    """Return the current state hash and the hashes that all members have reported. Call this on the loop thread."""
     replica = member_of(caller.running_loop())
     membership, machine, identity = replica.core.membership, replica.machine, replica.identity
     return {

@@ -1,6 +1,6 @@
-"""A coordinator over the state in a stopped member's data directory, so that the read operations work unchanged on it.
+"""A read-only coordinator backed by a stopped member's data directory, on which read operations work unchanged.
 
-It has no background thread and no group. Every call that needs one raises ClosedError.
+It has no background thread and no connection to a group. Calls that need either raise ClosedError.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class _StoredCaller(Caller):
 
 
 class StoredCoordinator(Coordinator):
-    """Serves plain reads from `machine`."""
+    """A coordinator that serves non-linearizable reads from the state machine `machine`."""
 
     def __init__(self, identity: StoredIdentity, membership: Membership, machine: Machine) -> None:
         caller = _StoredCaller(identity.name, identity.group, Options(), self.status)

@@ -28,7 +28,7 @@ MEMBER, CLIENT = "member", "client"
 _ROLES = (MEMBER, CLIENT)
 _KEY = re.compile(f"[0-9a-f]{{{2 * KEY_BYTES}}}")
 _A_KEY = f"{2 * KEY_BYTES} hexadecimal digits, as written by coord keygen"
-#: A longer file is neither a key nor a list of keys.
+#: Maximum size of a key file or a key list.
 _FILE_BYTES_MAX = 1 << 20
 #: Public keys from libzmq's documentation and tests, whose secret keys are publicly known.
 _PUBLISHED = {
@@ -38,7 +38,7 @@ _PUBLISHED = {
 
 
 class _Entry(NamedTuple):
-    """A trusted public key, with the role and name that its owner may use."""
+    """A trusted public key, with the role and the name that the key's owner is allowed to use."""
 
     role: str
     name: str
@@ -74,7 +74,7 @@ class Keys:
         self._secret = _parse_key(secret, "secret")
         self._public = public_of(self._secret)
         if not any(self._secret) or self._public in _PUBLISHED:
-            raise ConfigurationError("secret: this key is published and is not safe to use. Run coord keygen.")
+            raise ConfigurationError("This secret key is publicly known and is not safe to use. Run coord keygen.")
         self._path: str | None = None
         self._stamp: tuple[int, int, int] | None = None
         self._entries: list[_Entry] | None = None
@@ -94,9 +94,9 @@ class Keys:
         """
         keys = cls(_read_secret(expand_path(path)))
         if allowed is not None:
-            # Absolute, so that revocations still arrive after the process changes its working directory.
+            # Use an absolute path, so that revocations still take effect if the process changes its working directory.
             keys._path = str(Path(expand_path(allowed)).absolute())
-            # The stamp comes first, so that `refresh` notices a change made during the read.
+            # Stat the file before reading it, so that `refresh` notices a change made during the read.
             keys._stamp = _stamp(keys._path)
             keys._entries = _read_list(keys._path)
         return keys
@@ -142,7 +142,7 @@ class Keys:
             return public == self._public
         wanted, tilde, _ = name.partition("~")
         return any(
-            # The process of a member may run clients as well, under any name.
+            # A member's process may also run clients, under any name.
             (tilde and entry.role == MEMBER) or ((tilde or entry.role == MEMBER) and fnmatchcase(wanted, entry.name))
             for entry in self._entries
             if entry.public == public
@@ -187,15 +187,17 @@ def check_keys(keys: object, member: str | None, *, generated: bool = False) -> 
     if keys is None or (isinstance(keys, Keys) and (member is None or keys.public in keys.of_member(member))):
         return keys
     if not isinstance(keys, Keys):
-        raise ConfigurationError(f"keys: got {type(keys).__name__}; expected coord.Keys, from coord.Keys.load(path)")
+        raise ConfigurationError(
+            f"keys must be a coord.Keys object, got {type(keys).__name__}. Use coord.Keys.load(path)."
+        )
     if generated:
         raise ConfigurationError(
             f"keys: the list of allowed keys does not accept this process's key for generated member names such as "
             f"{member!r}. Add the line: member * {keys.public.hex()}"
         )
     raise ConfigurationError(
-        f"keys: the list of allowed keys does not have this process's key for {member!r}, so other members would "
-        f"reject it. Add the line: member {member} {keys.public.hex()}"
+        f"keys: the list of allowed keys does not include this process's key for {member!r}, so other members would "
+        f"reject this process. Add the line: member {member} {keys.public.hex()}"
     )
 
 
@@ -216,7 +218,7 @@ def generate(path: str) -> str:
 def _parse_key(text: object, field: str) -> bytes:
     # The message never shows the text, which may be a secret.
     if not isinstance(text, str) or not _KEY.fullmatch(text.strip()):
-        raise ConfigurationError(f"{field}: expected a key, {_A_KEY}")
+        raise ConfigurationError(f"{field}: a key must be {_A_KEY}")
     return bytes.fromhex(text.strip())
 
 
@@ -230,7 +232,7 @@ def _entry(role: str, name: str, text: str, where: str) -> _Entry:
     if not name or not name.isascii() or not name.isprintable() or {" ", "~"} & {*name}:
         raise ConfigurationError(f"{where}: {name!r} is not a valid {role} name")
     if role == MEMBER and {"?", "["} & {*name}:
-        raise ConfigurationError(f"{where}: {name!r} could be several members. The only wildcard for members is '*'.")
+        raise ConfigurationError(f"{where}: {name!r} contains an unsupported wildcard. Member names allow only '*'.")
     key, *words = text.split() if isinstance(text, str) and text.strip() else [""]
     public = _parse_key(key, where)
     if public in _PUBLISHED:
@@ -256,7 +258,7 @@ def _read_secret(path: str) -> str:
         )
     lines = [words for _, words in _lines(text, path)]
     if len(lines) != 1 or len(lines[0]) != 1 or not _KEY.fullmatch(lines[0][0]):
-        raise ConfigurationError(f"{path} holds no secret key: expected one line of {_A_KEY}")
+        raise ConfigurationError(f"{path} is not a secret key file. It must contain one line of {_A_KEY}.")
     return lines[0][0]
 
 
@@ -284,7 +286,7 @@ def _read(path: str) -> tuple[str, os.stat_result]:
     except OSError as error:
         raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
     if len(data) > _FILE_BYTES_MAX:
-        raise ConfigurationError(f"{path} is too long for a list of keys")
+        raise ConfigurationError(f"{path} is too large to be a key file or a key list")
     try:
         return decode_settings(data), found
     except ValueError as error:
@@ -292,7 +294,7 @@ def _read(path: str) -> tuple[str, os.stat_result]:
 
 
 def _lines(text: str, path: str) -> Iterable[tuple[int, list[str]]]:
-    """Yield the number and the words of each line that has any, without comments."""
+    """Yield the line number and the words of each non-empty line, with comments removed."""
     # Not `splitlines`: it also splits at characters that editors show within a line, which would end a comment early.
     for number, line in enumerate(re.split(r"\r\n?|\n", text), 1):
         words = list(takewhile(lambda word: not word.startswith("#"), line.split()))

@@ -14,7 +14,7 @@ from coord.machine import command_checks, commands
 from coord.machine.sessions import ENDING
 from coord.paxos.operations import WRITES
 
-#: The name of an election's lock begins with this.
+#: Prefix of the lock that implements an election.
 ELECTION = "election:"
 #: Prefix of the locks that serialize updates to the same key. See `coord.api.config_map`.
 UPDATE = "update:"
@@ -26,7 +26,7 @@ _HOW_TO_SAY_IT = "read=PREFIX, write=PREFIX, lock=PREFIX or admin"
 
 
 class Rights(NamedTuple):
-    """The prefixes that a client may use. Write permission includes read permission."""
+    """The key and lock name prefixes that a client may access. Write permission includes read permission."""
 
     #: Prefixes of the keys that the client may read, and of the locks and elections that it may observe.
     read: tuple[str, ...]
@@ -50,7 +50,7 @@ class Rights(NamedTuple):
         kind = command[0]
         if kind == commands.MOVE:
             # A client that cannot read all keys could not copy them, so it must not close the group.
-            return self._read("") if self.admin else f"move the group: {ADMIN}"
+            return self._read("") if self.admin else f"move the group (requires {ADMIN})"
         if kind == commands.DELETE_PREFIX and ENDING.startswith(command[4]):
             return self._write(command[4]) or self._write(ENDING)
         if kind in (commands.PUT, commands.DELETE, commands.RENEW_KEY, commands.DELETE_PREFIX):
@@ -66,11 +66,14 @@ class Rights(NamedTuple):
         return self._lock(command[4]) if kind >= commands.ACQUIRE else ""
 
     def denies_question(self, question: str, arguments: tuple[Any, ...]) -> str:
-        """Return the permission that this client lacks for a query, or "". See `coord.wire.client_messages.Ask`."""
+        """Return the permission that this client lacks for a query, or "" if the query is allowed.
+
+        See `coord.wire.client_messages.Ask` for the queries.
+        """
         if question in ("transfer", "change"):
-            return "" if self.admin else f"{question} the members: {ADMIN}"
+            return "" if self.admin else f"transfer leadership or change the membership (requires {ADMIN})"
         if question == "report":
-            return "" if "" in self.read else "report on everything: an empty read prefix"
+            return "" if "" in self.read else "read the status report (requires read access to all keys)"
         if question == "register" and len(arguments) > 2 and type(arguments[2]) is str:
             return (self._write if arguments[1] in WRITES else self._read)(arguments[2][1:])
         if question == "stem":
@@ -94,7 +97,7 @@ class Rights(NamedTuple):
 
     def _write(self, key: str) -> str:
         if key.startswith(ENDING) and not self.admin:
-            return f"end a session: {ADMIN}"
+            return f"end a session (requires {ADMIN})"
         return "" if key.startswith(self.write) else f"write {key!r}"
 
     def _lock(self, name: str) -> str:
@@ -105,7 +108,7 @@ class Rights(NamedTuple):
 
 
 def _may_need_admin(payload: bytes) -> bool:
-    """Return False if the command is certainly not a move or a write under ENDING, without decoding it."""
+    """Check cheaply whether a command might move the group or end a session. False means that it certainly does not."""
     # The operation is the second byte only if both the array and the operation use msgpack's one-byte encoding.
     is_short = len(payload) > 1 and payload[0] < 0xA0 and payload[1] < 0x80
     return not is_short or payload[1] in (commands.DELETE_PREFIX, commands.MOVE) or _ENDING in payload

@@ -50,7 +50,7 @@ def test_two_dashes_can_be_a_value() -> None:
         ("run-if-leader rm -- -rf", "unexpected argument 'rm' before '--'"),
         ("once run job -- nice true", "an argument is missing before '--'"),
         ("get key --timeout=--", "invalid seconds value: '--'"),
-        ("-d a get key", "'-d' comes before the command"),
+        ("-d a get key", "'-d' must come after the command"),
         ("snapshot restore file -d '' --name a --peers a=ipc://a", "DIR is empty"),
         ("get key \x1b[2J", "unrecognized arguments: \\x1b[2J"),
     ],

@@ -94,13 +94,13 @@ def test_a_flag_goes_before_the_environment_and_that_before_the_file(tmp_path: P
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        ("name = ", "is not TOML"),
+        ("name = ", "is not valid TOML"),
         ("port = 1", "unknown setting 'port'. Valid settings: advertise, allowed, bind"),
-        ("name = 1", "name is a int; expected a string"),
+        ("name = 1", "name must be a string, got int"),
         ('data_dir = "\\u0000"', "data_dir contains a NUL character"),
-        ("insecure = 'yes'", "insecure is a str; expected true or false"),
-        ("peers = ['a']", "peers is a list; expected a table"),
-        ("[peers]\na = 'x'\na = 'y'", "is not TOML"),
+        ("insecure = 'yes'", "insecure must be true or false, got str"),
+        ("peers = ['a']", "peers must be a table, got list"),
+        ("[peers]\na = 'x'\na = 'y'", "is not valid TOML"),
     ],
 )
 def test_a_file_that_is_wrong(tmp_path: Path, text: str, problem: str) -> None:
@@ -128,9 +128,9 @@ def test_before_python_3_11_a_file_is_refused() -> None:
         (("-d", "/d", "--peers", "ipc:///a"), "--peers: 'ipc:///a' is not NAME=ADDRESS"),
         (("-d", "/d", "--peers", "=ipc:///a"), "is not NAME=ADDRESS"),
         (("-d", "/d", "--peers", ","), "--peers lists no members"),
-        (("-d", "/d", "--option", "heartbeat"), "--option: 'heartbeat' is not NAME=VALUE"),
+        (("-d", "/d", "--option", "heartbeat"), "--option: 'heartbeat' must have the form NAME=VALUE"),
         (("-d", "/d", "--option", "heartbeet=1"), "Unknown option 'heartbeet'. Valid options: clock_drift"),
-        (("-d", "/d", "--option", "priority=1", "--option", "priority=2"), "'priority' is given twice"),
+        (("-d", "/d", "--option", "priority=1", "--option", "priority=2"), "'priority' is set more than once"),
         (("-d", "/d", "--option", "heartbeat=soon"), "heartbeat='soon'"),
     ],
 )
@@ -139,7 +139,7 @@ def test_flags_that_are_wrong(flags: tuple[str, ...], problem: str) -> None:
 
 
 def test_an_environment_that_is_wrong() -> None:
-    assert "COORD_INSECURE='2': expected true or false" in refusal(COORD_DATA_DIR="/d", COORD_INSECURE="2")
+    assert "COORD_INSECURE must be true or false, got '2'" in refusal(COORD_DATA_DIR="/d", COORD_INSECURE="2")
     assert "COORD_PEERS: 'b' is named twice" in refusal(COORD_DATA_DIR="/d", COORD_PEERS="b=x,b=y")
 
 
@@ -204,7 +204,7 @@ def test_a_file_as_people_save_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
 def test_huge_numbers_are_refused() -> None:
     assert "out of range" in refusal("-d", "/d", "--option", f"heartbeat={'9' * 400}")
-    assert "expected a number of members" in refusal("-d", "/d", COORD_EXPECT="9" * 5000)
+    assert "COORD_EXPECT must be an integer" in refusal("-d", "/d", COORD_EXPECT="9" * 5000)
 
 
 @needs_toml
@@ -218,9 +218,9 @@ def test_the_settings_of_an_elastic_group_in_all_three_places(tmp_path: Path) ->
     ):
         assert (found.seeds, found.voters, found.on_majority_lost) == (seeds, 5, "recover")
     file.write_text('voters = "5"')
-    assert "expected an integer" in refusal("-d", "/d", "--config", str(file))
+    assert "must be an integer" in refusal("-d", "/d", "--config", str(file))
 
 
 def test_invalid_settings_of_an_elastic_group() -> None:
-    assert "COORD_VOTERS='three'" in refusal("-d", "/d", COORD_VOTERS="three")
+    assert "COORD_VOTERS must be an integer, got 'three'" in refusal("-d", "/d", COORD_VOTERS="three")
     assert "Remove --control" in refusal("-d", "/d", "--voters", "3", "--control", "ipc:///c")

@@ -340,13 +340,13 @@ def test_answers_that_are_no_answers(folder: Path, answer: bytes, problem: str) 
 def test_a_node_that_does_not_answer(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(asking, "_MARGIN_SECONDS", 0.1)
     with FakeNode(folder, b"", hold=True) as fake, ControlClient(fake.address) as client:
-        with pytest.raises(CommandError, match="does not answer") as caught:
+        with pytest.raises(CommandError, match="is not responding") as caught:
             client.call("status", 0.1)
         assert caught.value.code == TIMEOUT
 
 
 def test_nobody_listens(folder: Path) -> None:
-    with pytest.raises(CommandError, match=r"no node is listening .* Check that it is running"):
+    with pytest.raises(CommandError, match=r"no node is listening .* Check that the node is running"):
         ControlClient(control_address(None, str(folder)))
 
 

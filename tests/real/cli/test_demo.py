@@ -31,14 +31,14 @@ sys.exit(main.main())
 
 def test_the_whole_story_in_plain_lines(folder: Path) -> None:
     demo = Process("demo", TMPDIR=str(folder))
-    for chapter in ("is the leader in term", "is killed", "is restarted", "has caught up"):
+    for chapter in ("is the leader in term", "killed the leader", "with its existing data directory", "has caught up"):
         demo.wait_for(chapter)
     assert demo.wait() == 0, demo.errors
     text = "\n".join(demo.lines)
     assert demo.errors == ""
     assert "\x1b" not in text
     assert is_as_said("coord demo", text + "\n")
-    killed = re.search(r"([abc]), the leader, is killed", text)
+    killed = re.search(r"killed the leader, ([abc]), with SIGKILL", text)
     assert killed is not None
     leaders = re.findall(r"([abc]) is the leader in term (\d+)", text)
     assert leaders[-1][0] != killed[1]
@@ -55,7 +55,7 @@ def test_on_a_terminal_it_draws_and_ends_by_ctrl_c(folder: Path, terminal: Start
     """In `--keep`, to the end of the story and into the time after it, then Ctrl-C from the keyboard."""
     program = (sys.executable, "-c", HURRIED)
     demo = terminal("demo", "--keep", program=program, TMPDIR=str(folder), COLUMNS="100", LINES="30")
-    for chapter in ("is the leader in term", "is killed", "has caught up", "running until Ctrl-C"):
+    for chapter in ("is the leader in term", "killed the leader", "has caught up", "running until Ctrl-C"):
         demo.wait_until(lambda shown, chapter=chapter: chapter in shown)
     demo.press(CTRL_C)
     assert demo.wait() == 0, demo.shown[-2000:]
@@ -125,7 +125,7 @@ def test_a_missing_write_would_be_noticed() -> None:
     assert missing_writes(written, {"a": {**whole, "demo/a/0001": 1 + SLOTS}}) == []
     lacking = {key: value for key, value in whole.items() if key != "demo/b/0001"}
     assert missing_writes(written, {"a": whole, "b": lacking}) == [
-        "b lacks 1 acknowledged writes, including demo/b/0001"
+        "b is missing 1 acknowledged writes, including demo/b/0001"
     ]
     assert missing_writes(written, {"a": {**whole, "demo/a/0002": 1}}) != []
 

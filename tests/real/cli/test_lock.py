@@ -442,13 +442,13 @@ def test_others_are_served_while_all_holds_are_taken(server: ControlServer, monk
 @pytest.mark.parametrize(
     ("more", "code", "problem"),
     [
-        ({"kind": "key"}, USAGE, "expected lock or election"),
+        ({"kind": "key"}, USAGE, "kind must be 'lock' or 'election'"),
         ({"name": "\n" * 300}, USAGE, "1 to 255"),
         ({"kind": "election", "name": "x" * 247}, USAGE, "1 to 246"),
         ({"kind": "election", "value": "x" * 5000}, USAGE, "value"),
         ({"kind": "election", "value": msgpack.Timestamp(1)}, USAGE, "cannot be stored"),
         ({"kind": "election", "lock_delay": float("nan")}, USAGE, "lock_delay"),
-        ({"value": 1}, USAGE, "only an election"),
+        ({"value": 1}, USAGE, "only for an election"),
         ({"permits": 1 << 40}, USAGE, "permits"),
         ({"priority": -(1 << 63)}, USAGE, "priority"),
         ({"lock_delay": -1}, USAGE, "lock_delay"),

@@ -132,7 +132,7 @@ def test_it_ends_when_asked_though_the_end_of_the_run_is_not_noted(
     command = ("sh", "-c", f"touch {runs}; exec sleep 600")
     done = run("once", "run", "report", "monday", "-d", str(folder / "d"), "--", *command)
     interrupting.join()
-    assert done.returncode == 1 and "ran, but could not be recorded" in done.stderr
+    assert done.returncode == 1 and "ran, but its result could not be recorded" in done.stderr
 
 
 def test_what_makes_no_sense_is_refused(node: coord.Node, folder: Path) -> None:

@@ -164,7 +164,7 @@ def test_an_older_member_does_not_overwrite_the_record_of_a_later_run(
     path = "coord/once/report/monday"
     during_the_job(monkeypatch, lambda: node.config.put(path, {**node.config[path], "tries": 2}))
     done = run("once", "run", "report", "monday", *at, "--", "true")
-    assert done.returncode == 1 and "another run has started" in done.stderr
+    assert done.returncode == 1 and "another run of the job has started" in done.stderr
     assert node.config[path]["state"] == "running"
 
 

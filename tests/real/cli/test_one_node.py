@@ -50,7 +50,7 @@ def test_values_that_are_json(at: tuple[str, str]) -> None:
     assert parsed("get", "json", *at)["value"] == "12"
     output("put", "json", "12", "--json", *at)
     assert parsed("get", "json", *at)["value"] == 12
-    assert "VALUE is not JSON" in complaint(2, "put", "json", "{", "--json", *at)
+    assert "VALUE is not valid JSON" in complaint(2, "put", "json", "{", "--json", *at)
     assert "cannot be stored" in complaint(2, "put", "json", "NaN", "--json", *at)
     assert "does not fit in 64 bits" in complaint(2, "put", "json", str(1 << 70), "--json", *at)
 
@@ -92,8 +92,8 @@ def test_compare_and_set(at: tuple[str, str]) -> None:
 def test_delete(at: tuple[str, str]) -> None:
     output("put", "gone", "x", *at)
     assert output("delete", "gone", *at) == ""
-    assert complaint(1, "get", "gone", *at) == "coord: 'gone' is absent"
-    assert complaint(1, "delete", "gone", *at) == "coord: 'gone' was absent; nothing changed"
+    assert complaint(1, "get", "gone", *at) == "coord: key 'gone' does not exist"
+    assert complaint(1, "delete", "gone", *at) == "coord: key 'gone' does not exist, so nothing was deleted"
     output("put", "gone", "x", *at)
     assert parsed("delete", "gone", *at) == {"key": "gone", "deleted": True}
 

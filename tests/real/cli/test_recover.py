@@ -294,7 +294,7 @@ def test_the_drill(folder: Path, start_node: StartNode) -> None:
     assert (seen_first["group"], seen_first["name"]) == ("trio", "c")
     assert seen_first["last_index"] >= newest
     told = output("recover", "--force-new-cluster", *group.at("c"), "--yes-i-know", "trio")
-    assert f"its log ends with entry {seen_first['last_index']} of term" in told
+    assert f"the member's log ends with entry {seen_first['last_index']} of term" in told
     assert "are lost, even if they were acknowledged" in told
     assert f"the original directory is backed up in {group.path('c')}.before-recovery" in told
 

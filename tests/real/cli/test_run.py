@@ -363,7 +363,7 @@ def test_a_node_that_does_not_answer_in_time(node: ToldNode) -> None:
     process = Process("lock", "run", "x", *node.at, "--timeout", "0", "--", "true")
     node.accept()
     assert process.wait() == 5
-    assert "does not answer" in process.errors
+    assert "is not responding" in process.errors
 
 
 @pytest.mark.parametrize("item", [["held"], ["held", "x", "y"], ["lease", 1], ["news"], "text", 7, [], [[]]])

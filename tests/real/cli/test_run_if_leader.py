@@ -87,7 +87,7 @@ def test_one_of_two_runs_it_and_then_the_other(at: tuple[str, str], diary: Diary
     assert second.end() == 0
     check_never_two_at_a_time(diary)
     assert f"coord: elected in 'leader' with token {begun.token}: running " in first.errors
-    assert "coord: 'node' leads 'leader'; waiting" in second.errors
+    assert "coord: waiting for election 'leader', currently led by 'node'" in second.errors
     assert seen("leader", *at)["holders"] == []
 
 

@@ -31,7 +31,7 @@ def test_a_lock_is_taken_from_a_program_that_hangs(node: coord.Node, folder: Pat
         (row,) = [row for row in parsed("session", "ls", *at) if row["owner"] == "worker"]
         assert (row["locks"], row["waiting"], row["keys"], row["ttl"]) == (["billing", "mail"], 0, 0, 2.0)
         said = output("lock", "release", "billing", *at)
-        assert said == "worker: its session ends within 2 s; it holds billing, mail\n"
+        assert said == "the session of worker will end within 2 s; it holds billing, mail\n"
         assert hold.lost.wait(MAX_WAIT) and other.lost.wait(MAX_WAIT)
         assert node.lock("billing").acquire(timeout=MAX_WAIT)
 
@@ -42,4 +42,4 @@ def test_whose_session_is_meant(node: coord.Node, folder: Path) -> None:
     assert "No session matches 'worker'" in complaint(1, "session", "end", "worker", *at)
     with node.lock("billing"):
         (row,) = parsed("session", "ls", *at)
-        assert output("session", "end", row["session"], *at).startswith("a: its session ends within 2 s")
+        assert output("session", "end", row["session"], *at).startswith("the session of a will end within 2 s")

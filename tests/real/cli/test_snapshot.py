@@ -201,7 +201,8 @@ def test_a_file_of_another_version_is_not_called_damaged(tmp_path: Path, monkeyp
         saved_file(path)
     said = complaint(FAILED, "snapshot", "inspect", str(path))
     assert said.endswith(
-        "has format version 2, and this software reads 1. The file is not damaged. Use the release that wrote it, or "
+        "has format version 2, but this release supports only version 1. The file is not damaged. "
+        "Use the release that wrote it, or "
         "a newer one."
     )
 
@@ -419,7 +420,7 @@ def test_what_restore_refuses(folder: Path) -> None:
     assert "--peers: 'a' is not NAME=ADDRESS" in complaint(USAGE, *arguments, "--name", "a", "--peers", "a")
     for attempt in ("0", "100"):
         said = complaint(USAGE, *arguments, "--name", "a", "--peers", peers, "--attempt", attempt)
-        assert "expected 1 to 99" in said
+        assert "--attempt must be between 1 and 99" in said
     assert not os.path.exists(directory)
     os.mkdir(directory)
     Path(directory, "precious").write_text("not yours")

@@ -91,7 +91,7 @@ def test_a_node_that_stands_still_does_not_hold_up_the_others(trio: Trio) -> Non
     seen = len(watch.lines)
     watch.wait_until(lambda lines: any('"name": "b"' in line for line in lines[seen:]))
     assert watch.end(signal.SIGINT) == 0
-    assert watch.errors.count("does not answer; it may be overloaded (retrying)") == watch.errors.count("\n") == 1
+    assert watch.errors.count("is not responding; it may be overloaded (retrying)") == watch.errors.count("\n") == 1
 
 
 def test_one_that_is_gone_does_not_hide_the_others(trio: Trio) -> None:

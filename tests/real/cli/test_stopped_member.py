@@ -34,7 +34,7 @@ def start(directory: Path, name: str = "a", **more) -> coord.Node:
 def stale(*arguments: str) -> str:
     done = run(*arguments)
     assert done.returncode == 0, done.stderr
-    assert len(done.stderr.splitlines()) == 1 and "may be old" in done.stderr
+    assert len(done.stderr.splitlines()) == 1 and "may be stale" in done.stderr
     return done.stdout
 
 
@@ -93,7 +93,7 @@ def test_a_write_without_a_majority_is_left_out(folder: Path) -> None:
             until(lambda: any(b"uncommitted" in log.read_bytes() for log in folder.glob(f"{leader.name}/wal-*")))
             image = crash_image(folder / leader.name)
     done = run("get", "k", "-d", image)
-    assert done.stdout == "committed\n" and "not known to be committed are left out" in done.stderr
+    assert done.stdout == "committed\n" and "ignored because they may be uncommitted" in done.stderr
 
 
 def test_the_warning_gives_the_age(directory: Path) -> None:
@@ -107,7 +107,7 @@ def test_the_warning_gives_the_age(directory: Path) -> None:
 def test_exit_codes_are_those_of_a_running_member(directory: Path) -> None:
     absent = run("get", "absent", "-d", str(directory))
     assert (absent.returncode, absent.stdout) == (1, "")
-    assert "may be old" in absent.stderr and "'absent' is absent" in absent.stderr
+    assert "may be stale" in absent.stderr and "key 'absent' does not exist" in absent.stderr
 
 
 @pytest.mark.parametrize(

@@ -119,8 +119,8 @@ def test_without_a_quorum_and_back(folder: Path, start_node: StartNode) -> None:
 
     assert "has no known leader" in complaint(3, "get", "k", "--linearizable", "--timeout", "0.2", *trio.at(survivor))
     assert "the request had no effect" in complaint(3, "put", "k", "lost", "--timeout", "0.2", *trio.at(survivor))
-    assert "no leader is known" in complaint(3, "leader", *trio.at(survivor))
-    assert "No leader is known" in complaint(4, "transfer", *trio.at(survivor))
+    assert "does not know of a leader" in complaint(3, "leader", *trio.at(survivor))
+    assert "It does not know of a leader" in complaint(4, "transfer", *trio.at(survivor))
     assert "quorum NO" in output("status", *trio.at(survivor))
     # Its own copy is there to read all the same.
     assert output("get", "k", *trio.at(survivor)) == "kept\n"

@@ -291,10 +291,10 @@ def test_a_client_and_a_command_find_a_member_that_only_dns_knows(dns: NameServe
     [
         ("123", {}, FINE, "has 3 addresses"),
         ("", {}, WRONG, "does not resolve"),
-        ("234", {}, DOUBTFUL, "omits this machine (127.0.0.1)"),
+        ("234", {}, DOUBTFUL, "This machine (127.0.0.1) is not listed"),
         ("12", {}, DOUBTFUL, "expect=3"),
         ("12", {"b": "tcp://127.0.0.2:7400"}, FINE, "has 2 addresses"),
-        ("123", {"d": "tcp://127.0.0.4:7400"}, WRONG, "omits running members: d at"),
+        ("123", {"d": "tcp://127.0.0.4:7400"}, WRONG, "running members are not listed: d at"),
     ],
 )
 def test_the_doctors_dns_check(dns: NameServer, hosts: str, running: dict[str, str], mark: str, text: str) -> None:

@@ -330,7 +330,7 @@ def test_a_key_that_etcd_refuses_and_an_undo_without_etcd():
         etcd.servers[0].kill()
         with mock.patch.object(move_target.Target, "_deadline", side_effect=lambda: soon() - MAX_WAIT + 0.2):
             done = run("move", "--undo", *old.at, "--timeout=60")
-        assert done.returncode == 0 and "left in etcd" in done.stderr and old.is_open()
+        assert done.returncode == 0 and "may remain in etcd" in done.stderr and old.is_open()
 
 
 def test_registers_stay_behind_only_if_that_is_said(old):

@@ -118,10 +118,10 @@ def errors_are_those_of_tooz(start: Start) -> None:
     assert here.heartbeat() > 0
     with pytest.raises(coordination.ToozConnectionError, match="localhost:1"):
         coordination.get_coordinator("coord://localhost:1?timeout=0.5", b"two").start()
-    with pytest.raises(coordination.ToozError, match="timeout=soon"):
+    with pytest.raises(coordination.ToozError, match="timeout must be a number of seconds, got 'soon'"):
         coordination.get_coordinator("coord://localhost:1?timeout=soon", b"two").start()
     here.stop()
-    with pytest.raises(Exception, match="not started"):
+    with pytest.raises(Exception, match="not running"):
         here.heartbeat()
 
 

@@ -88,7 +88,7 @@ def test_commands_backups_and_recovery(tmp_path):
         assert (output("register", "ls", *at), output("register", "ls", "--decisions", *at)) == ("n\n", "job\n")
         node.decide("mistake", 1)
         assert parsed("register", "forget", "mistake", *at) == {"name": "mistake", "forgotten": True}
-        assert "no decision is named 'mistake'" in complaint(1, "register", "forget", "mistake", *at)
+        assert "Decision 'mistake' does not exist" in complaint(1, "register", "forget", "mistake", *at)
         assert registry.get_sample_value("coord_registers", {"group": "coord", "node": "node"}) == 2
         assert "--without-registers" in complaint(1, "snapshot", "save", file, *at)
     assert "--without-registers" in complaint(1, "snapshot", "save", file, *at)

@@ -167,15 +167,15 @@ def test_one_who_only_reads_observes(locked: Locked, enter: Callable[..., coord.
     assert observer.config["k"] == 1
     refused("lock 'reports/nightly'", observer.lock("reports/nightly").acquire)
     refused("write 'k'", lambda: observer.config.put("k", 2))
-    refused("change the members", lambda: observer.cluster.remove("c"))
+    refused("transfer leadership or change the membership", lambda: observer.cluster.remove("c"))
 
 
 def test_only_an_admin_changes_the_members(locked: Locked, enter: Callable[..., coord.Client]) -> None:
     usual, admin = enter("usual"), enter("admin", "admin")
     usual.config["anything"] = 1
     assert [member.name for member in usual.cluster.members()] == ["a", "b", "c"]
-    refused("change the members", lambda: usual.cluster.remove("c"))
-    refused("transfer the members", usual.cluster.transfer_leadership)
+    refused("transfer leadership or change the membership", lambda: usual.cluster.remove("c"))
+    refused("transfer leadership", usual.cluster.transfer_leadership)
     # Neither the leader, who is asked, nor the member that would have to pass on the answer.
     name = next(name for name in "abc" if name not in (admin.home, admin.cluster.leader()))
     admin.cluster.remove(name)
@@ -212,7 +212,7 @@ def test_only_an_admin_ends_sessions(locked: Locked, enter: Callable[..., coord.
     node = locked.nodes["a"]
     for name, rights in {"usual": (), "writer": ("write=",), "one": ("write=coord/",)}.items():
         config, cluster = (client := enter(name, *rights)).config, client.cluster
-        refused("end a session: admin", lambda cluster=cluster: cluster.end_session(node.session.id))
+        refused(r"end a session \(requires admin\)", lambda cluster=cluster: cluster.end_session(node.session.id))
         config["coord/other"] = "coord/ending/ as a value"
     enter("operator", "admin").cluster.end_session(7)
     assert node.config.keys("coord/ending/", linearizable=True) == [f"coord/ending/{7:016x}"]

@@ -153,7 +153,7 @@ def test_an_intent_in_the_backup_is_not_aborted_for_lack_of_a_row(directory, dat
             assert node.transactions.resolve(id).state == "intent"
             assert run(database.open(), "SELECT id FROM coord_decisions") == ["identity"]
             assert [one["id"] for one in parsed("txn", "ls", *group.at)] == [id]
-            assert "came from a backup" in complaint(1, "txn", "resolve", id, *group.at)
+            assert "restored from a backup" in complaint(1, "txn", "resolve", id, *group.at)
             output("txn", "resolve", id, "--outcome", "committed", *group.at)
         assert until(lambda: node.config.get(key), "the key") == "decided"
 

@@ -37,6 +37,7 @@ class _UnwatchedBackend(ClientBackend):
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
         remote = super()._build(loop, rng)
         remote.connection.process = None
+        remote.own.logs_ttl_refusal = False  # see `start_within_limit`
         return remote
 
 

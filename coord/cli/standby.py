@@ -108,6 +108,7 @@ class _StandbyBackend(SharedBackend):
         remote = super()._build(loop, rng)
         # If this process is killed, its program may run a little longer, so its locks must last until the lease ends.
         remote.connection.process = None
+        remote.own.logs_ttl_refusal = False  # see `start_within_limit`
         return remote
 
 

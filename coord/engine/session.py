@@ -69,6 +69,8 @@ class OwnSession:
         self.is_open = False
         #: Why the last attempt to open the session was refused: a new object for each attempt. None once it is open.
         self.refusal: QuotaExceeded | None = None
+        #: False in a process that reconnects with a shorter `session_ttl` if the group requires one.
+        self.logs_ttl_refusal = True
         #: This member is stopping. Its session is being closed, and no new session will be opened.
         self.leaving = False
         self._closing = False
@@ -138,7 +140,7 @@ class OwnSession:
             "retries automatically."
         )
         self.refusal = QuotaExceeded(f"{name!r} cannot open a session, which it needs for writes and locks. {why}")
-        if first:
+        if first and (self.logs_ttl_refusal or not ttl_refusal(reply)):
             _log.warning("%s", self.refusal)
 
     def applied(self) -> None:

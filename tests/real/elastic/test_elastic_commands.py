@@ -12,9 +12,10 @@ import pytest
 import coord
 from cli.harness import run, run_process
 from coord.api.caller import Caller, caller_of
-from coord.cli.remote import attach
+from coord.cli.remote import Attached, attach
 from coord.machine import commands
 from coord.member import leader_tasks
+from coord.system import logs
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 
@@ -34,6 +35,23 @@ def test_attaching_does_not_wait_for_a_session(tmp_path, monkeypatch, voters, tt
         monkeypatch.setattr(Caller, "await_session", lambda *_: pytest.fail("the command waited for a session"))
         with attach(address, group=None, key=None, allowed=None) as attached:
             assert caller_of(attached.client).options.session_ttl == ttl
+
+
+def test_a_command_does_not_warn_about_the_ttl_that_it_replaces(tmp_path, monkeypatch, caplog):
+    close = Attached.close
+
+    def close_after_refusal(attached: Attached) -> None:
+        session = caller_of(attached.client).running_loop().engine.own
+        until(lambda: session.refusal or session.is_open, "the reply to the request for a session")
+        close(attached)
+
+    monkeypatch.setattr(Attached, "close", close_after_refusal)
+    address = next(free_addresses())
+    with start(tmp_path, address, voters=3) as worker:
+        worker.config["key"] = 1
+        attach(address, group=None, key=None, allowed=None).close()
+    logs.flush(MAX_WAIT)
+    assert "cannot open a session" not in caplog.text
 
 
 def test_once_runs_in_a_group_of_one_with_a_short_ttl(tmp_path, monkeypatch):

@@ -111,7 +111,7 @@ def start_beside_unreachable_group(fleet: LoopbackFleet, seconds: float) -> Resu
         never([pod for pod in new if not fleet.why_not_ready(pod)], "a new pod is ready without the existing group")
         fleet.run_for(1)
     for pod in new:
-        assert any(each.ip in fleet.log(pod) for each in old), f"the log of {pod.name} names no silent address"
+        fleet.wait(lambda pod=pod: any(each.ip in fleet.log(pod) for each in old), "a silent address in the log")
     fleet.resume(*old)
     resumed = clock()
     fleet.wait_writes(fleet.running)

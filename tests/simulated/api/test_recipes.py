@@ -973,7 +973,8 @@ def test_a_handle_has_joined_though_another_leaves_just_then(group: Group, monke
 
 def live_objects(kind: type) -> int:
     gc.collect()
-    return sum(isinstance(one, kind) for one in gc.get_objects())
+    # `isinstance` would evaluate the lazy proxies of other libraries, such as Django's settings.
+    return sum(issubclass(type(one), kind) for one in gc.get_objects())
 
 
 def test_nothing_remains_of_parties_that_were_left(group: Group) -> None:

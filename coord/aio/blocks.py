@@ -1,8 +1,8 @@
 """Tracks the open `async with` blocks of locks, so that each `__aexit__` releases the right hold.
 
-The task does not identify a block, because an async generator or an `AsyncExitStack` can be entered by one task and
-left by another. As in `coord.api.blocks`, the caller's frame does. Only its id is kept, so that an abandoned coroutine
-or generator is still collected, which ends its block.
+A task does not identify a block, because an async generator or an `AsyncExitStack` can be entered by one task and
+exited by another. As in `coord.api.blocks`, the caller's frame identifies the block. Only the frame's id is stored, so
+that an abandoned coroutine or generator can still be garbage-collected, which ends its block.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _DELEGATING = ("__aenter__", "__aexit__", "enter_async_context")
 
 
 class Block:
-    """One open block. The task that entered it is cancelled when the hold is lost."""
+    """An open `async with` block of a lock. The task that entered the block is cancelled if the lock is lost."""
 
     def __init__(self, handle: object, coordinator: Caller, hold: Hold, caller: FrameType) -> None:
         """Open a block. `caller` is the frame that awaited `__aenter__`."""
@@ -40,7 +40,7 @@ class Block:
         in_tasks[hold] = (coordinator, hold.name), lambda: running_event_loop() is loop
 
     def end(self, error: BaseException | None) -> bool:
-        """The block has ended with `error`. Return whether only the loss of its hold caused that."""
+        """Close the block, which ended with `error`. Return whether the loss of the lock was the error's only cause."""
         del in_tasks[self.hold]
         return self.interruption.end(error)
 
@@ -51,7 +51,7 @@ class Block:
         return is_possible and id(_owner(caller)) == self._owner
 
     def encloses_caller(self) -> bool:
-        """Return whether the running code is inside the block, so that the block cannot end while that code waits."""
+        """Return whether the current code is running inside this block, which then cannot end while the code waits."""
         if not self._is_suspendable:
             return self.interruption.is_current()
         frame: FrameType | None = sys._getframe()
@@ -64,7 +64,7 @@ class OpenBlocks(list[Block]):
     """The open blocks of one lock, on all handles of a coordinator, oldest first."""
 
     def enclosing(self) -> list[Block]:
-        """Return the blocks that the running code is inside, and that still hold the lock."""
+        """Return the blocks that enclose the current code and still hold the lock."""
         return [block for block in self[:] if not end_of(block.hold) and block.encloses_caller()]
 
 
@@ -72,12 +72,13 @@ _open: weakref.WeakValueDictionary[tuple[Caller, str], OpenBlocks] = weakref.Wea
 
 
 def of_lock(caller: Caller, name: str) -> OpenBlocks:
-    """Return the blocks of a lock. Keep the result for as long as a block in it is open."""
+    """Return the open blocks of a lock. The caller must keep a reference to the list while any of its blocks is
+    open."""
     return _open.setdefault((caller, name), OpenBlocks())
 
 
 def ending(blocks: list[Block], caller: FrameType) -> Block | None:
-    """Return the one of `blocks` that ends when `caller` awaits `__aexit__`, or None if that is not certain."""
+    """Return the block that ends when the frame `caller` awaits `__aexit__`, or None if the match is ambiguous."""
     candidates = [block for block in blocks if block.is_left_by(caller)] or blocks
     if len(candidates) == 1:
         return candidates[0]
@@ -85,7 +86,7 @@ def ending(blocks: list[Block], caller: FrameType) -> Block | None:
 
 
 def _owner(caller: FrameType) -> object:
-    """Return the frame of the `async with` statement, or the context manager that delegates to ours."""
+    """Return the frame of the `async with` statement, or the context manager that wraps the lock."""
     return caller.f_locals.get("self", caller) if caller.f_code.co_name in _DELEGATING else caller
 
 

@@ -36,7 +36,7 @@ _QUEUED_SECONDS = 0.05
 
 
 class Bridge:
-    """Runs blocking calls on threads. Its threads are created on demand, so it works after a restart and a fork."""
+    """Runs blocking calls on threads. The threads are created on demand, so a bridge survives restarts and forks."""
 
     def __init__(self, sync: Coordinator) -> None:
         self.sync = sync
@@ -49,11 +49,11 @@ class Bridge:
 
     @property
     def is_deferred(self) -> bool:
-        """Whether the next use may block to start the coordinator: it is lazy, or this is a forked child."""
+        """Whether the next call may block to start the coordinator, as happens with `lazy=True` or after a fork."""
         return self.caller.waits or self.caller.pid != os.getpid()
 
     async def running_loop(self) -> Loop:
-        """Like `Caller.running_loop`."""
+        """Return the coordinator's background loop like `Caller.running_loop`, without blocking the event loop."""
         self.callbacks.bind()
         return await self.call(self.caller.running_loop) if self.is_deferred else self.caller.running_loop()
 
@@ -88,12 +88,15 @@ class Bridge:
             work.cancel()
 
     async def query(self, function: Callable[..., T], /, *arguments: Any) -> T:
-        """Like `call`, for a call to the group that takes no timeout. Raises Unavailable if no thread becomes free
-        within `default_timeout`, so that the queue cannot grow without limit while the group is unreachable."""
+        """Run a blocking request that has no `timeout` parameter on a pool thread.
+
+        Raises Unavailable if no thread becomes free within `default_timeout`, so that the queue cannot grow without
+        limit while the group is unreachable.
+        """
         return await self.request(lambda timeout: function(*arguments), None)
 
     async def request(self, function: Callable[..., T], timeout: float | None, pool: str = _CALLS) -> T:
-        """Like `call`, for `function(timeout=timeout)`. The wait for a free thread counts towards the timeout."""
+        """Run `function(timeout=timeout)` on a pool thread. Waiting for a free thread counts towards the timeout."""
         seconds, began = self.caller.default_timeout if timeout is None else timeout, clock()
         if not isinstance(seconds, int | float) or not 0 <= seconds < float("inf"):
             return await self.call(function, timeout=timeout)
@@ -117,7 +120,7 @@ class Bridge:
             outcome.cancel()
 
     async def update(self, update: Callable[..., T], fn: Callable[[Any], Any], timeout: float | None) -> T:
-        """Like `request`, for `update(fn, timeout=timeout)`. This event loop awaits an awaitable from `fn`."""
+        """Run `update(fn, timeout=timeout)` on a pool thread. If `fn` is async, it runs on the current event loop."""
         check_callable(fn, "update")
         loop, context, abandoned = asyncio.get_running_loop(), contextvars.copy_context(), Event()
 
@@ -135,16 +138,19 @@ class Bridge:
         return outcome_of(self.submit(partial(function, *arguments), _CLEANUP))
 
     def end_work(self, function: Callable[..., T], /, *arguments: Any) -> asyncio.Future[T]:
-        """Like `finish`, for a call that waits for hooks to return, such as `resign` or `stop`. A hook's own call runs
-        on the hook's thread, which is how the synchronous code knows not to wait for that hook."""
+        """Start a blocking call that waits for hooks to return, such as `resign` or `stop`.
+
+        As with `finish`, the call completes even if the task is cancelled. A call made from a hook runs on that hook's
+        thread, so that the synchronous code does not wait for the calling hook.
+        """
         self.callbacks.bind()
         return outcome_of(spawn(partial(function, *arguments), hook_thread()))
 
     async def wait(self, function: Callable[[], T], undo: Callable[[], object] | None = None) -> T:
         """Run a call that may block indefinitely on a dedicated thread. Cancelling the task interrupts the call.
 
-        undo: for a call that changes its handle. Called if the call returned although the task was cancelled; it must
-            not block.
+        undo: reverts the effect of a call that changes its handle. It is called if the call succeeded even though the
+            task was cancelled, and must not block.
         """
         await self.running_loop()
         cancellation = Cancellation()
@@ -160,7 +166,8 @@ class Bridge:
             raise
 
     async def run(self, steps: Steps) -> None:
-        """Run the steps in this task, with `TaskWaiter` objects as waiters. See `coord.api.steps`."""
+        """Run a step generator (see `coord.api.steps`) in the current task. Its waiters must be `TaskWaiter`
+        objects."""
         try:
             step = next(steps)
             while True:

@@ -1,7 +1,7 @@
 """Runs the application's async callbacks and hooks on its event loop.
 
 The synchronous handles call a function on one of coord's threads. If the function returns an awaitable, the event loop
-awaits that. So a coroutine function also works behind a lambda or another decorator.
+awaits it. A coroutine function therefore works even if it is wrapped in a lambda or another decorator.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _CHECK_SECONDS = 1.0
 #: One call of a callback.
 Call = Callable[[], Awaitable[object]]
 
-#: In the task of a hook: that task, and the queue of the thread that waits for it.
+#: Inside an async hook, holds the hook's task and the queue of the thread that is waiting for that task.
 _hook: ContextVar[tuple[asyncio.Task[Any], queue.SimpleQueue[Any]] | None] = ContextVar("coord.hook", default=None)
 
 
@@ -50,7 +50,10 @@ class Callbacks:
         return loop if loop is not None and self._pid == os.getpid() and not loop.is_closed() else None
 
     def bind(self, *, replace: bool = False) -> None:
-        """Use this thread's event loop, if it has one. A bound loop that is still running stays, unless `replace`."""
+        """Run callbacks on the current thread's event loop, if there is one.
+
+        If another event loop is already bound and still running, it is kept unless `replace` is true.
+        """
         running = running_event_loop()
         if running is None or running is self._event_loop:
             return
@@ -60,23 +63,24 @@ class Callbacks:
                 pump.wake()
 
     def blocking(self, fn: Callable[..., Any], what: str) -> Callable[..., Any]:
-        """Return a synchronous function that returns when `fn` has finished. For hooks that have their own thread."""
+        """Wrap `fn` in a synchronous function that blocks until `fn` finishes. Use this for hooks with their own
+        thread."""
         check_callable(fn, what)
         self.bind()
         return lambda *arguments: block_on(fn(*arguments), self.event_loop, what)
 
     def queued(self, fn: Callable[..., Any], what: str, *, conflate: bool = False) -> QueuedCallback:
-        """Return a synchronous function that does not wait for the event loop. For the shared callback thread."""
+        """Wrap `fn` in a synchronous function that never waits for the event loop. Use this on the callback thread."""
         check_callable(fn, what)
         self.bind()
         return QueuedCallback(self, fn, what, conflate)
 
 
 class Pump:
-    """Makes calls on the event loop, one at a time. It has a task only while there are calls to make."""
+    """Runs queued calls on the event loop, one at a time. Its task exists only while calls are pending."""
 
     def __init__(self, callbacks: Callbacks, take: Callable[[], Call | None], what: str) -> None:
-        """Create a pump. `take` returns the next call, or None. After None, call `wake` when another is ready."""
+        """Create a pump that gets each call from `take`. Once `take` has returned None, call `wake` to resume."""
         self._callbacks, self._take, self._what = callbacks, take, what
         self._task: asyncio.Task[None] | None = None
 
@@ -87,7 +91,10 @@ class Pump:
         if (loop := self._callbacks.event_loop) is not None:
             tell(loop, self._start)
         elif not was_waiting:
-            _log.warning("The async function passed to %s waits for an event loop to use the coordinator.", self._what)
+            _log.warning(
+                "The async function passed to %s cannot run until the coordinator is used from an event loop.",
+                self._what,
+            )
 
     def _start(self) -> None:
         loop, task = asyncio.get_running_loop(), self._task
@@ -112,7 +119,7 @@ class QueuedCallback:
     """Calls a regular function immediately, and queues the calls of a coroutine function."""
 
     def __init__(self, callbacks: Callbacks, fn: Callable[..., Any], what: str, conflate: bool) -> None:
-        """Wrap a callback. With `conflate`, only the newest call is kept while an earlier one is running."""
+        """Wrap a callback. If `conflate` is true, only the newest call is queued while the callback is running."""
         self._fn = fn
         self._calls: deque[Call] = deque(maxlen=1 if conflate else None)
         self._pump = Pump(callbacks, self._take, what)
@@ -129,7 +136,7 @@ class QueuedCallback:
         return None
 
     def close(self) -> None:
-        """Stop starting queued calls."""
+        """Prevent any queued calls from starting."""
         self._closed = True
 
     def _take(self) -> Call | None:
@@ -139,9 +146,11 @@ class QueuedCallback:
 def block_on(
     result: Any, loop: asyncio.AbstractEventLoop | None, what: str, cancel: threading.Event | None = None
 ) -> Any:
-    """Return `result`. If it is awaitable, block this thread while `loop` awaits it, and return that result instead.
+    """Await `result` on `loop` and block the current thread until it completes. A non-awaitable is returned unchanged.
 
-    cancel: cancel it when this event is set. Raises ClosedError if there is no event loop, or if the loop closes.
+    cancel: an event that cancels the awaitable when it is set.
+
+    Raises ClosedError if there is no event loop, or if the event loop closes.
     """
     if not isawaitable(result):
         return result
@@ -174,7 +183,7 @@ def block_on(
                 item()
     _discard(result)
     raise ClosedError(
-        f"The async function passed to {what} could not run to its end, because the coordinator has no event loop. "
+        f"The async function passed to {what} could not complete, because the coordinator has no event loop. "
         "Start and stop the coordinator with `async with`."
     )
 
@@ -186,6 +195,6 @@ def hook_thread() -> Callable[[Callable[[], None]], None] | None:
 
 
 def _discard(awaitable: object) -> None:
-    """Avoid the warning about a coroutine that was never awaited."""
+    """Close an unused coroutine, to avoid the "never awaited" warning."""
     if isinstance(awaitable, Coroutine) and not getattr(awaitable, "cr_await", None):
         awaitable.close()

@@ -1,4 +1,4 @@
-"""The part of an async transaction that collects changes of the config map. None of its methods block."""
+"""The methods of an async transaction that collect changes to the config map. None of them block."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from coord.transactions.three_phase import ThreePhaseTransaction
 
 
 class Changes:
-    """Forwards to the synchronous transaction, which holds the changes until the commit."""
+    """Forwards changes to the synchronous transaction, which buffers them until the commit."""
 
     def __init__(self, sync: Transaction | ThreePhaseTransaction) -> None:
         self._changes = sync
@@ -23,11 +23,11 @@ class Changes:
         self._changes.delete(key)
 
     def require(self, hold: Hold) -> None:
-        """Require that `hold`, of a lock or a leadership, is still valid at the commit."""
+        """Require that the lock or leadership `hold` is still held when the transaction commits."""
         self._changes.require(hold)
 
     def require_revision(self, key: str, revision: int) -> None:
-        """Require that `key` is at `revision`; for `coord.ABSENT`, that it does not exist."""
+        """Require that `key` is at `revision`. Pass `coord.ABSENT` to require that the key does not exist."""
         self._changes.require_revision(key, revision)
 
     def require_exists(self, key: str) -> None:
@@ -35,7 +35,7 @@ class Changes:
         self._changes.require_exists(key)
 
     def require_value(self, key: str, value: Value) -> None:
-        """Require that `key` holds `value`; see `coord.Transaction.require_value`."""
+        """Require that the value of `key` equals `value`. See `coord.Transaction.require_value`."""
         self._changes.require_value(key, value)
 
     def require_empty(self, prefix: str) -> None:

@@ -1,4 +1,4 @@
-"""The group's members, and a coordinator's health checks, for asyncio."""
+"""The asyncio API for group membership and health checks."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from coord.system.event_loops import outcome_of
 
 
 class Cluster:
-    """Like `coord.Cluster`, whose methods document the arguments and errors. A cancelled change may still happen."""
+    """The async version of `coord.Cluster`, which documents the arguments and errors.
+
+    A membership change may still take effect after its task is cancelled.
+    """
 
     def __init__(self, bridge: Bridge) -> None:
         self._bridge = bridge
@@ -26,19 +29,19 @@ class Cluster:
         return await self._bridge.query(self.sync.members)
 
     async def leader(self) -> str | None:
-        """Return the leader's name, or None if no leader is known."""
+        """Return the leader's name, or None if there is no known leader."""
         return await self._bridge.query(self.sync.leader)
 
     async def add(self, name: str, address: str, *, learner: bool = False, timeout: float | None = None) -> None:
-        """Add a member that the others can reach at `address`."""
+        """Add a member that the existing members can reach at `address`."""
         await self._bridge.request(partial(self.sync.add, name, address, learner=learner), timeout)
 
     async def promote(self, name: str, *, timeout: float | None = None) -> None:
-        """Make a learner a voter."""
+        """Promote a learner to a voter."""
         await self._bridge.request(partial(self.sync.promote, name), timeout)
 
     async def demote(self, name: str, *, timeout: float | None = None) -> None:
-        """Make a voter a learner."""
+        """Demote a voter to a learner."""
         await self._bridge.request(partial(self.sync.demote, name), timeout)
 
     async def remove(self, name: str, *, force: bool = False, timeout: float | None = None) -> None:
@@ -46,7 +49,7 @@ class Cluster:
         await self._bridge.request(partial(self.sync.remove, name, force=force), timeout)
 
     async def replace(self, name: str, address: str, *, force: bool = False, timeout: float | None = None) -> None:
-        """Replace a member whose disk is lost with a new one of the same name."""
+        """Replace a member that has lost its disk with a new member of the same name."""
         await self._bridge.request(partial(self.sync.replace, name, address, force=force), timeout)
 
     async def end_session(self, session: int, *, timeout: float | None = None) -> None:
@@ -54,7 +57,7 @@ class Cluster:
         await self._bridge.request(partial(self.sync.end_session, session), timeout)
 
     async def history(self, timeout: float | None = None) -> list[LeaderChange]:
-        """Return the changes of leader, oldest first."""
+        """Return the group's leader changes, oldest first."""
         return await self._bridge.request(self.sync.history, timeout)
 
     async def transfer_leadership(self, to: str | None = None, timeout: float | None = None) -> None:
@@ -69,11 +72,11 @@ class Health:
     """
 
     def __init__(self, sync: coord.health.Health) -> None:
-        """Use `Coordinator.health`."""
+        """Wrap the synchronous health checks. Applications should call `Coordinator.health` instead."""
         self.sync = sync
 
     async def alive(self) -> str:
-        """Check that the background thread works. If it does not, restart the process."""
+        """Check that the background thread is working. Restart the process if this check fails."""
         return await outcome_of(spawn(self.sync.alive))
 
     async def ready(self) -> str:

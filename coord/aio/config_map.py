@@ -1,4 +1,4 @@
-"""The config map for asyncio. Writes, and a member's reads of one key, use no thread."""
+"""The config map for asyncio. Writes do not need a pool thread, and neither do single-key reads on a member."""
 
 from __future__ import annotations
 
@@ -27,8 +27,11 @@ from coord.system.event_loops import TaskWaiter
 
 
 class ConfigMap:
-    """Like `coord.ConfigMap`, whose methods document the arguments and errors. It is not a dict, because operators
-    cannot be awaited: use `get`, `put`, `delete` and `keys`. A cancelled write may still take effect."""
+    """The async version of `coord.ConfigMap`, which documents the arguments and errors.
+
+    This class is not a dict, because operators cannot be awaited. Use `get`, `put`, `delete` and `keys` instead. A
+    write may still take effect after its task is cancelled.
+    """
 
     def __init__(self, coordinator: HasBridge | Bridge) -> None:
         self._bridge = bridge_of(coordinator)
@@ -51,7 +54,7 @@ class ConfigMap:
         max_age: float | None = None,
         min_revision: int | None = None,
     ) -> Any:
-        """Return the value of `key`, or `default`."""
+        """Return the value of `key`, or `default` if the key does not exist."""
         return await self._read(partial(self.sync.get, key, default), linearizable, timeout, max_age, min_revision)
 
     async def entry(
@@ -63,7 +66,7 @@ class ConfigMap:
         max_age: float | None = None,
         min_revision: int | None = None,
     ) -> Entry | None:
-        """Return the `Entry` of `key`, or None."""
+        """Return the `Entry` of `key`, or None if the key does not exist."""
         entry: Entry | None = await self._read(
             partial(self.sync.entry, key), linearizable, timeout, max_age, min_revision
         )
@@ -72,7 +75,7 @@ class ConfigMap:
     async def entries(
         self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
     ) -> list[Entry]:
-        """Return the `Entry` of each key that starts with `prefix`, in order, all at one revision."""
+        """Return the `Entry` of each key that starts with `prefix`, sorted by key and read at a single revision."""
         return await self._bridge.request(partial(self.sync.entries, prefix, linearizable=linearizable), timeout)
 
     async def keys(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[str]:
@@ -82,11 +85,11 @@ class ConfigMap:
     async def items(
         self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
     ) -> list[tuple[str, Any]]:
-        """Return the keys that start with `prefix` and their values, in order, all at one revision."""
+        """Return a (key, value) pair for each key that starts with `prefix`, sorted and read at a single revision."""
         return await self._bridge.request(partial(self.sync.items, prefix, linearizable=linearizable), timeout)
 
     async def values(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[Any]:
-        """Return the values of the keys that start with `prefix`, in key order, all at one revision."""
+        """Return the values of the keys that start with `prefix`, sorted by key and read at a single revision."""
         return await self._bridge.request(partial(self.sync.values, prefix, linearizable=linearizable), timeout)
 
     async def snapshot(self) -> Mapping[str, Any]:
@@ -94,11 +97,12 @@ class ConfigMap:
         return await self._bridge.query(self.sync.snapshot)
 
     async def revision(self) -> int:
-        """Return the revision of the newest change that plain reads include."""
+        """Return the revision of the latest change that is visible to default (non-linearizable) reads."""
         return await self._bridge.query(lambda: self.sync.revision)
 
     def age(self) -> float:
-        """Return an upper bound on the staleness of plain reads, in seconds. Infinite before a lazy start."""
+        """Return the maximum staleness of default reads in seconds, or infinity if a lazy handle has not started
+        yet."""
         return float("inf") if self._bridge.is_deferred else self.sync.age()
 
     # -- writing
@@ -129,7 +133,7 @@ class ConfigMap:
         return bool((await _write(self._bridge, commands.delete, writes.delete_arguments(key, revision), timeout))[2])
 
     async def delete_prefix(self, prefix: str, *, timeout: float | None = None) -> int:
-        """Delete all keys that start with `prefix`, and return their number."""
+        """Delete all keys that start with `prefix`, and return how many were deleted."""
         return (await _write(self._bridge, commands.delete_prefix, writes.prefix_arguments(prefix), timeout))[2]
 
     async def renew(self, key: str, ttl: float, *, revision: int | None = None, timeout: float | None = None) -> None:
@@ -156,7 +160,7 @@ class ConfigMap:
         return await self._bridge.query(self.sync.setdefault, key, default)
 
     def clear(self) -> None:
-        """Always raise TypeError, because it would delete the configuration of all processes."""
+        """Raise TypeError. Clearing the map is not allowed, because it would delete the config of every process."""
         self.sync.clear()
 
     def transaction(self, *, timeout: float | None = None) -> Transaction:
@@ -177,9 +181,11 @@ class ConfigMap:
         exact: bool = False,
         on_end: Callable[[CoordError | None], object] | None = None,
     ) -> Watch:
-        """Watch the keys that start with `prefix`: `async for event in config.watch("db/")`. If the watch ends other
-        than by `close` or `timeout`, the iteration raises the reason. `callback` and `on_end` may be coroutine
-        functions."""
+        """Watch the keys that start with `prefix`: `async for event in config.watch("db/")`.
+
+        Iteration stops after `close` or `timeout`. If the watch ends for any other reason, iteration raises the error.
+        `callback` and `on_end` may be coroutine functions.
+        """
         if on_end is not None and prefix:
             commands.check_key(prefix)
         begin = partial(open_watch, self._bridge.caller, prefix, from_revision, initial, conflate, timeout, exact=exact)
@@ -195,7 +201,7 @@ class ConfigMap:
         max_age: float | None,
         min_revision: int | None,
     ) -> Any:
-        """Call `read` directly if it reads a member's own copy without waiting, and otherwise on a thread."""
+        """Call `read` directly if the member's local copy can serve it without blocking. Otherwise use a thread."""
         bridge, loop = self._bridge, await self._bridge.running_loop()
         view = bridge.caller.view
         if view is self._current_view and max_age is None and min_revision is None:
@@ -219,7 +225,8 @@ class ConfigMap:
 
 
 class Transaction(Changes):
-    """Like `coord.Transaction`. `async with` commits it at the end of the block, unless the block raised."""
+    """The async version of `coord.Transaction`. An `async with` block commits on exit, unless it raises an
+    exception."""
 
     def __init__(self, bridge: Bridge, timeout: float | None) -> None:
         self._bridge, self._timeout = bridge, timeout

@@ -44,8 +44,9 @@ class Coordinator:
     """The asyncio version of `coord.Coordinator`, which documents the arguments and errors. `sync` is the wrapped
     coordinator.
 
-    `async with` starts and stops the coordinator; if it is already running, it is left running. Async callbacks and
-    hooks run on the event loop that started it, or, once that loop has ended, on the next loop that uses it.
+    `async with` starts and stops the coordinator. A coordinator that was already running is left running. Async
+    callbacks and hooks run on the event loop that started the coordinator. After that event loop ends, they run on the
+    next event loop that uses the coordinator.
     """
 
     def __init__(self, sync: coordinators.Coordinator | Coordinator, *, timeout: float = 30.0) -> None:
@@ -88,7 +89,7 @@ class Coordinator:
 
     @property
     def has_copy(self) -> bool:
-        """Whether this coordinator is a member, whose plain reads use its own copy of the map."""
+        """Whether this coordinator is a member, and therefore serves default reads from its local copy of the map."""
         return isinstance(self._caller.view, LocalView)
 
     @property
@@ -96,10 +97,12 @@ class Coordinator:
         return self._session
 
     async def call(self, function: Callable[..., T], *arguments: Any, **keywords: Any) -> T:
-        """Run a short blocking call, such as `hold.renew`, on the coordinator's thread pool, and return its result. If
-        the task is cancelled, a function that has begun continues. Raises TypeError for a coroutine function."""
+        """Run a short blocking call, such as `hold.renew`, on the coordinator's thread pool, and return its result.
+
+        If the task is cancelled, a call that has already started continues. Raises TypeError for a coroutine function.
+        """
         if is_async(function):
-            raise TypeError(f"{name_of(function)} is a coroutine function. Await it instead of passing it to call.")
+            raise TypeError(f"{name_of(function)} is a coroutine function. Await it instead of passing it to call().")
         return await self._bridge.call(function, *arguments, **keywords)
 
     # -- lifecycle
@@ -160,7 +163,7 @@ class Coordinator:
         return await self.cluster.members()
 
     def health(self) -> Health:
-        """Return the checks for probes: `await health.ready()` and so on."""
+        """Return the health checks for probes, such as `await health.ready()`."""
         return Health(self.sync.health())
 
     async def wait_ready(self, timeout: float | None = None) -> bool:
@@ -195,29 +198,32 @@ class Coordinator:
     async def run_transaction(
         self, fn: Callable[[DistributedTransaction], Awaitable[T]], attempts: int = 5, *, timeout: float | None = None
     ) -> T:
-        """Await `fn(tx)` in a `transaction()`, in the caller's task, commit, and return the function's result. Retries
-        after a transient failure, like `coord.Coordinator.run_transaction`."""
+        """Await `fn(tx)` inside a new transaction, commit the transaction, and return the function's result.
+
+        `fn` runs in the caller's task. Transient failures are retried, as in `coord.Coordinator.run_transaction`.
+        """
         result: T = await run_transaction(partial(self.transaction, timeout=timeout), fn, attempts)
         return result
 
     def register(self, name: str) -> Register:
-        """Return a handle on one value that can be read and written while the group has no leader."""
+        """Return a handle on a single value that can be read and written even while the group has no leader."""
         return Register(self, self.sync.register(name))
 
     async def registers(self, prefix: str = "", *, decisions: bool = False, timeout: float | None = None) -> list[str]:
-        """Return the names of the registers, or of the `decisions`, that start with `prefix`, in order."""
+        """Return the sorted names of the registers that start with `prefix`. Set `decisions` to list decisions
+        instead."""
         return await self._bridge.request(partial(self.sync.registers, prefix, decisions=decisions), timeout)
 
     async def decide(self, name: str, value: Value, *, ttl: float | None = None, timeout: float | None = None) -> Any:
-        """Propose `value`, and return the value that is decided for `name`."""
+        """Propose `value` for the decision `name`, and return the winning value. The first proposal wins."""
         return await self._bridge.request(partial(self.sync.decide, name, value, ttl=ttl), timeout)
 
     async def decided(self, name: str, default: Any = None, *, timeout: float | None = None) -> Any:
-        """Return the value that is decided for `name`, or `default`."""
+        """Return the value of the decision `name`, or `default` if nothing has been decided."""
         return await self._bridge.request(partial(self.sync.decided, name, default), timeout)
 
     async def forget(self, name: str, *, timeout: float | None = None) -> bool:
-        """Remove a decision, and return whether there was one."""
+        """Remove a decision, and return whether it existed."""
         return await self._bridge.request(partial(self.sync.forget, name), timeout)
 
     # -- locks, jobs and elections
@@ -321,7 +327,7 @@ class Coordinator:
         return schedule(self._bridge, name, when, tz=tz, grace=grace, attempts=attempts, retry=retry)
 
     async def check_sequencer(self, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
-        """Return whether the hold identified by `text`, a `Hold.sequencer`, is still valid."""
+        """Return whether the lock acquisition identified by `text` (see `Hold.sequencer`) is still valid."""
         return await self._bridge.request(partial(self.sync.check_sequencer, text, linearizable=linearizable), timeout)
 
     def election(
@@ -376,7 +382,7 @@ class Coordinator:
         on_stuck: Literal["log", "abort"] | Callable[..., object] = "log",
         lock_delay: float | None = None,
     ) -> Shards:
-        """Return a handle on items that are divided among the live workers. `on_stuck` may be a coroutine function."""
+        """Return a handle that distributes items among the live workers. `on_stuck` may be a coroutine function."""
         shards = self.sync.shards(
             name,
             count=count,
@@ -392,7 +398,7 @@ class Coordinator:
         return Party(self._bridge, self.sync.party(name, value, member=member))
 
     def barrier(self, name: str) -> Barrier:
-        """Return a handle on a barrier, at which processes wait until it is removed."""
+        """Return a barrier that blocks processes until it is removed."""
         return Barrier(self._bridge, self.sync.barrier(name))
 
     def double_barrier(self, name: str, count: int) -> DoubleBarrier:

@@ -36,7 +36,7 @@ class Election:
     function runs on a thread. In both cases, the candidate keeps the lock until the hook has returned."""
 
     def __init__(self, coordinator: HasBridge | Bridge, election: elections.Election) -> None:
-        """Use `Coordinator.election`."""
+        """Wrap a synchronous election. Applications should call `Coordinator.election` instead."""
         self.sync = election
         self._bridge = bridge_of(coordinator)
 
@@ -55,7 +55,7 @@ class Election:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this candidate leads now."""
+        """Whether this candidate is currently the leader."""
         return self.sync.is_leader
 
     def on_elected(self, fn: Hook) -> Hook:
@@ -75,7 +75,10 @@ class Election:
         return fn
 
     def volunteer(self) -> None:
-        """Campaign until `resign` or `close`. May be called before the coordinator starts. Does not block."""
+        """Start campaigning, and continue until `resign` or `close` is called.
+
+        This method does not block, and may be called before the coordinator starts.
+        """
         self._bridge.callbacks.bind()
         self.sync.volunteer()
 
@@ -89,14 +92,20 @@ class Election:
         return await self._bridge.end_work(self.sync.close)
 
     def lead(self, timeout: float | None = -1) -> Lead:
-        """`async with election.lead() as leadership` enters when elected, and resigns at the end. If the leadership
-        ends earlier, the block is cancelled and raises LeadershipLost."""
+        """Return a context manager that waits to be elected on entry, and resigns on exit.
+
+        Use it as `async with election.lead() as leadership`. If leadership ends before the block does, the block is
+        cancelled and raises LeadershipLost.
+        """
         return Lead(self._bridge, self.sync, timeout)
 
     async def run(self, fn: Callable[..., Awaitable[T]], *arguments: Any, **keywords: Any) -> T | None:
-        """Campaign, and await `fn(leadership, ...)` in this task when elected. If the leadership is lost meanwhile,
-        cancel `fn` and campaign again. Otherwise resign when `fn` ends, and return its result or raise its error.
-        If the election is resigned or closed elsewhere, cancel `fn` and return None."""
+        """Campaign for leadership, and await `fn(leadership, ...)` in the current task once elected.
+
+        When `fn` ends, the candidate resigns, and this method returns the function's result or raises its exception. If
+        leadership is lost first, `fn` is cancelled and the candidate campaigns again. If other code calls `resign` or
+        `close`, `fn` is cancelled and this method returns None.
+        """
         check_callable(fn, "Election.run")
         while True:
             lead = self.lead()
@@ -127,14 +136,15 @@ class Election:
 
 
 class Observation(Subscription):
-    """Like `coord.Observation`: an asynchronous iterator of leaders, unless it has a callback."""
+    """The async version of `coord.Observation`. Without a callback, it is an async iterator of leader changes."""
 
     def __init__(
         self, bridge: Bridge, election: elections.Election, callback: Callable[[Leader | None], object] | None
     ) -> None:
-        """Use `Election.observe`."""
-        #: The wait for the next report. It outlasts a cancelled reader, so that no report is lost. By process,
-        #: because a forked child lacks the parent's thread.
+        """Create an observation. Applications should call `Election.observe` instead."""
+        #: The pending wait for the next update, which outlives a cancelled reader so that no update is lost. It is
+        #: keyed
+        #: by process id, because a forked child does not have the parent's thread.
         self._next: dict[int, Future[Leader | bool | None]] = {}
         if callback is None:
             super().__init__(Feed(bridge, election.observe))
@@ -159,8 +169,10 @@ class Observation(Subscription):
 
 
 class Lead:
-    """One campaign and the resulting leadership. A dedicated thread stays in the synchronous `lead` block until the
-    asynchronous block ends."""
+    """The async context manager that `Election.lead` returns.
+
+    A dedicated thread stays inside the synchronous `lead` block until the `async with` block ends.
+    """
 
     def __init__(self, coordinator: HasBridge | Bridge, election: elections.Election, timeout: float | None) -> None:
         self._bridge, self._election, self._timeout = bridge_of(coordinator), election, timeout
@@ -199,7 +211,9 @@ class Lead:
             if error is None or interrupted:
                 raise
         if interrupted:
-            raise LeadershipLost(f"election {self._election.name!r} was resigned while its work ran")
+            raise LeadershipLost(
+                f"The leader of election {self._election.name!r} resigned while its work was still running."
+            )
 
     def _serve(
         self, campaign: Cancellation, elected: TaskWaiter, left: threading.Event, loop: asyncio.AbstractEventLoop
@@ -235,7 +249,7 @@ def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> Callab
 def leader_only(
     bridge: Bridge, name: str, *, otherwise: Any, lock_delay: float | None
 ) -> Callable[[Callable[..., Any]], Any]:
-    """See `Coordinator.leader_only`."""
+    """Implement `Coordinator.leader_only`."""
     bridge.sync.leader_only(name, otherwise=otherwise, lock_delay=lock_delay)
     find = bridge.sync.leader_only(name, lock_delay=lock_delay)(lambda leadership: leadership)
 
@@ -247,7 +261,9 @@ def leader_only(
             leadership: Leadership | None = await bridge.query(find)
             if leadership is None:
                 if otherwise == "raise":
-                    raise NotHeld(f"{bridge.sync.name!r} does not lead {name!r}, so {function.label} was not called")
+                    raise NotHeld(
+                        f"{bridge.sync.name!r} does not lead election {name!r}, so {function.label} was not called."
+                    )
                 return None
             interruption = Interruption(leadership.lost)
             try:

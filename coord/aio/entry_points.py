@@ -1,4 +1,5 @@
-"""`coord.aio.Node`, `connect` and `open`. They start nothing, so a module can call them at import."""
+"""The asyncio entry points: `Node`, `connect` and `open`. They start nothing, so they are safe to call at import
+time."""
 
 from __future__ import annotations
 
@@ -42,8 +43,10 @@ def Node(
     mode: Literal["thread", "process"] = "thread",
     stop_on_sigterm: bool = False,
 ) -> Coordinator:
-    """Return a member of a group, like `coord.Node`. `async with`, or `start`, starts it. `healthcheck` may be a
-    coroutine function."""
+    """Create a group member, like `coord.Node`. Start it with `async with` or `start`.
+
+    `healthcheck` may be a coroutine function.
+    """
     node = coord.node.Node(
         name,
         bind=bind,
@@ -83,8 +86,10 @@ def connect(
     registry: Registry | None = None,
     metrics: int | str | None = None,
 ) -> Coordinator:
-    """Return a client of a group, like `coord.Client`. `addresses` is required. `async with` starts the client,
-    within `timeout` seconds."""
+    """Create a client of a group, like `coord.Client`. Start it with `async with`.
+
+    `addresses` is required. `timeout` limits the startup, in seconds.
+    """
     client = Client(
         addresses,
         group=group,
@@ -127,9 +132,12 @@ def open(
     stop_on_sigterm: bool = False,
     process: str | None = None,
 ) -> Coordinator:
-    """Return a handle on the member that the processes of this host share, like `coord.open`. `async with` starts it,
-    within `timeout` seconds, and can start it again after a stop. With `lazy`, the first awaited call also starts it.
-    `data_dir` is required. `healthcheck` may be a coroutine function."""
+    """Return a handle on the member that all processes on this host share, like `coord.open`.
+
+    `async with` starts the handle, and can restart it after a stop. `timeout` limits the startup, in seconds. With
+    `lazy=True`, the first awaited call also starts the handle. `data_dir` is required. `healthcheck` may be a coroutine
+    function.
+    """
     opened = Opened(
         name,
         data_dir=data_dir,
@@ -163,7 +171,7 @@ def open(
 def _on_event_loop(
     healthcheck: Callable[[], object] | None, coordinator: Callable[[], Coordinator]
 ) -> Callable[[], object] | None:
-    """Return a synchronous health check that awaits `healthcheck` on the event loop of a coordinator created later."""
+    """Wrap `healthcheck` in a synchronous function that awaits it on the coordinator's event loop."""
     if healthcheck is None:
         return None
     check_callable(healthcheck, "healthcheck")

@@ -1,5 +1,8 @@
-"""`once` for coroutine functions. The job's function and the wait for its lock run in the caller's task; the steps that
-read and write records are those of `coord.api.job_run`."""
+"""The `once` decorator for coroutine functions.
+
+The caller's task waits for the job's lock and runs the job's function. `coord.api.job_run` reads and writes the job's
+records.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
-#: For `Run.move_to`: a `stop` on any thread can wait for the run, even on that of the event loop.
+#: A placeholder thread id for `Run.move_to`. It lets `stop` wait for the run on any thread, even the event loop's.
 _NO_THREAD = 0
 #: The runs whose function is executing, and the task of each.
 _executing: dict[Run, weakref.ref[asyncio.Task[Any]]] = {}
@@ -38,8 +41,11 @@ class AsyncJob(Protocol[T_co]):
     """A coroutine function decorated with `Coordinator.once`."""
 
     def __call__(self, *arguments: Any, **keywords: Any) -> Awaitable[T_co | None]:
-        """Run the job unless it is done. Return the function's result, or None if this call did not run it. Pass
-        `key="..."` for a period other than the current one."""
+        """Run the job unless it has already completed for the current period.
+
+        Returns the function's result, or None if this call did not run the function. Pass `key="..."` to run a
+        different period.
+        """
         ...
 
     #: Like a call, but returns a `JobRun`.
@@ -47,7 +53,7 @@ class AsyncJob(Protocol[T_co]):
 
 
 def once(bridge: Bridge, name: Name, **options: Any) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
-    """See `coord.aio.Coordinator.once`."""
+    """Implement `coord.aio.Coordinator.once`."""
     job = JobSettings(bridge.caller, name, **options)
     if callable(job.key):
         check_callable(job.key, "once(key=...)")
@@ -68,8 +74,10 @@ def once(bridge: Bridge, name: Name, **options: Any) -> Callable[[Callable[..., 
 
 
 def on_behalf_of_task(stop: Callable[[float], None]) -> Callable[[float], None]:
-    """Wrap a coordinator's `stop`, which the current task is about to await on another thread, so that it does not wait
-    for a job that this task is running."""
+    """Wrap a coordinator's `stop` method so that it does not wait for jobs that the current task is running.
+
+    The current task awaits the wrapper on another thread.
+    """
     task = this_task()
     runs = [run for run, owner in _executing.copy().items() if owner() is task]
 

@@ -1,4 +1,4 @@
-"""Locks for asyncio. A task that waits for a lock uses no thread."""
+"""Locks for asyncio. Waiting for a lock does not occupy a thread."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from coord.system.event_loops import TaskWaiter, this_task
 
 
 class Lock:
-    """Like `coord.Lock`. If the lock is lost, the block of `async with lock as hold` is cancelled and raises LockLost.
+    """The async version of `coord.Lock`. If the lock is lost, the `async with` block is cancelled and raises LockLost.
 
-    The hold is a `coord.Hold`. Its methods `release`, `renew` and `downgrade` block, so await `Lock.release`, and run
-    the other two through `Coordinator.call`.
+    `async with lock as hold` yields a `coord.Hold`, whose `release`, `renew` and `downgrade` methods block. Await
+    `Lock.release` instead of `hold.release`, and run `renew` and `downgrade` through `Coordinator.call`.
     """
 
     def __init__(self, coordinator: HasBridge | Bridge, lock: locks.Lock) -> None:
-        """Use `Coordinator.lock`."""
+        """Wrap a synchronous lock. Applications should call `Coordinator.lock` instead."""
         self.sync = lock
         self._bridge = bridge_of(coordinator)
         self._blocks = blocks.of_lock(self._bridge.caller, lock.name)
@@ -57,7 +57,7 @@ class Lock:
 
     @property
     def timeout(self) -> float | None:
-        """Seconds for which `async with` waits for the lock."""
+        """How long `async with` waits for the lock, in seconds."""
         return self.sync.timeout
 
     async def acquire(self, blocking: bool = True, timeout: float | None = -1) -> Hold | None:
@@ -66,7 +66,10 @@ class Lock:
         return hold
 
     async def release(self) -> None:
-        """Release the hold of the enclosing block, or else of this handle. Completes even if the task is cancelled."""
+        """Release the lock held by the enclosing `async with` block, or by this handle if there is no such block.
+
+        The release completes even if the task is cancelled.
+        """
         await self._bridge.finish((self._enclosing_hold() or self.sync).release)
 
     async def describe(self) -> LockInfo:
@@ -74,7 +77,7 @@ class Lock:
         return await self._bridge.query(self.sync.describe)
 
     async def locked(self) -> bool:
-        """Return whether this handle would have to wait for a release."""
+        """Return whether this handle would have to wait for another holder to release the lock."""
         return await self._bridge.query(self.sync.locked)
 
     async def __aenter__(self) -> Hold:
@@ -126,7 +129,7 @@ class Lock:
 
 
 async def acquire(bridge: Bridge, lock: locks.Lock, blocking: bool, timeout: float | None) -> Hold | None:
-    """Like `coord.Lock.acquire`, in this task."""
+    """Acquire `lock` in the current task, like `coord.Lock.acquire`."""
     return await _acquire(bridge, lock, blocking, timeout, weakref.ref(this_task()), False)
 
 
@@ -156,7 +159,7 @@ async def _acquire(
 
 
 async def _leave(bridge: Bridge, siblings: blocks.OpenBlocks, block: blocks.Block, error: BaseException | None) -> None:
-    """Release the block's hold. Raises LockLost if it was lost, unless the block has raised an error of its own."""
+    """Release the block's lock. Raises LockLost if the lock was lost, unless the block raised its own exception."""
     siblings.remove(block)
     interrupted = block.end(error)
     if block.interruption.loop.is_closed() and isinstance(error, GeneratorExit):
@@ -168,7 +171,7 @@ async def _leave(bridge: Bridge, siblings: blocks.OpenBlocks, block: blocks.Bloc
 def locked(
     bridge: Bridge, name: Any, *, timeout: float | None, on_busy: Any, **options: Any
 ) -> Callable[[Callable[..., Any]], Any]:
-    """See `Coordinator.locked`."""
+    """Implement `Coordinator.locked`."""
     # Checks the arguments.
     bridge.sync.locked(name, timeout=timeout, on_busy=on_busy, **options)
 

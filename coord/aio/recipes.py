@@ -14,10 +14,10 @@ from coord.errors import CoordError, OutcomeUnknown
 
 
 class Party:
-    """Like `coord.Party`. `async with` joins, and leaves at the end."""
+    """The async version of `coord.Party`. An `async with` block joins the party on entry and leaves it on exit."""
 
     def __init__(self, bridge: Bridge, sync: party.Party) -> None:
-        """Use `Coordinator.party`."""
+        """Wrap a synchronous party. Applications should call `Coordinator.party` instead."""
         self._bridge, self.sync = bridge, sync
 
     @property
@@ -39,7 +39,7 @@ class Party:
         await self._bridge.wait(partial(self.sync.leave, timeout), _nothing)
 
     async def members(self, *, linearizable: bool = False, timeout: float | None = None) -> dict[str, Any]:
-        """Return the value of each party member by name, all at one revision."""
+        """Return a dict that maps each party member's name to its value, read at a single revision."""
         return await self._bridge.request(partial(self.sync.members, linearizable=linearizable), timeout)
 
     def watch(self, callback: Callable[[dict[str, Any]], object]) -> Subscription:
@@ -62,10 +62,10 @@ class Party:
 
 
 class Barrier:
-    """Like `coord.Barrier`."""
+    """The async version of `coord.Barrier`."""
 
     def __init__(self, bridge: Bridge, sync: barrier.Barrier) -> None:
-        """Use `Coordinator.barrier`."""
+        """Wrap a synchronous barrier. Applications should call `Coordinator.barrier` instead."""
         self._bridge, self.sync = bridge, sync
 
     @property
@@ -86,10 +86,10 @@ class Barrier:
 
 
 class DoubleBarrier:
-    """Like `coord.DoubleBarrier`."""
+    """The async version of `coord.DoubleBarrier`."""
 
     def __init__(self, bridge: Bridge, sync: barrier.DoubleBarrier) -> None:
-        """Use `Coordinator.double_barrier`."""
+        """Wrap a synchronous double barrier. Applications should call `Coordinator.double_barrier` instead."""
         self._bridge, self.sync = bridge, sync
 
     @property
@@ -101,13 +101,18 @@ class DoubleBarrier:
         return self.sync.count
 
     async def enter(self, timeout: float | None = None) -> bool:
-        """Wait until `count` participants have arrived. Returns False after `timeout` seconds; -1 waits forever. A
-        cancelled participant withdraws, or leaves the round if that has just begun."""
+        """Wait until `count` participants have arrived. Returns False after `timeout` seconds (-1 waits forever).
+
+        If the task is cancelled, this participant withdraws, or leaves the round if the round has just started.
+        """
         return await self._bridge.wait(partial(self.sync.enter, timeout), partial(_leave_now, self.sync.leave))
 
     async def leave(self, timeout: float | None = None) -> bool:
-        """Leave, and wait until all participants have left. Returns False after `timeout` seconds; -1 waits forever. A
-        cancelled participant leaves in the background."""
+        """Leave the barrier, and wait until all other participants have left.
+
+        Returns False after `timeout` seconds (-1 waits forever). If the task is cancelled, this participant leaves in
+        the background.
+        """
         return await self._bridge.wait(partial(self.sync.leave, timeout), _nothing)
 
     def __repr__(self) -> str:
@@ -115,10 +120,10 @@ class DoubleBarrier:
 
 
 class Counter:
-    """Like `coord.Counter`."""
+    """The async version of `coord.Counter`."""
 
     def __init__(self, bridge: Bridge, sync: counter.Counter) -> None:
-        """Use `Coordinator.counter`."""
+        """Wrap a synchronous counter. Applications should call `Coordinator.counter` instead."""
         self._bridge, self.sync = bridge, sync
 
     @property
@@ -130,7 +135,7 @@ class Counter:
         return self.sync.default
 
     async def value(self) -> int:
-        """Return the value with a plain read, which may miss recent increments by other processes."""
+        """Return the value with a non-linearizable read, which may miss recent increments by other processes."""
         return await self._bridge.query(lambda: self.sync.value)
 
     async def get(self, *, timeout: float | None = None) -> int:
@@ -143,7 +148,7 @@ class Counter:
 
 
 def _leave_now(leave: Callable[[float], object]) -> None:
-    """Leave in the background, after a cancelled attempt to join or enter has succeeded."""
+    """Leave in the background. This undoes a `join` or `enter` that succeeded after its task was cancelled."""
     with suppress(CoordError):
         leave(0)
 

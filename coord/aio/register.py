@@ -13,11 +13,14 @@ from coord.machine.values import Value
 
 
 class Register:
-    """Like `coord.Register`, whose methods document the errors. A cancelled write may still take effect.
-    `RegisterUnknown.resolve` blocks, so run it through `Coordinator.call`."""
+    """The async version of `coord.Register`, which documents the errors.
+
+    A write may still take effect after its task is cancelled. `RegisterUnknown.resolve` blocks, so run it through
+    `Coordinator.call`.
+    """
 
     def __init__(self, coordinator: HasBridge | Bridge, sync: registers.Register) -> None:
-        """Use `Coordinator.register`."""
+        """Wrap a synchronous register. Applications should call `Coordinator.register` instead."""
         self.sync = sync
         self._bridge = bridge_of(coordinator)
 
@@ -26,11 +29,11 @@ class Register:
         return self.sync.name
 
     async def get(self, default: Any = None, *, timeout: float | None = None) -> Any:
-        """Return the value, or `default`."""
+        """Return the register's value, or `default` if the register is empty."""
         return await self._bridge.request(partial(self.sync.get, default), timeout)
 
     async def entry(self, *, timeout: float | None = None) -> RegisterEntry | None:
-        """Return the value with its version, or None."""
+        """Return the register's value and version, or None if the register is empty."""
         return await self._bridge.request(self.sync.entry, timeout)
 
     async def set(self, value: Value, *, timeout: float | None = None) -> int:
@@ -42,11 +45,11 @@ class Register:
         return await self._bridge.request(partial(self.sync.compare_and_set, value, version=version), timeout)
 
     async def increment(self, amount: int = 1, *, timeout: float | None = None) -> int:
-        """Add to an integer value, and return the sum."""
+        """Add `amount` to the register's integer value, and return the sum."""
         return await self._bridge.request(partial(self.sync.increment, amount), timeout)
 
     async def delete(self, *, version: int | None = None, timeout: float | None = None) -> bool:
-        """Delete the value, and return whether there was one."""
+        """Delete the register's value, and return whether a value existed."""
         return await self._bridge.request(partial(self.sync.delete, version=version), timeout)
 
     async def update(self, fn: Callable[[Any], Any], *, default: Any = None, timeout: float | None = None) -> Any:

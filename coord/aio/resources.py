@@ -1,5 +1,7 @@
-"""Lets a thread use asynchronous database connections. Their statements always run on the application's event loop,
-because connections and pools are bound to it."""
+"""Lets a thread use async database connections.
+
+Statements always run on the application's event loop, because the connections and pools are bound to that loop.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +28,10 @@ _SQLALCHEMY = "sqlalchemy.ext.asyncio"
 
 
 def wait_on(loop: asyncio.AbstractEventLoop | None, what: str, awaitable: Any) -> Any:
-    """Block this thread while `loop` awaits `awaitable`. Raises ClosedError if the loop closes or cancels it."""
+    """Await `awaitable` on `loop`, and block the current thread until it completes.
+
+    Raises ClosedError if the event loop closes or cancels the awaitable.
+    """
     try:
         return block_on(awaitable, loop, what)
     except asyncio.CancelledError:
@@ -35,8 +40,11 @@ def wait_on(loop: asyncio.AbstractEventLoop | None, what: str, awaitable: Any) -
 
 
 async def check_out(resource: Any) -> Any:
-    """Return the resource to enlist. This runs in the caller's task, which may be the scope of a session, and which can
-    be cancelled while it waits for the pool."""
+    """Return the resource to enlist, after checking out its connection if it is a SQLAlchemy session.
+
+    This runs in the caller's task, because a scoped session may be tied to that task, and so that the wait for the pool
+    can be cancelled.
+    """
     if is_instance(resource, ASYNC_SCOPED_SESSION):
         resource = resource()
     if is_instance(resource, f"{_SQLALCHEMY}.AsyncSession") and resource.sync_session.bind is not None:
@@ -45,7 +53,7 @@ async def check_out(resource: Any) -> Any:
 
 
 class RecoveryConnections:
-    """Opens the asynchronous connections of one coordinator's recovery."""
+    """Opens async database connections for a coordinator's transaction recovery."""
 
     def __init__(self, bridge: Bridge) -> None:
         self._bridge = bridge
@@ -53,8 +61,11 @@ class RecoveryConnections:
         self._open: dict[Future[None], int] = {}
 
     def blocking(self, connect: Callable[[], Any], mode: Mode) -> Callable[[], Any]:
-        """Return a `connect` for the recovery thread. It returns a synchronous connection unchanged. For an
-        asynchronous one, it returns a context manager that yields the participant."""
+        """Wrap `connect` so that the recovery thread can call it.
+
+        The wrapper returns a synchronous connection unchanged. For an async connection, it returns a context manager
+        that yields the participant.
+        """
         if is_instance(connect, ASYNC_SCOPED_SESSION):
             connect = cast(Any, connect).session_factory  # recovery is in no scope
 
@@ -66,7 +77,7 @@ class RecoveryConnections:
         return blocking
 
     async def wait_closed(self, timeout: float) -> None:
-        """Wait for the last rounds of a stopped coordinator, which need the event loop to close their connections."""
+        """Wait until recovery has closed its connections after a stop. Closing them requires the event loop."""
         if closing := [outcome_of(closed) for closed, pid in self._open.copy().items() if pid == os.getpid()]:
             await asyncio.wait(closing, timeout=timeout)
 
@@ -87,7 +98,7 @@ class RecoveryConnections:
 
 
 def _open(result: Any, connect: Callable[[], Any], wait: Await, stack: ExitStack) -> Any:
-    """Return the connection or session for the `result` of `connect`. `stack` closes it, or returns it to its pool."""
+    """Turn the result of `connect` into an open connection or session, and register its cleanup on `stack`."""
 
     def enter(manager: Any) -> Any:
         entered = wait(manager.__aenter__())

@@ -53,8 +53,10 @@ class _AsyncSchedule(Schedule):
 
 
 async def _catch_exit(work: Awaitable[T]) -> tuple[T | None, SystemExit | None]:
-    """Return the result of `work`, or its SystemExit, which would end the event loop. An exit from a signal handler
-    that has interrupted the job is meant for the process, and is raised."""
+    """Await `work`, and return any SystemExit instead of letting it stop the event loop.
+
+    A SystemExit from a signal handler that interrupted the job is re-raised, because it is meant to end the process.
+    """
     try:
         return await work, None
     except SystemExit as error:
@@ -67,7 +69,7 @@ async def _catch_exit(work: Awaitable[T]) -> tuple[T | None, SystemExit | None]:
 def schedule(
     bridge: Bridge, name: str, when: str | float, **options: Any
 ) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
-    """See `coord.aio.Coordinator.schedule`."""
+    """Implement `coord.aio.Coordinator.schedule`."""
     declared = _AsyncSchedule(bridge, name, when, **options)
 
     def decorate(fn: Callable[..., Awaitable[T]]) -> AsyncJob[T]:

@@ -11,8 +11,11 @@ from coord.system.event_loops import running_event_loop
 
 
 class Session(session.Session):
-    """Like `coord.Session`; nothing is awaited. Until a lazy handle or a forked child has started, the state is
-    SUSPENDED, and reading `id` blocks for the start: await `Coordinator.wait_ready` first."""
+    """The asyncio version of `coord.Session`. None of its methods are coroutines.
+
+    Until a lazy handle or a forked child has started, the state is SUSPENDED, and reading `id` blocks until startup
+    completes. Await `Coordinator.wait_ready` first to avoid this.
+    """
 
     def __init__(self, bridge: Bridge) -> None:
         super().__init__(bridge.caller)
@@ -24,16 +27,16 @@ class Session(session.Session):
         return self.SUSPENDED if self._deferred(self._bridge.caller.running_loop) else super().state
 
     def remaining(self) -> float:
-        """Return for how many seconds this session's locks cannot pass to another session."""
+        """Return the number of seconds during which no other session can acquire this session's locks."""
         return 0.0 if self._deferred(self._bridge.caller.running_loop) else super().remaining()
 
     def on_change(self, fn: Callable[[str], object]) -> Callable[[str], object]:
-        """Call `fn(state)` after each change, in order, and return `fn`. It may be a coroutine function."""
+        """Call `fn(state)` after each state change, in order, and return `fn`. `fn` may be a coroutine function."""
         self._bridge.sync.session.on_change(self._bridge.callbacks.queued(fn, "on_change"))
         return fn
 
     def beat(self, within: float | None = None) -> None:
-        """Send an application heartbeat, and promise the next one within `within` seconds."""
+        """Send an application heartbeat. The next heartbeat must follow within `within` seconds."""
         beat = partial(self._bridge.sync.session.beat, within)
         if not self._deferred(beat):
             beat()

@@ -13,10 +13,10 @@ from coord.api.recipes.shards import handle
 
 
 class Shards:
-    """Like `coord.Shards`. Each item that this process owns is a task on the coordinator's event loop."""
+    """The async version of `coord.Shards`. Each item that this process owns runs as a task on the event loop."""
 
     def __init__(self, bridge: Bridge, sync: handle.Shards) -> None:
-        """Use `Coordinator.shards`."""
+        """Wrap a synchronous shard set. Applications should call `Coordinator.shards` instead."""
         self._bridge, self.sync = bridge, sync
 
     @property
@@ -24,18 +24,24 @@ class Shards:
         return self.sync.name
 
     def on_assigned(self, fn: Hook) -> Hook:
-        """Become a worker, call `fn(shard)` for each item that it owns, and return `fn`. Does not block. A coroutine
-        function is cancelled when `shard.stopping` is set, and the item is released when the function has ended."""
+        """Make this process a worker, and call `fn(shard)` for each item assigned to it. Returns `fn` without blocking.
+
+        A coroutine function is cancelled when `shard.stopping` is set. The item is released after the function has
+        ended.
+        """
         self.sync.on_assigned(elected_hook(self._bridge, fn, "on_assigned"))
         return fn
 
     async def owners(self, *, timeout: float | None = None) -> dict[Any, str | None]:
-        """Return the name of each item's owner, or None for an item without an owner. Unavailable after `timeout`."""
+        """Return a dict that maps each item to its owner's name, or to None. Raises Unavailable on timeout."""
         return await self._bridge.request(self.sync.owners, timeout)
 
     async def close(self) -> bool:
-        """Hand all items over, permanently. Returns True when their functions have ended and the items are released,
-        and False after `stop_timeout`. Completes even if the task is cancelled."""
+        """Hand all items over to other workers, and permanently stop being a worker.
+
+        Returns True once all functions have ended and the items are released, or False after `stop_timeout`. The
+        handover completes even if the task is cancelled.
+        """
         return await self._bridge.end_work(self.sync.close)
 
     def __repr__(self) -> str:

@@ -26,17 +26,21 @@ SubscriptionT = TypeVar("SubscriptionT", bound="Subscription")
 
 
 class Feed(Generic[C]):
-    """Opens a synchronous watch or observation, which may block, and closes it. `close` may come first."""
+    """Opens and closes a synchronous watch or observation. Opening may block, and `close` may be called before it."""
 
     def __init__(self, bridge: Bridge, open: Callable[[], C], on_close: Callable[[], None] | None = None) -> None:
         self._bridge, self._open, self._on_close = bridge, open, on_close
-        #: By process, because a forked child lacks the thread that completes the parent's.
+        #: Keyed by process id, because a forked child does not have the thread that completes the parent's future.
         self._openings: dict[int, Future[C]] = {}
         self.source: C | None = None
         self.closed = False
 
     def start(self) -> None:
-        """Open it for a callback. Without a running event loop, block and raise errors; else log them."""
+        """Open the source for a callback.
+
+        On an event loop, the source opens in the background and errors are logged. Otherwise this call blocks and
+        raises any error.
+        """
         if running_event_loop() is None:
             self._open_now()
         else:
@@ -46,7 +50,7 @@ class Feed(Generic[C]):
         if self.source is None:
             return await outcome_of(self._begin())
         if self._bridge.is_deferred:
-            await self._bridge.running_loop()  # resumes it in a forked child, or raises ForkedError
+            await self._bridge.running_loop()  # in a forked child, resumes the source or raises ForkedError
         return self.source
 
     def close(self) -> None:
@@ -74,8 +78,11 @@ def _log_failure(opening: Future[Any]) -> None:
 
 
 class Subscription:
-    """A watch or an observation. `await` it, or enter it with `async with`, to wait until it is open; both raise the
-    error if it cannot be opened. The end of the `async with` block closes it."""
+    """The base class of async watches and observations.
+
+    To wait until the subscription is open, await it or enter it with `async with`. Either form raises an error if the
+    subscription cannot be opened. Exiting the `async with` block closes the subscription.
+    """
 
     def __init__(self, feed: Feed[Any]) -> None:
         self._feed = feed

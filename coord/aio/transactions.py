@@ -34,16 +34,16 @@ _log = Log("coord.transactions")
 
 class _OnThread(Changes, Generic[Sync]):
     def __init__(self, bridge: Bridge, sync: Sync) -> None:
-        """Use `Coordinator.transaction`."""
+        """Wrap a synchronous transaction. Applications should call `Coordinator.transaction` instead."""
         super().__init__(sync)
         self.sync: Sync = sync
         self._bridge = bridge
-        # Not the coordinator's threads: all of them may wait for a row that only this commit releases.
+        # Do not use the coordinator's pool, whose threads may all be waiting for a row that only this commit releases.
         self._thread = ThreadPoolExecutor(1, "coord-transaction")
 
     @property
     def id(self) -> str:
-        """The id for `Transactions.status`."""
+        """The transaction id, which can be passed to `Transactions.status`."""
         return self.sync.id
 
     async def rollback(self) -> None:
@@ -67,7 +67,7 @@ class _OnThread(Changes, Generic[Sync]):
         except Exception as error:
             if "same thread" in str(error):
                 raise ConfigurationError(
-                    "coord.aio commits on a thread; connect with check_same_thread=False"
+                    "coord.aio commits on a separate thread. Open the connection with check_same_thread=False."
                 ) from error
             raise
 
@@ -88,41 +88,45 @@ class _OnThread(Changes, Generic[Sync]):
 
 
 class DistributedTransaction(_OnThread[transaction.DistributedTransaction]):
-    """Like `coord.DistributedTransaction`, for `async with`.
+    """The async version of `coord.DistributedTransaction`. Use it in an `async with` block.
 
     If the task is cancelled during the commit, it waits for the commit to finish, and the commit may succeed.
     """
 
     @property
     def revision(self) -> int | None:
-        """After the commit, the revision of the decision."""
+        """The revision at which the group recorded the commit decision, or None before the commit."""
         return self.sync.revision
 
     async def enlist(self, resource: T, *, name: str, mode: Mode = None) -> T:
-        """Begin a transaction on `resource` that ends with this one, and return `resource`. Also accepts psycopg's
-        `AsyncConnection`, an asyncpg connection, and SQLAlchemy's `AsyncSession` or `async_scoped_session` with either
-        driver. A sqlite3 connection needs `check_same_thread=False`."""
+        """Add `resource` to this distributed transaction, begin a local transaction on it, and return `resource`.
+
+        In addition to synchronous resources, this accepts a psycopg `AsyncConnection`, an asyncpg connection, and a
+        SQLAlchemy `AsyncSession` or `async_scoped_session` with either driver. A sqlite3 connection needs
+        `check_same_thread=False`.
+        """
         await self._enlist(resource, mode, partial(self.sync.enlist, name=name, mode=mode))
         return resource
 
     async def commit(self) -> int:
-        """Commit everything, and return the revision of the decision, or 0."""
+        """Commit all changes. Returns the revision at which the group recorded the decision, or 0 if it recorded
+        none."""
         return await self._step(self.sync.commit)
 
 
 class ThreePhaseTransaction(_OnThread[three_phase.ThreePhaseTransaction]):
-    """Like `coord.ThreePhaseTransaction`, for `async with`.
+    """The async version of `coord.ThreePhaseTransaction`. Use it in an `async with` block.
 
     If the task is cancelled during the commit, it waits for the commit to finish, and the commit may succeed.
     """
 
     async def enlist(self, resource: T, *, name: str) -> T:
-        """Like `DistributedTransaction.enlist`, for a registered resource that can prepare."""
+        """Add a resource like `DistributedTransaction.enlist`. The resource must be registered and support prepare."""
         await self._enlist(resource, None, partial(self.sync.enlist, name=name))
         return resource
 
     def call(self, member: str, name: str, argument: Value = None) -> None:
-        """At the commit, have `member` call the `work` that it has registered for the resource `name`."""
+        """Ask `member` to call the `work` function that it registered for the resource `name`, during the commit."""
         self.sync.call(member, name, argument)
 
     async def commit(self) -> None:
@@ -131,7 +135,7 @@ class ThreePhaseTransaction(_OnThread[three_phase.ThreePhaseTransaction]):
 
 
 class Transactions:
-    """Like `coord.Transactions`, whose methods document the arguments and errors."""
+    """The async version of `coord.Transactions`, which documents the arguments and errors."""
 
     def __init__(self, bridge: Bridge) -> None:
         self._bridge = bridge
@@ -149,12 +153,12 @@ class Transactions:
         mode: Mode = None,
         work: Callable[[Any, Any], object] | None = None,
     ) -> None:
-        """Register the resource `name`, so that this process can recover transactions that any process left there.
+        """Register the resource `name`, so that this process can recover any process's unfinished transactions on it.
 
         connect: called on a thread. It may also be an `async_sessionmaker`, or return an awaitable or an async context
             manager, as `asyncpg.connect` and `pool.acquire` do. Such a connection is opened and used on the
             coordinator's event loop, so this worker recovers only while that loop runs.
-        work: runs on a thread. With it, `connect` must be synchronous too. Raises TypeError for a coroutine function.
+        work: runs on a thread, and requires a synchronous `connect`. A coroutine function raises TypeError.
         """
         self._bridge.callbacks.bind()
         if work is None and not hasattr(connect, "cursor"):  # `sync` rejects a connection in place of a function
@@ -182,10 +186,10 @@ class Transactions:
         finished: Sequence[str] = (),
         timeout: float | None = None,
     ) -> TransactionStatus:
-        """Abort the transaction unless it is decided, finish its branches, and return its status."""
+        """Finish all branches of a transaction, and return its status. An undecided transaction is aborted."""
         return await self._bridge.request(partial(self.sync.resolve, id, outcome=outcome, finished=finished), timeout)
 
 
 async def wait_for_recovery(transactions: Transactions, timeout: float) -> None:
-    """After a stop, wait until recovery has closed its asynchronous connections. The event loop may end next."""
+    """Wait until recovery has closed its async connections, because the event loop may end right after a stop."""
     await transactions._connections.wait_closed(timeout)

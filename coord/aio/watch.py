@@ -1,5 +1,8 @@
-"""`coord.aio.Watch`. Events stay in the synchronous watch until the event loop takes them, so they are conflated or
-bounded in the same way as for a thread."""
+"""Config watches for asyncio.
+
+Events stay in the synchronous watch until the event loop reads them, so they are conflated and bounded in the same way
+as for a synchronous reader.
+"""
 
 from __future__ import annotations
 
@@ -24,9 +27,11 @@ _log = Log("coord.config")
 
 
 class Watch(Subscription):
-    """An asynchronous iterator of events, unless it has a callback. It opens when it is awaited, entered or first
-    iterated; with a callback it opens immediately. If a wait for an event is cancelled, the next wait continues from
-    there. A watch without a callback is closed when it is garbage-collected."""
+    """A watch on config keys. Without a callback, it is an async iterator of events.
+
+    A watch with a callback opens immediately. A watch without a callback opens when it is awaited, entered or first
+    iterated, and closes when it is garbage-collected. Cancelling a wait for an event does not lose any events.
+    """
 
     def __init__(
         self,
@@ -38,7 +43,10 @@ class Watch(Subscription):
         callback: Callable[[Event], object] | None = None,
         on_end: Callable[[CoordError | None], object] | None = None,
     ) -> None:
-        """Use `ConfigMap.watch` instead. `begin` opens the synchronous watch, given a notification function."""
+        """Create a watch. Applications should call `ConfigMap.watch` instead.
+
+        begin: takes a notification function, and opens the synchronous watch.
+        """
         for fn, what in ((callback, "watch(callback=...)"), (on_end, "watch(on_end=...)")):
             if fn is not None:
                 check_callable(fn, what)
@@ -120,7 +128,7 @@ class _Delivery:
                     return partial(self._invoke, self.callback, event)
             except CoordError as error:
                 if not isinstance(error, ClosedError):
-                    _log.warning("The watch of %r has ended: %s", watch.prefix, error)
+                    _log.warning("The watch on prefix %r has ended: %s", watch.prefix, error)
                 watch.close()
         return self._last.popleft() if self._last else None
 

@@ -12,8 +12,10 @@ STOP_SECONDS = 5.0
 
 
 class Backend(Protocol):
-    """Provides a coordinator's `Caller` with a running loop and a view. Each method implements the public method of the
-    same name."""
+    """Provides a coordinator's `Caller` with a running background loop and a view of the group's state.
+
+    Each method implements the public method of the same name.
+    """
 
     @property
     def stop_seconds(self) -> float:

@@ -39,7 +39,7 @@ in_tasks: dict[Any, tuple[tuple[object, str], Callable[[], bool]]] = {}
 
 
 def add(block: Block, is_released: Callable[[Any], bool]) -> None:
-    """Register a block. `is_released` returns whether the application has released a hold."""
+    """Register a block. `is_released` is a function that returns whether the application has released a lock."""
     if block.scope.is_in_exit_stack and len(_open) > _RELEASED_MAX:
         # After `ExitStack.pop_all()` and `release()`, the `__exit__` of a block may never come.
         released = [old for old in _open.copy() if old.scope.is_in_exit_stack and is_released(old.hold)]
@@ -54,12 +54,12 @@ def remove(block: Block) -> None:
 
 
 def of_lock(lock: tuple[object, str]) -> list[Block]:
-    """Return the blocks of a lock, on any handle, except those inherited from a parent process."""
+    """Return the open blocks of a lock across all handles, excluding blocks inherited from a parent process."""
     return [block for block in _open.copy() if block.lock == lock and block.pid == os.getpid()]
 
 
 def held_on_this_event_loop(lock: tuple[object, str]) -> list[Any]:
-    """Return the holds of a lock's `async with` blocks that cannot end while the running code blocks."""
+    """Return the `Hold` of each `async with` block that cannot end while the current code blocks the event loop."""
     return [hold for hold, (held, is_on_its_loop) in in_tasks.copy().items() if held == lock and is_on_its_loop()]
 
 
@@ -86,7 +86,7 @@ def ending(handle: object, caller: FrameType, acquired: bool) -> Block | None:
 
 
 def innermost(blocks: list[Block]) -> Block | None:
-    """Return the innermost of `blocks` that the running code is in, if any."""
+    """Return the innermost block in `blocks` that encloses the current code, or None."""
     found = [block for block in blocks if block.scope.is_on_stack()] or [
         block for block in blocks if block.scope.is_current()
     ]

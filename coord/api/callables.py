@@ -1,4 +1,4 @@
-"""Argument binding for the decorators `locked`, `leader_only`, `once` and `schedule`, synchronous or async.
+"""Argument binding for the sync and async versions of the decorators `locked`, `leader_only`, `once` and `schedule`.
 
 A decorator injects some parameters, such as `hold`. The wrapper's signature shows only the other parameters, because
 schedulers check a call against it, and the wrapper accepts the calls that this signature allows.
@@ -28,7 +28,7 @@ _NAMED = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 
 
 class Decorated:
-    """A function under one of coord's decorators. For each call, use `prepare`, and then `call` or `call_async`."""
+    """A function wrapped by one of coord's decorators. To invoke it, use `prepare` and then `call` or `call_async`."""
 
     def __init__(
         self, fn: Any, decorator: str, injected: Sequence[str], name: Name = "", *, asynchronous: bool = False
@@ -63,8 +63,10 @@ class Decorated:
             _warn_of_template(name, declared, decorator)
 
     def prepare(self, arguments: Sequence[Any], keywords: Mapping[str, Any]) -> str:
-        """Check the arguments of a call, and return the name for it, which the caller must validate. Call this before
-        acquiring anything: it raises TypeError if the arguments do not fit the signature."""
+        """Check the arguments of a call, and return the lock or job name for that call. The name is not validated.
+
+        Raises TypeError if the arguments do not match the signature, so call this before acquiring a lock.
+        """
         name = self._name
         if not self._signature_is_exact and not callable(name):
             return name
@@ -95,7 +97,7 @@ class Decorated:
         return check_result(await result if isawaitable(result) else result, self._decorator)
 
     def wrap(self, wrapper: Callable[..., Any], run: Callable[..., Any] | None = None) -> Any:
-        """Give `wrapper` the function's name, docstring and shown signature, and return the decorator's result.
+        """Copy the function's name, docstring and public signature to `wrapper`, and return the decorated function.
 
         run: becomes the attribute `run`. On a method, it is bound to the same instance or class as the method.
         """
@@ -186,7 +188,7 @@ def _bind_job(job: Callable[..., Any], target: object) -> MethodType:
 
 
 def _signature(fn: Callable[..., Any], *, follow_wrapped: bool = True) -> Signature:
-    """Return the signature of `fn`. Annotations are not evaluated: only type checkers may import their names."""
+    """Return the signature of `fn` without evaluating annotations, whose names may only exist for type checkers."""
     try:
         if sys.version_info >= (3, 14):
             from annotationlib import Format
@@ -199,7 +201,7 @@ def _signature(fn: Callable[..., Any], *, follow_wrapped: bool = True) -> Signat
 
 
 def _injection_points(declared: Signature, names: Sequence[str], label: str) -> dict[str, int | None]:
-    """Map each of `names` that is a parameter to its position, in declaration order.
+    """Return the position of each parameter that is listed in `names`, in declaration order.
 
     The position is None unless one of the caller's positional arguments can follow the parameter.
     """
@@ -209,7 +211,7 @@ def _injection_points(declared: Signature, names: Sequence[str], label: str) -> 
         if parameter.name not in names or parameter.kind == Parameter.VAR_KEYWORD:
             continue
         if parameter.kind not in _NAMED:
-            raise TypeError(f"{label}: its parameter `{parameter.name}` cannot be passed by keyword")
+            raise TypeError(f"Cannot decorate {label}, because `{parameter.name}` cannot be passed to it by keyword.")
         followed = any(later.kind in _POSITIONAL and later.name not in names for later in parameters[position:])
         points[parameter.name] = position if followed else None
     return points
@@ -227,7 +229,7 @@ def _warn_of_template(name: str, declared: Signature, decorator: str) -> None:
     parameters = declared.parameters
     if any(field in parameters or (parameters and not field) for field in _FIELD.findall(name)):
         warnings.warn(
-            f"The name {name!r} passed to {decorator} is not formatted, so all calls share this one name. For a name "
-            'that depends on the arguments, pass a function, such as `lambda customer: f"customer/{customer}"`.',
+            f"The name {name!r} passed to {decorator} is not formatted, so all calls share the same name. To derive "
+            'the name from the arguments, pass a function, such as `lambda customer: f"customer/{customer}"`.',
             stacklevel=4,
         )

@@ -29,11 +29,13 @@ Feature = Literal["cluster", "registers", "transactions"]
 
 
 class Registration(Protocol):
-    """A handle or callback with state that belongs to one run of a coordinator. A `coord.open` handle has a new run in
-    each forked child and after each restart."""
+    """A handle or callback whose state is valid for one run of a coordinator, from its start to its stop.
+
+    A `coord.open` handle starts a new run in each forked child and after each restart.
+    """
 
     def _carry_over(self, forked: bool) -> None:
-        """Drop the state of the previous run, and pass whatever continues to `Caller.when_started`.
+        """Drop the state of the previous run, and pass any work that must resume to `Caller.when_started`.
 
         forked: true in a child's fork hook, and false after a stop. In the fork hook, locks of other threads may be
             held forever, so the method must not block or call the application.
@@ -47,10 +49,10 @@ class Starter(Protocol):
         """Start the coordinator if it is waiting for its first use. Raises ClosedError if it was stopped."""
 
     def attach_soon(self) -> None:
-        """In a forked child that has not attached yet, attach in the background. Never blocks."""
+        """Start connecting in the background if this is a forked child that has not connected yet. Never blocks."""
 
     def continue_in_child(self) -> None:
-        """Prepare the coordinator's run in a forked child, if it continues there. Called by the fork hook."""
+        """Prepare the coordinator to run in a forked child, if it is configured to do so. Called by the fork hook."""
 
 
 class Jobs:
@@ -68,7 +70,7 @@ class Jobs:
 
     @contextmanager
     def awaited(self) -> Iterator[None]:
-        """Make `stop` wait for this thread during the block."""
+        """Make `stop` wait for the current thread until the `with` block ends."""
         thread = threading.get_ident()
         with self.condition:
             self.threads.append(thread)
@@ -91,8 +93,11 @@ class Caller:
     def __init__(
         self, name: str, group: str, options: Options, status: Callable[[], Status], owner: str | None = None
     ) -> None:
-        """Create a caller. `status` returns the coordinator's status. `owner` names the session owner (default
-        `name`)."""
+        """Create a caller.
+
+        status: returns the coordinator's status.
+        owner: the name of the session's owner. Defaults to `name`.
+        """
         self.group = group
         self.options = options
         self.default_timeout = options.default_timeout
@@ -124,13 +129,13 @@ class Caller:
         self.name, self.owner = name, owner
 
     def register(self, registration: Registration, *, keep: bool = False) -> None:
-        """Carry `registration` over into each later run. It is referenced weakly unless `keep` is set."""
+        """Keep `registration` active after each restart and fork. It is referenced weakly unless `keep` is true."""
         self._registrations.add(registration)
         if keep:
             self._kept.add(registration)
 
     def renew(self, forked: bool) -> None:
-        """Prepare a new run in this process, not started and holding nothing, and carry the registrations over."""
+        """Reset to the unstarted state after a stop or fork, and carry the registrations over to the next run."""
         registrations = self._registrations.all()
         self._reset()
         for registration in registrations:
@@ -157,7 +162,7 @@ class Caller:
         self.ledgers: dict[Loop, Any] = {}
 
     def when_started(self, act: Callable[[Loop], None], activity: str = "") -> None:
-        """Call `act` with the loop: now, or once the coordinator is started. Does not block.
+        """Call `act` with the background loop as soon as the coordinator is running. Does not block.
 
         activity: names the work, such as "election 'leader'", if it must run even when the application makes no calls.
             A forked child attaches in the background for such work.
@@ -172,16 +177,16 @@ class Caller:
             self.starter.attach_soon()
 
     def activities(self) -> list[str]:
-        """Return the activities that wait for the start: see `when_started`."""
+        """Return the names of the activities that are waiting for the coordinator to start. See `when_started`."""
         return sorted({activity for _, activity in self._waiting_for_start.copy() if activity})
 
     def at_each_start(self, act: Callable[[Loop], None], activity: str = "") -> None:
-        """Like `when_started`, and call `act` again after each restart and in each forked child."""
+        """Call `act` like `when_started`, and again after each restart and in each forked child."""
         self.when_started(act, activity)
         self.register(_AtEachStart(self, act, activity), keep=True)
 
     def start_if_waiting(self) -> None:
-        """Start a coordinator that waits for its first use."""
+        """Start the coordinator if its startup was deferred until first use."""
         if os.getpid() != self.pid:
             forks.catch_up()
         if self.starter is not None:
@@ -206,7 +211,7 @@ class Caller:
             if os.getpid() != self.pid:
                 raise self._forked()
         if self.loop is None:
-            raise ClosedError(f"{self.name!r} is not started; call start(), or use it in a with statement")
+            raise ClosedError(f"Coordinator {self.name!r} is not started. Call start(), or use it in a with statement.")
         return self.loop
 
     def __reduce__(self) -> NoReturn:
@@ -243,18 +248,20 @@ class Caller:
         return loop.clock() + self._seconds(timeout)
 
     def read_deadline(self, loop: Loop, timeout: float | None) -> float:
-        """Return the deadline of a linearizable read. The only voter needs no other process to confirm a read, so it
-        has time to respond even with `timeout=0`."""
+        """Return the deadline for a linearizable read.
+
+        A sole voter can confirm a read without another process, so it gets time to respond even with `timeout=0`.
+        """
         return loop.clock() + max(self._seconds(timeout), RESPONSE_SECONDS if loop.engine.is_lone else 0.0)
 
     def require_time(self, timeout: float | None) -> None:
-        """Raise Unavailable for `timeout=0`, so that no request is sent whose outcome the caller cannot wait for."""
+        """Raise Unavailable if the timeout is 0, because the caller could not wait for the outcome of a request."""
         if self._seconds(timeout) == 0:
             self.running_loop().check()
             raise self.no_answer(True, 0.0)
 
     def await_session(self, deadline: float) -> None:
-        """Unless the session is open, wait for the next attempt to open it; raise QuotaExceeded if that is refused.
+        """Wait for the next attempt to open the session, unless it is already open. Raises QuotaExceeded on rejection.
 
         A command that is sent before then takes effect if a later attempt succeeds, so it could not be reported as
         refused. Returns immediately if no leader is known, and at `deadline` if there is no outcome.
@@ -272,11 +279,14 @@ class Caller:
         seconds = self.default_timeout if timeout is None else timeout
         is_number = type(seconds) is float or (isinstance(seconds, int | float) and not isinstance(seconds, bool))
         if not is_number or not seconds >= 0:
-            raise ValueError(f"timeout={timeout!r}: expected seconds, 0 or more, or None for {self.default_timeout:g}")
+            raise ValueError(
+                f"timeout={timeout!r} is invalid. Pass a non-negative number of seconds, or None for the default of "
+                f"{self.default_timeout:g} s."
+            )
         return seconds
 
     def config(self) -> Reader:
-        """Return the config map for plain reads."""
+        """Return a reader for default (non-linearizable) reads of the config map."""
         # Skip `running_loop`, whose `getpid` call takes longer than the read itself. In a forked child, `check` raises
         # ForkedError. A `starter` may have to run first.
         loop = self.loop if self.starter is None else None
@@ -313,7 +323,7 @@ class Caller:
         return replies[-1]
 
     def write(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None) -> Any:
-        """Propose a config write. If transaction intents lock its keys, wait for them and propose it again."""
+        """Propose a config write. If undecided transactions have locked its keys, wait for them and retry the write."""
         loop = self.running_loop()
         replies: list[Any] = []
         steps.run(steps.write(self, loop, maker, arguments, timeout, replies, loop.waiter, self.side_write))
@@ -356,8 +366,8 @@ class Caller:
         waiting, most = self.running_loop().engine.unanswered, self.options.max_pending
         limit = f"max_pending={most}" if most <= WINDOW else f"{WINDOW}, counted from the oldest pending write"
         return QueueFull(
-            f"The write was refused and had no effect. {waiting} writes of this process are pending, and the limit is "
-            f"{limit}. Retry when some have completed."
+            f"The write was refused and had no effect. This process has {waiting} pending writes, and the limit is "
+            f"{limit}. Retry when some writes have completed."
         )
 
 
@@ -405,7 +415,7 @@ class HandleMaker(Protocol):
 
 
 def caller_of(coordinator: HandleMaker | Caller) -> Caller:
-    """Return the `Caller`. Users create handles from a coordinator, while handles create others from its caller."""
+    """Return the `Caller` of `coordinator`. Handles that create other handles pass the `Caller` itself."""
     return coordinator if isinstance(coordinator, Caller) else coordinator._caller
 
 

@@ -60,7 +60,7 @@ registering = forks.Guard()
 
 
 class Handle(Protocol):
-    """The `Election` that holds a candidate."""
+    """The part of an `Election` that its `Candidate` uses."""
 
     name: str
     priority: int
@@ -68,7 +68,7 @@ class Handle(Protocol):
 
 
 class Candidate:
-    """The state machine that an `Election` holds."""
+    """The state machine behind an `Election` handle."""
 
     #: The verbs used to log the start and the end of a term.
     _start_verb, _end_verb = "elected leader of", "leads"
@@ -103,7 +103,7 @@ class Candidate:
         self._reset()
 
     def _reset(self) -> None:
-        """Set the state that a forked child does not inherit."""
+        """Initialize the state that a forked child does not inherit."""
         self._loop: Loop | None = None
         #: Guards all attributes below. The loop's thread makes the decisions, while other threads make requests and
         #: wait.
@@ -132,7 +132,7 @@ class Candidate:
         return term.leadership
 
     def forget_parent(self) -> None:
-        """Drop the parent's state in a forked child. The settings and hooks stay."""
+        """Drop the parent's state in a forked child, but keep the settings and hooks."""
         if (term := self.term) is not None:
             term.inherited = True
             if instead_of_threads():
@@ -156,7 +156,7 @@ class Candidate:
         loop.post(partial(self._decide, self._advance))
 
     def _leave_old_loop(self) -> bool:
-        """After a restart, drop the state of the previous run. Return False if the work of its last term still runs."""
+        """Drop the state of the previous run after a restart. Return False if the last term's work is still running."""
         with self.condition:
             if self.term is not None:
                 return False
@@ -189,7 +189,7 @@ class Candidate:
         return loop is None or term is None or self._wait_out(loop, term, self._stop_timeout)
 
     def renounce_all(self, reason: str, successor: str) -> tuple[Loop | None, Term | None]:
-        """Resign, without waiting."""
+        """Resign without waiting for the leader's work to stop."""
         if os.getpid() != self._caller.pid:
             # Raises ForkedError: the candidate belongs to the parent.
             self._caller.running_loop()
@@ -207,7 +207,7 @@ class Candidate:
         return loop, term
 
     def _wait_out(self, loop: Loop, term: Term, patience: float) -> bool:
-        """Wait until the term has fully ended. Return False on timeout, or immediately if called by the term's work."""
+        """Block until the term has fully ended. Return False on timeout, or if the term's own work is the caller."""
         if self._is_called_by_work(term):
             return False
         if self.wait_for(loop, lambda: self.term is not term, patience):
@@ -241,7 +241,7 @@ class Candidate:
         loop.post(partial(self._decide, self._task_done, term))
 
     def renounce_now(self, loop: Loop, term: Term) -> None:
-        """Mark the term as stopping now, so that `run` does not reuse it before the loop's thread has ended it."""
+        """Mark the term as stopping immediately, so that `run` does not reuse it before the background loop ends it."""
         term.leadership.stopping.set()
         loop.post(partial(self._decide, self._renounce, term))
 
@@ -256,7 +256,7 @@ class Candidate:
         frames, body = sys._current_frames(), term.body
         threads = self._working if body is None else [*self._working, body.thread.ident]
         stacks = ["".join(traceback.format_stack(frames[thread])) for thread in threads if thread in frames]
-        _log.error("%s: the work of %s %r %s. Its stack:\n%s", member, self._noun, self.name, what, "\n".join(stacks))
+        _log.error("%s: the work of %s %r %s. Stack trace:\n%s", member, self._noun, self.name, what, "\n".join(stacks))
 
     def _decide(self, act: Callable[..., None], *arguments: Any, patience: float = BRIEFLY) -> None:
         """Call `act` with the condition held. Runs on the loop's thread.
@@ -283,7 +283,7 @@ class Candidate:
     # On the loop's thread: campaigning.
 
     def _advance(self) -> None:
-        """Campaign if `wanted` is set, and clean up otherwise. Does nothing while there is a term."""
+        """Campaign if `wanted` is set, and clean up otherwise. Does nothing while a term is in progress."""
         with self.condition:
             if self.term is not None:
                 return
@@ -315,7 +315,7 @@ class Candidate:
         return Leadership(*arguments, name=ELECTION + self.name, **keywords)
 
     def _release(self) -> None:
-        """Resign, because the leadership was released like a lock."""
+        """Resign in response to a call of `Leadership.release`."""
         self.give_up(RESIGNED, "")
 
     def _answered(self, term: Term, request: Request) -> None:
@@ -355,7 +355,9 @@ class Candidate:
                 self.error = loop.engine.failure
             self.condition.notify_all()
         if self.error is None:
-            _log.warning("%s: refused as a candidate for %r, and will retry: %s", loop.name, self.name, error)
+            _log.warning(
+                "%s: the campaign for election %r was refused and will be retried: %s", loop.name, self.name, error
+            )
             self._cool(_REFUSED_SECONDS)
         self._advance()
 
@@ -432,7 +434,7 @@ class Candidate:
             self._run_hooks(term, " in jeopardy", self._call_jeopardy)
 
     def _renounce(self, term: Term) -> None:
-        """End a term whose work has ended because the leadership was lost, or seemed to be."""
+        """End a term whose work has stopped because leadership was lost, or appeared to be lost."""
         if term is self.term:
             if term.leadership.held():
                 self._end_term(term, FAILED)
@@ -451,7 +453,7 @@ class Candidate:
             self._watch(term)
 
     def _end_term(self, term: Term, reason: str) -> None:
-        """Signal the work to stop. `_finish` runs once it has stopped."""
+        """Signal the leader's work to stop. `_finish` runs once the work has stopped."""
         with self.condition:
             if term.ending:
                 return
@@ -559,7 +561,7 @@ class Candidate:
         return True
 
     def _watch(self, term: Term) -> None:
-        """Check whether the work stops in time, now that another candidate may lead."""
+        """Check that the leader's work stops in time, now that another candidate may be elected."""
         loop = self._the_loop
         if loop.engine.failure is None:
             loop.later(self._stop_timeout, partial(self._watch_apart, term, 0.0))
@@ -592,4 +594,4 @@ def _call_stuck(on_stuck: Callable[[Leadership], object], leadership: Leadership
     try:
         check_ignored(on_stuck(leadership), "on_stuck")
     except Exception:
-        _log.exception("on_stuck of election %r raised an exception", leadership.name)
+        _log.exception("the on_stuck callback of election %r raised an exception", leadership.name)

@@ -11,28 +11,32 @@ NAME_BYTES_MAX = 200
 
 
 def check_name(name: object, kind: str, most: int) -> str:
-    """Return `name` as a plain str. Raises TypeError or ConfigurationError unless it has 1 to `most` UTF-8 bytes."""
+    """Return `name` as a plain str. Raises TypeError or ConfigurationError unless it is 1 to `most` bytes of UTF-8."""
     if not isinstance(name, str):
         raise TypeError(f"the {kind} name must be a str, not {type(name).__name__}")
     name = plain(name)
     try:
         length = len(name.encode())
     except UnicodeEncodeError as error:
-        raise ConfigurationError(f"{kind} name is invalid Unicode: lone surrogate at index {error.start}") from error
+        raise ConfigurationError(
+            f"The {kind} name is invalid Unicode. It contains a lone surrogate at index {error.start}."
+        ) from error
     if not 0 < length <= most:
-        raise ConfigurationError(f"{kind} name has {length} bytes in UTF-8; it must have 1 to {most}")
+        raise ConfigurationError(f"The {kind} name has {length} bytes in UTF-8, but it must have 1 to {most} bytes.")
     return name
 
 
 def check_number(name: str, value: object, low: int, high: int) -> None:
     if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
-        raise ConfigurationError(f"{name}={value!r}: expected a whole number from {low} to {high}")
+        raise ConfigurationError(f"{name}={value!r} is invalid. Pass an integer from {low} to {high}.")
 
 
 def check_ttl(ttl: object) -> None:
     """Validate the TTL of a lock or leadership."""
     if ttl is not None and (not isinstance(ttl, int | float) or isinstance(ttl, bool) or not 0.1 <= ttl < 1e9):
-        raise ConfigurationError(f"ttl={ttl!r}: expected seconds, at least 0.1 and less than a billion, or None")
+        raise ConfigurationError(
+            f"ttl={ttl!r} is invalid. Pass None, or a number of seconds that is at least 0.1 and less than a billion."
+        )
 
 
 def patience(timeout: object, default: float) -> float:
@@ -40,5 +44,8 @@ def patience(timeout: object, default: float) -> float:
     if timeout is None:
         return default
     if not isinstance(timeout, int | float) or isinstance(timeout, bool) or not (timeout >= 0 or timeout == -1):
-        raise ValueError(f"timeout={timeout!r}: expected seconds, 0 or more, -1 for no limit, or None for the default")
+        raise ValueError(
+            f"timeout={timeout!r} is invalid. Pass a non-negative number of seconds, -1 to wait forever, or None for "
+            "the default."
+        )
     return FOR_EVER if timeout == -1 else timeout

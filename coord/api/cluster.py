@@ -37,13 +37,13 @@ class Cluster:
         return list(self._caller.status().members)
 
     def leader(self) -> str | None:
-        """Return the leader's name, or None if no leader is known. The result may already be out of date."""
+        """Return the leader's name, or None if there is no known leader. The result may already be out of date."""
         return self._view().leader()
 
     # -- changing the members
 
     def add(self, name: str, address: str, *, learner: bool = False, timeout: float | None = None) -> None:
-        """Add a new member that the others can reach at `address`. Blocks until the change is committed.
+        """Add a member that the existing members can reach at `address`. Blocks until the change is committed.
 
         Start the new member before or after this call. It must be a `coord.Node` with this name, an empty data
         directory, and `peers` that list the current members and itself. Pass `join=True`, so that two members waiting
@@ -61,12 +61,15 @@ class Cluster:
         self._view_to_change(timeout).change(ADD, name, address, learner, False, timeout)
 
     def promote(self, name: str, *, timeout: float | None = None) -> None:
-        """Make a learner a voter once it has caught up. Blocks until the change is committed. See `add` for errors."""
+        """Promote a learner to a voter once it has caught up. Blocks until the change is committed.
+
+        See `add` for errors.
+        """
         _check(name)
         self._view_to_change(timeout).change(PROMOTE, name, "", False, False, timeout)
 
     def demote(self, name: str, *, timeout: float | None = None) -> None:
-        """Make a voter a learner until it is promoted again. Blocks until its vote no longer counts.
+        """Demote a voter to a learner until it is promoted again. Blocks until its vote no longer counts.
 
         A demoted leader transfers leadership. Raises MembershipError if fewer than three voters would remain, or if too
         few of them are reachable. See `add` for other errors.
@@ -113,15 +116,15 @@ class Cluster:
         self._caller.require("cluster")
         if not isinstance(session, int) or isinstance(session, bool) or not 0 <= session < 1 << 64:
             raise ValueError(
-                f"session={session!r}: expected the id of a session, an int. Convert the hexadecimal form that the "
-                "coord command prints with int(text, 16)."
+                f"session={session!r} is invalid. Pass the id of a session as an int. The coord command prints ids in "
+                "hexadecimal, so convert them with int(text, 16)."
             )
         ConfigMap(self._caller).put(ending_key(session), True, ttl=_ENDING_SECONDS, timeout=timeout)
 
     # -- leadership
 
     def history(self, timeout: float | None = None) -> list[LeaderChange]:
-        """Return the group's leader changes, oldest first, as far back as this member's log and memory reach.
+        """Return the group's leader changes that this member still has in its log or memory, oldest first.
 
         A member returns immediately. A client queries the member that it is attached to.
         """
@@ -157,5 +160,5 @@ class Cluster:
 def _check(name: str) -> None:
     if not isinstance(name, str) or not is_name(name) or "~" in name:
         raise ConfigurationError(
-            f"name={name!r}: expected 1 to 253 visible ASCII characters without spaces or '~', such as 'd'"
+            f"name={name!r} is not a valid member name. Use 1 to 253 printable ASCII characters, without spaces or '~'."
         )

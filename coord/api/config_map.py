@@ -48,8 +48,7 @@ _log = blocking_logger("coord.config")
 #: Pass this as the `revision` of `compare_and_set` or `require_revision` to require that the key does not exist.
 ABSENT = commands.ABSENT
 
-#: Callers of `update` queue on a lock whose name is this prefix plus as many of the key's last characters as always
-#: fit.
+#: Callers of `update` queue on a lock. Its name is this prefix plus the end of the key, cut so that it always fits.
 _QUEUE, _QUEUE_LETTERS = "update:", 62
 #: Seconds after which a caller stops waiting in that queue and writes anyway, because the holder may be dead.
 _TURN_SECONDS = 1.0
@@ -105,7 +104,7 @@ class ConfigMap(MutableMapping[str, Any]):
         max_age: float | None = None,
         min_revision: int | None = None,
     ) -> Any:
-        """Return the value of `key`, or `default` if the key does not exist. By default this is a plain read.
+        """Return the value of `key`, or `default` if the key does not exist. By default the read may be slightly stale.
 
         linearizable: include every write that finished before this call started. The call may block, and raises
             Unavailable without a quorum.
@@ -182,8 +181,11 @@ class ConfigMap(MutableMapping[str, Any]):
         return self._caller.config().revision
 
     def age(self) -> float:
-        """Return an upper bound on the staleness of plain reads, in seconds: a read that starts now includes every
-        write that finished longer ago than that. Infinite until the copy is first confirmed. Never blocks."""
+        """Return the maximum staleness of default (non-linearizable) reads, in seconds. Never blocks.
+
+        A read that starts now includes every write that finished more than this many seconds ago. The result is
+        infinite until the leader has first confirmed the local copy.
+        """
         self._caller.running_loop().check()
         return self._caller.view.age()
 
@@ -270,7 +272,9 @@ class ConfigMap(MutableMapping[str, Any]):
                 revision = ABSENT if entry is None else entry.revision
                 left = deadline - loop.clock()
                 if left <= 0:
-                    raise Unavailable(f"{key!r} was changed by others during every update attempt. Try again.")
+                    raise Unavailable(
+                        f"Could not update {key!r} in time, because other writers kept changing it. Try again."
+                    )
                 try:
                     self.compare_and_set(key, value, revision=revision, timeout=left)
                     return value
@@ -328,7 +332,10 @@ class ConfigMap(MutableMapping[str, Any]):
         raise KeyError("the config map is empty")
 
     def clear(self) -> None:
-        """Always raises TypeError, since it would delete the configuration of all processes. Delete keys one by one."""
+        """Raise TypeError. Clearing the map is not allowed, because it would delete the config of every process.
+
+        Delete keys individually instead.
+        """
         raise TypeError("clear() would delete the whole group's config. Delete keys one by one, or in a transaction.")
 
     # -- writing, without waiting
@@ -336,7 +343,7 @@ class ConfigMap(MutableMapping[str, Any]):
     def put_async(
         self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None, timeout: float | None = None
     ) -> Future[int]:
-        """Start a `put` and return a future of the revision. Calls from one thread take effect in order.
+        """Start a `put`, and return a future that resolves to the new revision. Calls from one thread apply in order.
 
         Blocks only while too many writes are in flight. If a two-phase commit has locked the key, the future raises
         Unavailable instead of waiting, because later writes would otherwise overtake this one.
@@ -355,12 +362,12 @@ class ConfigMap(MutableMapping[str, Any]):
         ttl: float | None = None,
         timeout: float | None = None,
     ) -> Future[int]:
-        """Start a `compare_and_set` and return a future of the new revision."""
+        """Start a `compare_and_set`, and return a future that resolves to the new revision."""
         arguments = (*prepare_put(self._caller, key, value, ephemeral, ttl), check_revision(revision))
         return self._caller.propose_async(commands.put, arguments, timeout, self._revision_in)
 
     def delete_async(self, key: str, *, revision: int | None = None, timeout: float | None = None) -> Future[bool]:
-        """Start a `delete` and return a future of whether the key existed."""
+        """Start a `delete`, and return a future that resolves to True if the key existed."""
         return self._caller.propose_async(commands.delete, delete_arguments(key, revision), timeout, self._was_there)
 
     # -- watching
@@ -430,7 +437,7 @@ class ConfigMap(MutableMapping[str, Any]):
                 breathe()
 
     def _entry_by(self, key: str, deadline: float) -> Entry | None:
-        """Return the entry of `key` with a plain read that may block until `deadline`."""
+        """Return the entry of `key` with a non-linearizable read that may block until `deadline`."""
         return self.entry(key, timeout=max(_LOOK_SECONDS, deadline - self._caller.running_loop().clock()))
 
     def _wait_for_turn(self, queue: Lock, deadline: float) -> Hold | None:
@@ -464,7 +471,10 @@ class ConfigMap(MutableMapping[str, Any]):
 def prepare_put(
     caller: Caller, key: str, value: Value, ephemeral: bool, ttl: float | None
 ) -> tuple[str, bytes, bool, int]:
-    """Return the arguments of a put. An ephemeral key keeps the coordinator running, even if it is unreferenced."""
+    """Return the arguments of a put command.
+
+    Writing an ephemeral key keeps the coordinator running even if the application no longer references it.
+    """
     if ephemeral:
         caller.outlive()
     return put_arguments(key, value, ephemeral, ttl)
@@ -511,7 +521,7 @@ class Transaction:
         self._require(commands.compare_empty(prefix))
 
     def require(self, hold: Hold) -> None:
-        """Require that `hold`, a lock hold or a leadership, is still valid.
+        """Require that the lock or leadership `hold` is still held when the transaction commits.
 
         The group checks this when it applies the changes, so a holder that lost the lock while paused or partitioned
         cannot write. If the hold has ended, this call or the commit raises LockLost or LeadershipLost.
@@ -549,15 +559,17 @@ class Transaction:
     def _add(self, key: str, operation: Any) -> None:
         self._check_open()
         if key in self._operations:
-            raise ValueError(f"transaction changes {key!r} twice. Each key can be changed only once.")
+            raise ValueError(f"The transaction changes {key!r} twice. Each key can be changed only once.")
         if len(self._operations) >= commands.OPERATIONS_MAX:
-            raise ValueError(f"a transaction can have at most {commands.OPERATIONS_MAX} changes. Split it up.")
+            raise ValueError(
+                f"A transaction can have at most {commands.OPERATIONS_MAX} changes. Use several smaller transactions."
+            )
         self._operations[key] = operation
 
     def _require(self, compare: Any) -> None:
         self._check_open()
         if len(self._compares) >= commands.COMPARES_MAX:
-            raise ValueError(f"a transaction has at most {commands.COMPARES_MAX} requirements")
+            raise ValueError(f"A transaction can have at most {commands.COMPARES_MAX} requirements.")
         self._compares.append(compare)
 
     def _check_open(self) -> None:

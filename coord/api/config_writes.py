@@ -55,7 +55,7 @@ def renew_arguments(key: str, ttl: float, revision: int | None) -> tuple[str, in
 
 def _nanoseconds(ttl: float) -> int:
     if not (isinstance(ttl, int | float) and 0 < ttl < 1e9):
-        raise ValueError(f"ttl={ttl!r}: expected seconds, more than 0 and less than a billion")
+        raise ValueError(f"ttl={ttl!r} is invalid. Pass a positive number of seconds that is less than a billion.")
     return max(1, int(ttl * NANOSECONDS))
 
 
@@ -80,12 +80,12 @@ def check_prefix(prefix: str | None) -> str:
 
 def check_max_age(max_age: float) -> None:
     if not isinstance(max_age, SupportsFloat) or math.isnan(max_age):
-        raise ValueError(f"max_age={max_age!r}: expected seconds, or None")
+        raise ValueError(f"max_age={max_age!r} is invalid. Pass a number of seconds, or None.")
 
 
 def check_revision(revision: int) -> int:
     if type(revision) is not int or not 0 <= revision <= commands.SIGNED_MAX:
-        raise ValueError(f"revision={revision!r}: expected a revision, or coord.ABSENT")
+        raise ValueError(f"revision={revision!r} is invalid. Pass a revision number, or coord.ABSENT.")
     return revision
 
 
@@ -124,23 +124,28 @@ def outcome(reply: Any, config: Reader) -> tuple[int, int, int]:
             f"{reply[1]!r} is ephemeral and belongs to another live session; nothing was changed", key=reply[1]
         )
     if reply[:2] == (replies.QUOTA, "prefix_keys"):
-        raise QuotaExceeded(f"more than {reply[2]} keys have this prefix; nothing was changed; use longer prefixes")
+        raise QuotaExceeded(f"more than {reply[2]} keys have this prefix; nothing was changed. Use a longer prefix.")
     if reply[:2] == (replies.QUOTA, "transactions"):
-        raise QuotaExceeded(f"the group has {reply[2]} unfinished transactions; nothing was changed; see coord txn ls")
+        raise QuotaExceeded(
+            f"the group already has {reply[2]} unfinished transactions; nothing was changed. Run `coord txn ls` to "
+            "list them."
+        )
     if status == replies.QUOTA:
         raise QuotaExceeded(f"the write would exceed the limit max_{reply[1]}={reply[2]}; nothing was changed")
     if status == replies.HOLD_GONE:
         lost = LeadershipLost if reply[1].startswith("election:") else LockLost
-        raise lost(f"the hold of {reply[1]!r} that the transaction requires has ended; nothing was changed")
+        raise lost(f"the transaction requires lock {reply[1]!r}, which is no longer held; nothing was changed")
     if id := replies.intent_in(reply):
         raise Unavailable(
-            f"{reply[1]!r} is held by transaction {id}, which is not decided yet; nothing was changed; try again, or "
-            f"see coord txn show {id}"
+            f"{reply[1]!r} is held by transaction {id}, which is not decided yet; nothing was changed. Try again, or "
+            f"run `coord txn show {id}` for details."
         )
     if status == replies.NOT_ALLOWED:
         raise not_allowed(reply[1])
     if status == replies.STALE:
-        raise OutcomeUnknown("the group no longer has a record of this request. Check its effect before retrying.")
+        raise OutcomeUnknown(
+            "the group no longer has a record of this request. Check whether it took effect before retrying."
+        )
     if to := replies.moved_to(reply):
         raise moved(to)
     if replies.is_too_new(reply):

@@ -52,7 +52,7 @@ class Coordinator:
     """
 
     def __init__(self, caller: Caller | None = None) -> None:
-        """Create the handles. `Node` and `Client` pass their `caller`. Without one, the coordinator cannot start."""
+        """Create the coordinator's handles. `Node` and `Client` pass a `caller`, which is required for startup."""
         forks.set_hooks()
         if caller is None:
             caller = Caller("", "coord", Options(), self.status)
@@ -89,7 +89,7 @@ class Coordinator:
     @default_timeout.setter
     def default_timeout(self, seconds: float) -> None:
         if not _is_number(seconds) or seconds < 0:
-            raise ValueError(f"default_timeout={seconds!r}: expected seconds, 0 or more")
+            raise ValueError(f"default_timeout={seconds!r} is invalid. Pass a non-negative number of seconds.")
         self._caller.default_timeout = seconds
 
     def start(self: CoordinatorT, timeout: float = 30.0) -> CoordinatorT:
@@ -110,8 +110,10 @@ class Coordinator:
         return self
 
     def stop(self, timeout: float | None = None) -> None:
-        """Resign from elections, end the session and close all connections. A member that runs in this process hands
-        over its leadership and stops; with `coord.open`, another process of the host takes the member over.
+        """Resign from elections, end the session and close all connections.
+
+        A member that runs in this process transfers its leadership and stops. With `coord.open`, another process on the
+        host then takes over the member.
 
         Idempotent. Returns within about `timeout` seconds. Waiting calls raise an error, and later calls raise
         `ClosedError`. Locks that are still held are released, so first stop the work that they protect.
@@ -151,9 +153,11 @@ class Coordinator:
         return backend_of(self).health()
 
     def wait_ready(self, timeout: float | None = None) -> bool:
-        """Wait until this coordinator can use the group: a leader is known, plain reads are up to date, and the group
-        has not refused its session (`max_sessions`). Return False if that takes longer than `timeout` seconds;
-        `timeout=0` returns the current state."""
+        """Block until this coordinator can use the group. Returns False if that takes longer than `timeout` seconds.
+
+        The coordinator is ready when the group has a known leader, reads are up to date, and the group has not rejected
+        the session (see `max_sessions`). `timeout=0` returns the current state.
+        """
         loop = self._caller.running_loop()
         loop.check()
         view, own = self._caller.view, loop.engine.own
@@ -203,13 +207,16 @@ class Coordinator:
         if protocol == "3pc":
             return ThreePhaseTransaction(self._caller, self.transactions, participants, timeout)
         if protocol != "2pc" or participants:
-            raise ConfigurationError(f'protocol={protocol!r}: expected "3pc" with participants, or "2pc" without')
+            raise ConfigurationError(
+                f'Invalid combination of protocol={protocol!r} and participants. Use "3pc" with participants, or "2pc" '
+                "without participants."
+            )
         return DistributedTransaction(self._caller, self.config, self.transactions, timeout)
 
     def run_transaction(
         self, fn: Callable[[DistributedTransaction], T], attempts: int = 5, *, timeout: float | None = None
     ) -> T:
-        """Call `fn(tx)` in a `transaction()`, commit, and return the function's result.
+        """Call `fn(tx)` inside a new transaction, commit the transaction, and return the function's result.
 
         If the transaction fails for a transient reason, it is rolled back and `fn` is called again with a new one. `fn`
         must therefore enlist its resources and do its reads itself, and must have no side effects outside the
@@ -236,8 +243,7 @@ class Coordinator:
         return Register(self._caller, name)
 
     def registers(self, prefix: str = "", *, decisions: bool = False, timeout: float | None = None) -> list[str]:
-        """Return the sorted names of the registers that start with `prefix`, or of the decisions if `decisions` is
-        true.
+        """Return the sorted names of the registers that start with `prefix`. Set `decisions` to list decisions instead.
 
         The names are read from a majority in pages, so the result may or may not reflect concurrent writes.
         """
@@ -432,7 +438,7 @@ class Coordinator:
         return schedules.schedule(self._caller, name, when, tz=tz, grace=grace, attempts=attempts, retry=retry)
 
     def check_sequencer(self, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
-        """Return whether the hold identified by `text`, a `Hold.sequencer`, is still valid.
+        """Return whether the lock acquisition identified by `text` (see `Hold.sequencer`) is still valid.
 
         With `linearizable`, the check goes through a quorum and is up to date. Otherwise it uses the local copy, which
         may lag. In both cases the hold may end right after the check. Only the resource itself can reject a late write,
@@ -509,13 +515,13 @@ class Coordinator:
         on_stuck: Literal["log", "abort"] | Callable[..., object] = "log",
         lock_delay: float | None = None,
     ) -> Shards:
-        """Return a handle on items that are divided among the live workers. Sends no request. See `coord.Shards`.
+        """Return a handle that distributes items among the live workers. Sends no request. See `coord.Shards`.
 
-        name: 1 to 100 bytes in UTF-8, without "/".
-        count: the items are the numbers 0 to `count - 1`; at most 1,024.
-        prefix: the items are the keys of the config map with this prefix. Keys beyond 1,024 get no owner, and an error
-            is logged.
-        stop_timeout, on_stuck, lock_delay: as for `election`, for each item.
+        name: the name of the shard set. It must be 1 to 100 bytes in UTF-8, and must not contain "/".
+        count: use the numbers 0 to `count - 1` as the items. The limit is 1,024.
+        prefix: use the config keys with this prefix as the items. If there are more than 1,024 keys, the excess keys
+            get no owner and an error is logged.
+        stop_timeout, on_stuck, lock_delay: the same as for `election`, applied to each item.
 
         Raises ConfigurationError for an invalid argument, or unless exactly one of `count` and `prefix` is set.
         """
@@ -551,9 +557,9 @@ def _is_number(value: object) -> bool:
 
 
 def _bounded(timeout: float) -> float:
-    """Check the timeout of a start or stop, and limit it to what the operating system can wait for."""
+    """Validate a start or stop timeout, and clamp it to a range that the operating system supports."""
     if not _is_number(timeout):
-        raise ValueError(f"timeout={timeout!r}: expected seconds")
+        raise ValueError(f"timeout={timeout!r} is invalid. Pass a number of seconds.")
     return min(max(0.0, timeout), 1e6)
 
 

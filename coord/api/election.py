@@ -84,7 +84,7 @@ class Election:
         lock_delay: float | None = None,
         ttl: float | None = None,
     ) -> None:
-        """See `Coordinator.election`."""
+        """Create a candidate. See `Coordinator.election` for the arguments."""
         self.name = check_name(name, "election", LOCK_NAME_BYTES_MAX - len(ELECTION))
         check_number("priority", priority, -_PRIORITY_MAX, _PRIORITY_MAX)
         check_delay(lock_delay)
@@ -181,12 +181,12 @@ class Election:
         return self._candidate.give_up(RESIGNED, to or "")
 
     def close(self) -> bool:
-        """Resign permanently (see `resign`). Idempotent. A call of `run` returns once its function has returned."""
+        """Resign permanently (see `resign`). Idempotent. A pending `run` call returns after its function has ended."""
         self._closed, self._lasting = True, False
         return self._candidate.give_up(CLOSED, "")
 
     def run(self, fn: Callable[..., T], *args: Any, **kwargs: Any) -> T | None:
-        """Campaign, and call `fn(leadership, *args, **kwargs)` on this thread once elected. Blocks until it is done.
+        """Campaign, and call `fn(leadership, *args, **kwargs)` on this thread once elected. Blocks until `fn` ends.
 
         `fn` should return soon after `leadership.stopping` is set. If leadership was lost before `fn` ended, its result
         or exception is discarded and the candidate campaigns again.
@@ -208,8 +208,9 @@ class Election:
 
     @contextmanager
     def lead(self, timeout: float | None = -1) -> Iterator[Leadership]:
-        """Lead for the duration of a block: `with election.lead() as leadership` waits to be elected and resigns on
-        exit.
+        """Return a context manager that waits to be elected on entry, and resigns on exit.
+
+        Use it as `with election.lead() as leadership`.
 
         timeout: how many seconds to wait before raising LockTimeout. -1 waits forever, and None uses `default_timeout`.
 
@@ -283,7 +284,7 @@ class Election:
 
     def _check_open(self) -> None:
         if self._closed or self._halted:
-            raise ClosedError(f"election {self.name!r}: this candidate was closed. Create a new one.")
+            raise ClosedError(f"This candidate for election {self.name!r} was closed. Create a new candidate.")
 
     def _occupy(self) -> Loop:
         loop = self._caller.running_loop()
@@ -291,7 +292,9 @@ class Election:
         with self._candidate.condition:
             self._check_open()
             if self._occupied:
-                raise AlreadyHeld(f"election {self.name!r}: this candidate is already in run() or lead(). Use another.")
+                raise AlreadyHeld(
+                    f"This candidate for election {self.name!r} is already in run() or lead(). Use another candidate."
+                )
             self._occupied = True
             self._candidate.want()
         self._candidate.attach(loop)
@@ -340,9 +343,9 @@ class Election:
 
     def _not_elected(self, seconds: float) -> CoordError:
         if not self._candidate.wanted:
-            return LockTimeout(f"election {self.name!r}: resigned or closed before it was won")
+            return LockTimeout(f"The candidate for election {self.name!r} resigned or was closed before being elected.")
         refusal = self._caller.running_loop().engine.own.refusal or self._candidate.refusal
-        why = f"; it was refused: {refusal}" if refusal is not None else ""
+        why = f". The campaign was refused: {refusal}" if refusal is not None else ""
         if not why and (notice := gate_notice(self._caller)):
             why = f". {notice}"
         return LockTimeout(f"election {self.name!r} was not won within {seconds:g} s{why}")
@@ -358,7 +361,7 @@ class Election:
                 if not isinstance(error, LeadershipLost) and not self._ended_meanwhile(term):
                     self._finish_body(loop, term)
                     raise
-                _log.warning("%s: leader of %r stopped: %r", loop.name, self.name, error)
+                _log.warning("%s: the leader's function for election %r stopped with %r", loop.name, self.name, error)
                 self._candidate.renounce_now(loop, term)
                 return True, None
             if self._ended_meanwhile(term):
@@ -370,11 +373,11 @@ class Election:
             self._candidate.leave_body(loop, term)
 
     def _ended_meanwhile(self, term: Term) -> bool:
-        """Return whether the term ended before the function that `run` called did."""
+        """Return whether the term ended while the function passed to `run` was still running."""
         return not term.leadership.held() or (bool(term.ending) and self._candidate.wanted)
 
     def _finish_body(self, loop: Loop, term: Term) -> None:
-        """Resign after the body has finished, and wait until the lock is released."""
+        """Resign after the body of `run` or `lead` has finished, and wait until the lock is released."""
         self._candidate.leave_body(loop, term)
         self._candidate.give_up(RESIGNED, "")
 
@@ -402,11 +405,11 @@ class Election:
 
 def check_stopping(stop_timeout: object, on_stuck: object) -> None:
     if not isinstance(stop_timeout, int | float) or isinstance(stop_timeout, bool) or not 0 <= stop_timeout <= 86_400:
-        raise ConfigurationError(f"stop_timeout={stop_timeout!r}: expected seconds from 0 to 86400")
+        raise ConfigurationError(f"stop_timeout={stop_timeout!r} is invalid. Pass a number of seconds from 0 to 86400.")
     if callable(on_stuck):
         check_sync(on_stuck, "on_stuck")
     elif on_stuck not in ("log", "abort"):
-        raise ConfigurationError(f'on_stuck={on_stuck!r}: expected "log", "abort" or a function')
+        raise ConfigurationError(f'on_stuck={on_stuck!r} is invalid. Pass "log", "abort" or a function.')
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -418,7 +421,7 @@ def leader_only(
 ) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
     """Implement `Coordinator.leader_only`."""
     if otherwise not in ("skip", "raise"):
-        raise ConfigurationError(f'otherwise={otherwise!r}: expected "skip" or "raise"')
+        raise ConfigurationError(f'otherwise={otherwise!r} is invalid. Pass "skip" or "raise".')
     own = Election(caller, name, lock_delay=lock_delay)
 
     # The run of the coordinator in which the first call was made, and until when calls wait for the election.
@@ -454,7 +457,9 @@ def leader_only(
             if caller.loop is not None:
                 caller.running_loop().check()
             if otherwise == "raise":
-                raise NotHeld(f"{caller.name!r} does not lead {own.name!r}, so {decorated.label} was not called")
+                raise NotHeld(
+                    f"{caller.name!r} does not lead election {own.name!r}, so {decorated.label} was not called."
+                )
             return None
 
         wrapper: Callable[..., T | None] = decorated.wrap(call)
@@ -468,7 +473,7 @@ def _leadership_of(handles: list[Election]) -> Leadership | None:
 
 
 def on_leader(caller: Caller, fn: Callable[..., T]) -> Callable[..., T]:
-    """See `Coordinator.on_leader`. All functions of a coordinator share one candidate, and are called in order."""
+    """Implement `Coordinator.on_leader`. A coordinator's functions share one candidate, and are called in order."""
     check_sync(fn, "on_leader")
     with registering.lock:
         handles = [handle for handle in caller.elections.get(ON_LEADER, ()) if isinstance(handle, _Shared)]
@@ -488,7 +493,7 @@ class _Shared(Election):
 
 
 def is_campaigning(election: Election) -> bool:
-    """Return whether the candidate wants to lead: it has not been resigned or closed since it last campaigned."""
+    """Return whether the candidate is campaigning or leading, and has not resigned or been closed since."""
     return election._candidate.wanted
 
 

@@ -129,11 +129,11 @@ class FenceGuard:
         `text` is the type of the resource column, and must be case-sensitive. On MySQL, use "VARBINARY(255)".
         """
         if not re.fullmatch(r"[A-Za-z]+( ?\([0-9]+\))?", text):
-            raise ConfigurationError(f"text={text!r}: expected a column type, such as 'VARCHAR(255)'")
+            raise ConfigurationError(f"text={text!r} is invalid. Pass a column type, such as 'VARCHAR(255)'.")
         return "CREATE TABLE " + _SCHEMA.format(table=_checked_table(table), text=text)
 
     def accept(self, resource: str, token: int) -> bool:
-        """Return whether `token` is at least as new as any seen for `resource`, and if so, store it as the newest.
+        """Store `token` and return True, unless a newer token has already been accepted for `resource`.
 
         With a connection, the update is part of its transaction and is rolled back with it. An in-memory guard blocks
         only while another thread is in `writing` for this resource. Raises Unavailable, without writing anything, if
@@ -177,7 +177,8 @@ class _Memory(Protocol):
     """The token storage of a guard. Arguments have already been validated."""
 
     def raise_to(self, resource: str, token: int) -> int:
-        """Accept `token` unless a newer one was seen. Return `token` if it was accepted, or else a greater token."""
+        """Store `token` unless a newer token is stored. Return `token` if it was accepted, or a greater token if
+        not."""
         ...
 
     def newest(self, resource: str) -> int: ...
@@ -192,7 +193,7 @@ def _checked(resource: str, token: int) -> tuple[str, int]:
         raise TypeError(f"resource must be a str, not {type(resource).__name__}")
     # `encode` raises ValueError for lone surrogates, which no database can store.
     if not 1 <= len(resource.encode()) <= RESOURCE_BYTES_MAX:
-        raise ValueError(f"resource must have 1 to {RESOURCE_BYTES_MAX} bytes, not {len(resource.encode())}")
+        raise ValueError(f"resource must be 1 to {RESOURCE_BYTES_MAX} bytes long, not {len(resource.encode())}")
     if not isinstance(token, int) or isinstance(token, bool):
         raise TypeError(f"token must be an int, not {type(token).__name__}")
     if not 1 <= token <= TOKEN_MAX:
@@ -204,15 +205,15 @@ def _checked_table(table: str) -> str:
     """Validate and return `table`, which is interpolated into SQL statements."""
     if not isinstance(table, str) or len(table) > _TABLE_LENGTH_MAX or not _TABLE.fullmatch(table):
         raise ConfigurationError(
-            f"table={table!r}: expected letters, digits and underscores, not starting with a digit, "
-            f"with an optional schema prefix and at most {_TABLE_LENGTH_MAX} characters in total"
+            f"table={table!r} is not a valid table name. Use letters, digits and underscores, and do not start with a "
+            f"digit. A schema prefix is allowed, and the total length is limited to {_TABLE_LENGTH_MAX} characters."
         )
     return plain(table)
 
 
 def _refuse(resource: str, token: int, newest: int) -> NoReturn:
     raise StaleToken(
-        f"{resource!r}: token {token} is stale, the newest seen is {newest}; nothing was written. "
+        f"Cannot write to {resource!r}: token {token} is stale, and the newest token is {newest}. Nothing was written. "
         "Another holder has the lock now. Stop the protected work.",
         resource=resource,
         token=token,
@@ -290,7 +291,8 @@ class _Table:
     def __init__(self, table: str, paramstyle: str) -> None:
         if paramstyle not in _MARKS:
             raise ConfigurationError(
-                f"paramstyle={paramstyle!r}: expected one of {', '.join(_MARKS)}. Pass the driver module's paramstyle."
+                f"paramstyle={paramstyle!r} is invalid. Pass the driver module's paramstyle, which must be one of "
+                f"{', '.join(_MARKS)}."
             )
         self.name = _checked_table(table)
         self._raise = _Statement(
@@ -333,8 +335,8 @@ class _Table:
             cursor.execute(self._raise.text, self._raise.bind(values))
             if cursor.rowcount < 0:
                 raise ConfigurationError(
-                    "this driver does not report how many rows an UPDATE affected (cursor.rowcount), so it cannot "
-                    "check tokens. Roll back the transaction."
+                    "This driver does not report how many rows an UPDATE affected (cursor.rowcount), so the guard "
+                    "cannot check tokens. Roll back the transaction."
                 )
             return bool(cursor.rowcount)
 
@@ -397,8 +399,8 @@ class _Sql:
 
     def writing(self, resource: str, token: int) -> AbstractContextManager[Any]:
         raise TypeError(
-            "writing() is not available for a guard with a connection. Begin a transaction, call check() first, write, "
-            "and commit, as in `with connection: guard.check(resource, token); connection.execute(...)`"
+            "writing() is not available for a guard that was created from a connection. Call check() at the start of "
+            "your own transaction, as in `with connection: guard.check(resource, token); connection.execute(...)`."
         )
 
     def describe(self) -> str:
@@ -422,13 +424,13 @@ class _SqliteConnection(_Sql):
                     "would not be atomic. Execute BEGIN IMMEDIATE first, or connect without isolation_level=None "
                     "and autocommit=True."
                 )
-        with _locked_is_unavailable("the database", "roll back and retry, with the check before any read"):
+        with _locked_is_unavailable("The database", "Roll back and retry, calling check() before any read"):
             if not connection.in_transaction:
                 _execute(connection, "BEGIN IMMEDIATE")
             return _raise_in_sqlite(self._table, connection, resource, token)
 
     def newest(self, resource: str) -> int:
-        with _locked_is_unavailable("the database", "repeat the call"):
+        with _locked_is_unavailable("The database", "Retry the call"):
             return _newest_in_sqlite(self._table, self._connection, resource)
 
 
@@ -444,7 +446,10 @@ class _SqliteFile:
         if not isinstance(timeout, (int, float)) or isinstance(timeout, bool):
             raise TypeError(f"timeout must be a number of seconds, not {type(timeout).__name__}")
         if not 0 <= timeout <= TIMEOUT_MAX:
-            raise ConfigurationError(f"timeout={timeout!r}: must be 0 to {TIMEOUT_MAX:g} seconds, such as {TIMEOUT:g}")
+            raise ConfigurationError(
+                f"timeout={timeout!r} is invalid. Pass a number of seconds from 0 to {TIMEOUT_MAX:g}. The default is "
+                f"{TIMEOUT:g}."
+            )
         #: An absolute path, so that it is not affected by a change of the working directory.
         self._path = os.path.abspath(expand_path(path))
         self._timeout = timeout
@@ -456,11 +461,11 @@ class _SqliteFile:
         return closing(sqlite3.connect(self._path, timeout=self._timeout, isolation_level=None))
 
     def _waiting(self) -> AbstractContextManager[None]:
-        return _locked_is_unavailable(f"{self._path} (waited {self._timeout:g} s)", "repeat the call")
+        return _locked_is_unavailable(f"After waiting {self._timeout:g} s, {self._path}", "Retry the call")
 
     @contextmanager
     def _begun(self) -> Iterator[sqlite3.Connection]:
-        """Yield a connection in a new transaction, and commit on exit. After an error, closing it rolls back."""
+        """Yield a connection in a new transaction. The transaction commits on exit, or rolls back after an error."""
         with self._open() as connection:
             with self._waiting():
                 connection.execute("BEGIN IMMEDIATE")
@@ -531,5 +536,5 @@ def _locked_is_unavailable(what: str, remedy: str) -> Iterator[None]:
         if "locked" not in str(error):
             raise
         raise Unavailable(
-            f"{what} is in use by another connection, and nothing was written: {remedy}. SQLite error: {error}"
+            f"{what} is in use by another connection, so nothing was written. {remedy}. SQLite error: {error}"
         ) from error

@@ -38,7 +38,9 @@ def watch_health(session: Session, loop: Loop, healthcheck: Callable[[], object]
             problem = _problem(healthcheck)
             if problem != before:
                 _log.warning(
-                    "%s: %s", loop.name, f"its session is not renewed: {problem}" if problem else "healthy again"
+                    "%s: %s",
+                    loop.name,
+                    f"the session is not being renewed, because {problem}" if problem else "healthy again",
                 )
             before = problem
             if not problem:

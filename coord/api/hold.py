@@ -1,4 +1,4 @@
-"""`Hold`, the result of `acquire`, which tracks whether a lock is still held. A leadership is also a hold.
+"""The `Hold` object that `acquire` returns, which tracks whether a lock is still held. `Leadership` extends it.
 
 A hold is valid as long as its session's lease and, if it has a TTL, its own lease. The calling thread compares these
 with the clock, so a hold expires on time even if no message arrives and no other thread runs.
@@ -47,14 +47,14 @@ RELEASED, LOST, GIVEN_UP = "released", "lost", "given up"
 
 #: The message for each loss reason that callbacks receive.
 _WHY = {
-    "expired": "its session expired, because the group did not hear from this process in time or it was ended manually",
+    "expired": "its session expired, because no renewal reached the group in time or the session was ended manually",
     "superseded": "another process started under this member's name and took over its session",
     "closed": "its member was stopped",
     "stopped": "its member has stopped",
-    "lapsed": "the group did not respond within session_grace, so its session was abandoned",
-    "gone": "the group no longer lists this process as its holder",
+    "lapsed": "the group did not respond within session_grace, so the session was abandoned",
+    "gone": "the group no longer lists this process as the holder",
     "suspended": "its lease ran out, because the group did not acknowledge a renewal",
-    TTL: "its ttl ran out before a call of renew() was acknowledged",
+    TTL: "its ttl ran out before the group acknowledged a renew() call",
 }
 #: The maximum duration of a TTL timer, in seconds. Timers cannot be cancelled, and keep a released hold in memory.
 _TIMER_SECONDS = 5.0
@@ -81,7 +81,7 @@ class Hold:
         ttl: float | None = None,
         **arguments: Any,
     ) -> None:
-        """Create a hold that has not been requested yet. `ttl` is in seconds. See `Request` for the other arguments."""
+        """Create a `Hold` before its lock is requested. `ttl` is in seconds. See `Request` for the other arguments."""
         self._caller = caller_of(coordinator)
         self._loop = loop
         self._pid = os.getpid()
@@ -109,22 +109,22 @@ class Hold:
 
     @property
     def slot(self) -> int:
-        """The zero-based slot number of this hold among the lock's permits."""
+        """The zero-based index of the permit that this holder occupies."""
         return self._request.slot
 
     @property
     def token(self) -> int:
-        """The fencing token. It is greater than that of every earlier exclusive hold of this lock, and at most 2**63 -
-        1.
+        """The fencing token, which is greater than the token of every earlier exclusive holder of this lock.
 
-        Holders that share the lock have the same token. Raises LockLost if the lock is not held.
+        Tokens never exceed 2**63 - 1. Holders that share the lock have the same token. Raises LockLost if the lock is
+        not held.
         """
         self.check()
         return self._request.token
 
     @property
     def sequencer(self) -> str:
-        """A string that identifies this hold, which other processes can verify with `Coordinator.check_sequencer`.
+        """A string that identifies this acquisition. Other processes can verify it with `Coordinator.check_sequencer`.
 
         Raises LockLost if the lock is not held.
         """
@@ -139,13 +139,12 @@ class Hold:
         return stands and os.getpid() == self._pid
 
     def remaining(self) -> float:
-        """Return for how many seconds the hold stays valid even if the group stops responding, or 0 if it is not
-        held."""
+        """Return how many seconds the lock stays held if the group stops responding, or 0 if the lock is not held."""
         now = self._loop.clock()
         return max(0.0, min(self._lease().remaining(now), self._request.until - now)) if self.held() else 0.0
 
     def renew(self, ttl: float | None = None) -> None:
-        """Make the hold expire `ttl` seconds from now, unless its session ends first. None reuses the current TTL.
+        """Make the lock expire `ttl` seconds from now, unless the session ends first. None reuses the current TTL.
 
         The token does not change. A shorter TTL applies immediately, and a longer one once the group has acknowledged
         it. Blocks for at most `default_timeout`, and never past the hold's expiry.
@@ -170,7 +169,7 @@ class Hold:
         self.check()
         if answer is None:
             raise OutcomeUnknown(
-                f"the renewal of {self._kind} {self.name!r} timed out. It is still valid for "
+                f"The renewal of {self._kind} {self.name!r} timed out. The lease is still valid for "
                 f"{self.remaining():.2f} s. Try again."
             )
         if isinstance(answer, CoordError):
@@ -181,17 +180,18 @@ class Hold:
             raise refusal(request, answer)
 
     def check(self, min_remaining: float = 0.0) -> None:
-        """Raise LockLost unless the hold is valid for at least another `min_remaining` seconds. Never blocks."""
+        """Raise LockLost unless the lock stays held for at least another `min_remaining` seconds. Never blocks."""
         if not self.held():
             raise self._why_not_held()
         if self.remaining() < min_remaining:
             raise self._lost_error(
                 f"{self._kind} {self.name!r} is valid for only {self.remaining():.2f} s, less than min_remaining="
-                f"{min_remaining:g}. The group has not acknowledged a recent renewal. Do not start longer work."
+                f"{min_remaining:g}. The group has not acknowledged a recent renewal. Do not start work that would "
+                "outlast the lease."
             )
 
     def on_lost(self, fn: Callable[[str], object]) -> Callable[[str], object]:
-        """Call `fn(reason)` when the hold is lost, or immediately if it already is. A release does not trigger `fn`.
+        """Call `fn(reason)` when the lock is lost, or immediately if it is already lost. A release does not call `fn`.
 
         `fn` runs on the callback thread, and its exceptions are logged. `reason` is "expired", "superseded", "lapsed",
         "closed", "stopped", "gone" or "ttl". For a leadership it can also be "suspended".
@@ -233,9 +233,9 @@ class Hold:
         answer = waiter.answer
         if answer is None:
             raise OutcomeUnknown(
-                f"no response within {self._caller.default_timeout:g} s to the release of {self._kind} "
-                f"{self.name!r}. The release continues in the background, and completes at the latest when the "
-                "session ends."
+                f"The group did not confirm the release of {self._kind} {self.name!r} within "
+                f"{self._caller.default_timeout:g} s. The release continues in the background, and will complete no "
+                "later than the end of the session."
             )
         if isinstance(answer, CoordError):
             raise fresh(answer)
@@ -243,7 +243,7 @@ class Hold:
             raise NotHeld(f"{self._kind} {self.name!r} was lost before it was released: its lease had run out")
 
     def downgrade(self) -> int:
-        """Atomically convert an exclusive hold to a shared hold, and return the new token.
+        """Atomically convert an exclusive lock to a shared lock, and return the new token.
 
         Other shared requests may then be granted. Blocks for at most `default_timeout`. Raises OutcomeUnknown on
         timeout, and NotHeld if the lock is not held.
@@ -259,7 +259,10 @@ class Hold:
             raise AlreadyHeld(f"{self._kind} {self.name!r} is already held in shared mode; nothing was changed")
         answer = self._ask("downgrade", self._loop.engine.requests.downgrade)
         if answer is None:
-            raise OutcomeUnknown(f"the downgrade of lock {self.name!r} timed out. It is still held, in either mode.")
+            raise OutcomeUnknown(
+                f"The downgrade of lock {self.name!r} timed out. The lock is still held, but its mode may be either "
+                "exclusive or shared."
+            )
         if answer[0] != replies.GRANTED:
             raise NotHeld(f"{self._kind} {self.name!r} was lost before it was downgraded")
         token: int = answer[1]
@@ -319,7 +322,7 @@ class Hold:
             self._set_timer()
 
     def _was_lost(self, request: Request, reason: str) -> None:
-        """Mark the hold as lost and run its callbacks. Runs on the loop's thread."""
+        """Mark the lock as lost, and run the `on_lost` callbacks. Runs on the loop's thread."""
         if self._ended:
             return
         self._reason = reason
@@ -339,12 +342,12 @@ class Hold:
 
     @property
     def _ended(self) -> str:
-        """How the hold ended, or "" while it is held or still being acquired."""
+        """RELEASED, LOST or GIVEN_UP, or "" while the lock is held or still being acquired."""
         end = self._end
         return end["how"][0] if end else ""
 
     def _has_now(self, ended: str) -> bool:
-        """Record how the hold ended. Return False if it had already ended."""
+        """Record how this acquisition ended. Return False if it had already ended."""
         own = [ended]
         return self._end.setdefault("how", own) is own
 
@@ -369,7 +372,7 @@ class Hold:
 
     def _what_became_of_it(self) -> str:
         if self._ended == LOST:
-            return f"it was lost: {_WHY.get(self._reason, self._reason)}. Another process may hold it"
+            return f"it was lost, because {_WHY.get(self._reason, self._reason)}. Another process may hold it"
         if self._ended == RELEASED:
             return "it was already released"
         if self._ended == GIVEN_UP or self._request.lease is None:
@@ -388,12 +391,12 @@ def request_of(hold: Hold) -> Request:
 
 
 def lease_of(hold: Hold) -> Lease:
-    """Return the session lease of a hold that has been granted."""
+    """Return the session lease of `hold`, whose lock must have been granted."""
     return hold._lease()
 
 
 def end_of(hold: Hold) -> str:
-    """Return RELEASED, LOST or GIVEN_UP if the hold has ended, or "" while it is held or still being acquired."""
+    """Return RELEASED, LOST or GIVEN_UP if `hold` has ended, or "" while its lock is held or still being acquired."""
     return hold._ended
 
 
@@ -402,7 +405,7 @@ def is_released(hold: Hold | None) -> bool:
 
 
 def reason_of(hold: Hold) -> str:
-    """Return why the hold was lost, as one of the reasons listed in `Hold.on_lost`."""
+    """Return why the lock was lost. See `Hold.on_lost` for the possible reasons."""
     return hold._reason
 
 
@@ -417,25 +420,25 @@ def requirement(hold: Hold) -> commands.Command:
 
 
 def give_up(hold: Hold) -> None:
-    """Withdraw or release an unused hold in the background. Idempotent."""
+    """Withdraw the request for an unused lock, or release the lock, in the background. Idempotent."""
     hold._has_now(GIVEN_UP)
     if hold._request.state != OVER:
         hold._loop.post(partial(hold._loop.engine.requests.abandon, hold._request))
 
 
 def lapse(hold: Hold, reason: str) -> None:
-    """End a hold whose lease has expired, even if the group has not recorded the expiry yet."""
+    """Mark `hold` as lost after its lease has expired, even if the group has not recorded the expiry yet."""
     Hold._was_lost(hold, hold._request, reason)
 
 
 def retire(hold: Hold) -> None:
-    """End a hold that is about to be released."""
+    """Mark `hold` as ended just before its lock is released."""
     hold._has_now(RELEASED)
     hold.lost.set()
 
 
 def check_granted(hold: Hold) -> None:
-    """Check the hold before a `with` block starts. If it is not held, abandon it and raise LockLost."""
+    """Check that the lock is still held before a `with` block starts. If not, abandon `hold` and raise LockLost."""
     hold._check_process()
     if not hold.held():
         error = hold._why_not_held()
@@ -444,8 +447,10 @@ def check_granted(hold: Hold) -> None:
 
 
 def leave(hold: Hold, error: BaseException | None) -> None:
-    """Release the hold at the end of a `with` block. Raises LockLost if it was lost, unless the block raised
-    `error`."""
+    """Release the lock at the end of a `with` block.
+
+    Raises LockLost if the lock was lost, unless the block raised its own exception, `error`.
+    """
     held = False
     try:
         held = hold.held()
@@ -476,4 +481,4 @@ def _tell(fn: Callable[[str], object], kind: str, name: str, reason: str) -> Non
 
 
 def _nobody(reply: object) -> None:
-    """Ignore the reply: no caller waits for it."""
+    """Ignore a reply that no caller is waiting for."""

@@ -1,7 +1,7 @@
-"""Deletes the records of a job that their TTL does not remove in time. The library and `coord once run` share this.
+"""Deletes old job records that would not expire soon enough. Both the library and `coord once run` use this module.
 
-A job with short periods adds records faster than they expire. And TTLs run on cluster time, which barely advances if
-short-lived processes run the group's only member.
+A job with short periods adds records faster than they expire. In addition, TTLs are measured in cluster time, which
+barely advances if short-lived processes run the group's only member.
 """
 
 from __future__ import annotations
@@ -48,20 +48,24 @@ class _Listing(NamedTuple):
 
 
 def commit_start(caller: Caller, period: Period, commit: Callable[[], T]) -> T:
-    """Delete old records of the job if that is due, then call `commit`, which records the start of `period`. If the
-    group has no room, delete more and call it again. The caller holds the job's lock."""
+    """Call `commit` to record the start of `period`, after deleting the job's old records if a cleanup is due.
+
+    If the commit exceeds a quota, more records are deleted and the commit is retried. The caller must hold the job's
+    lock.
+    """
     try:
         _clean_up(caller, period, full=False)
     except CoordError as error:
-        _log.warning("Job %r: its old records could not be deleted: %s", period.name, error)
+        _log.warning("Could not delete the old records of job %r: %s", period.name, error)
     while True:
         try:
             return commit()
         except QuotaExceeded as error:
             if not _clean_up(caller, period, full=True):
                 raise QuotaExceeded(
-                    f"Job {period.name!r} was not started, because there is no room for its record: {error}. It has no "
-                    "superseded periods left to delete. Lower its `keep`, use fewer job names, or raise the limit."
+                    f"Job {period.name!r} was not started, because there is no room for its record: {error}. The job "
+                    "has no old records left that can be deleted. Lower its `keep` setting, use fewer job names, or "
+                    "raise the limit."
                 ) from None
 
 
@@ -111,8 +115,10 @@ def _is_first_run(caller: Caller, name: str) -> bool:
 
 
 def _only_host(caller: Caller) -> str | None:
-    """Return the name of this machine's member if the group has no other. In larger groups, members keep running and
-    TTLs are reliable, while one machine's clock may be wrong."""
+    """Return the name of this machine's member if it is the group's only member, and None otherwise.
+
+    In a larger group, members keep running and TTLs are reliable, whereas a single machine's clock may be wrong.
+    """
     host = caller.view.local_member()
     return host if host is not None and len(caller.status().members) == 1 else None
 

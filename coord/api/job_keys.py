@@ -1,4 +1,4 @@
-"""Tracks the period keys that a job's key function has returned, to detect a key that recurs after a different one."""
+"""Tracks the period keys that a job's key function returns, to detect an old key that is being reused."""
 
 from __future__ import annotations
 

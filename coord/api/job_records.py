@@ -27,7 +27,7 @@ _KEY_BYTES_MAX = 200
 
 
 def retry_path(name: str, key: str) -> str:
-    """Return the config key that exists while a failed run must not be retried yet."""
+    """Return the config key that marks a failed run's retry delay. The key exists until the delay is over."""
     return RESTS + record_path(name, key).removeprefix(RECORDS)
 
 
@@ -43,6 +43,6 @@ def check_key(key: object) -> str:
         if isinstance(key, str) and 0 < len(key.encode()) <= _KEY_BYTES_MAX:
             return key
     raise ConfigurationError(
-        f"key={key!r:.100}: expected a string that names the period, such as '2026-12-20'. It must be valid Unicode, "
-        f"and have 1 to {_KEY_BYTES_MAX} bytes in UTF-8."
+        f"key={key!r:.100} is invalid. Pass a string that names the period, such as '2026-12-20'. The string must be "
+        f"valid Unicode and have 1 to {_KEY_BYTES_MAX} bytes in UTF-8."
     )

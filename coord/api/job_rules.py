@@ -55,7 +55,7 @@ class Period(NamedTuple):
 
     @property
     def ttl(self) -> float:
-        """The TTL of a record that is not the current one. A record outlasts its retry delay, to count attempts."""
+        """The TTL of a past period's record. A record outlives its retry delay so that attempts can be counted."""
         return max(self.keep, self.retry, _TTL_MIN)
 
 
@@ -74,14 +74,14 @@ class Update(NamedTuple):
 
 
 class Start(NamedTuple):
-    """Permission to run the job once `update` is committed. `record` is the argument for `end`."""
+    """The decision to start a run. The job may run once `update` is committed. Pass `record` to `end` afterwards."""
 
     record: dict[str, Any]
     update: Update
 
 
 class Check(NamedTuple):
-    """The result of `check`."""
+    """The result of `check`: whether a period has completed, and how to renew its record."""
 
     done: bool
     #: Makes the period the current one again, so that its record does not expire. If the period is not done, commit it
@@ -92,7 +92,7 @@ class Check(NamedTuple):
 
 
 class _Stored(NamedTuple):
-    """A config key that should hold a record."""
+    """The value and revision of a config key that is expected to contain a job record."""
 
     path: str
     value: Any
@@ -100,7 +100,7 @@ class _Stored(NamedTuple):
 
 
 def check(period: Period, read: Read, now: float, seen: Seen = Seen.NEW) -> Check:
-    """Return whether the period is known to be done, and whether to renew its record. Needs no lock.
+    """Return whether the period is known to be done, and whether to renew its record. The job's lock is not required.
 
     A backfill from the command line, or a host whose clock is in another period, supersedes a period that is still in
     use. If its renewal fails, the next call returns the renewal again.
@@ -126,16 +126,16 @@ def check(period: Period, read: Read, now: float, seen: Seen = Seen.NEW) -> Chec
 
 
 def came_back_warning(period: Period) -> str:
-    """Return the warning for `Check.came_back`."""
+    """Return the warning to log when a job reuses an earlier period key."""
     return (
-        f"Job {period.name!r} was not run, because its key {period.key!r} has come back after a different key. The "
-        f"earlier record stays until it expires, at most {period.ttl:g} s from now. Use keys that never repeat, for "
-        "example with the full date."
+        f"Job {period.name!r} was not run, because its period key {period.key!r} was reused after a different key. The "
+        f"earlier record will expire within {period.ttl:g} s. Use period keys that never repeat, for example by "
+        "including the full date."
     )
 
 
 def obstacle(period: Period, read: Read, record: dict[str, Any], host: str | None, now: float) -> str | None:
-    """Return why the period with `record` must not run (DONE, RESTING or GIVEN_UP), or None if it may run.
+    """Return the reason why the period must not run (DONE, RESTING or GIVEN_UP), or None if it may run.
 
     `host` is the name of the member on the caller's machine, if any. `now` is a Unix timestamp.
     """
@@ -147,7 +147,7 @@ def obstacle(period: Period, read: Read, record: dict[str, Any], host: str | Non
 
 
 def begin(period: Period, read: Read, by: str, now: float, host: str | None = None) -> Start | str:
-    """Return the `Start` of a run, or the result of `obstacle` if it must not run. `by` names the coordinator.
+    """Return a `Start` if the period may run, and otherwise the reason from `obstacle`. `by` is the coordinator's name.
 
     The caller holds the job's lock, and the transaction must require that hold. After a conflict, call this again:
     renewals change records without the lock.
@@ -176,7 +176,7 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
 
 
 def end(period: Period, read: Read, record: dict[str, Any], error: str | None, now: float) -> Update:
-    """Return the update that records the end of the run that began with `record`. `error` is None after a success.
+    """Return the update that records the end of a run. `record` comes from `begin`, and `error` is None on success.
 
     The transaction must require the hold of the job's lock. It is idempotent.
     """
@@ -195,7 +195,7 @@ def end(period: Period, read: Read, record: dict[str, Any], error: str | None, n
 
 
 def is_period(entry: Entry) -> bool:
-    """Return whether `entry` is certainly the record of a key that was not explicit."""
+    """Return whether `entry` is known to be the record of a regular period, and not of a key that the caller passed."""
     if not isinstance(entry.value, dict):
         return False
     if "explicit" in entry.value:
@@ -237,7 +237,7 @@ def _is_resting(period: Period, read: Read, record: dict[str, Any], host: str | 
 
 
 def _is_written_on(host: str | None, record: dict[str, Any]) -> bool:
-    """Return whether the times in `record` come from the clock of `host`. This is assumed for older releases."""
+    """Return whether the times in `record` come from the clock of `host`. Records from older releases always match."""
     return host is not None and record.get("host", host) == host
 
 
@@ -250,18 +250,18 @@ def _last_change(record: dict[str, Any]) -> float:
 
 
 def _touched(record: dict[str, Any], now: float) -> dict[str, Any]:
-    """Return `record` as it is stored when it is superseded or renewed."""
+    """Return a copy of `record` with its `changed` time updated, for when it is superseded or renewed."""
     return record | {"changed": max(now, _last_change(record))}
 
 
 def _read_record(period: Period, read: Read, *, linearizable: bool) -> tuple[dict[str, Any], int]:
-    """Return the period's record and its revision. A value that is not a record counts as an empty one."""
+    """Return the period's record and its revision. A malformed value is treated as an empty record."""
     value, revision = read(period.path, linearizable)
     return value if isinstance(value, dict) else {}, revision
 
 
 def _read_newest(period: Period, read: Read, newest: object) -> _Stored | None:
-    """Return the record of the job's current period `newest`, unless that is `period` itself or has no record."""
+    """Return the record of the job's current period, `newest`. Return None if `newest` is `period` or has no record."""
     if not isinstance(newest, str) or newest == period.key:
         return None
     path = record_path(period.name, newest)
@@ -279,7 +279,7 @@ def _history(before: _Stored) -> dict[str, Any]:
 
 
 def _replace_newest(period: Period, current: _Stored | None, update: Update, now: float) -> None:
-    """Extend `update` so that `period` becomes the current one, and the record `current` expires."""
+    """Extend `update` so that `period` becomes the job's current period and the previous record, `current`, expires."""
     update.puts.append(Put(NEWEST + period.name, period.key))
     if current is not None:
         update.revisions[current.path] = current.revision

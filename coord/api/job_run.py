@@ -1,4 +1,4 @@
-"""The steps of one call of a job, shared by `Coordinator.once` and `coord.aio`.
+"""The steps of a single job invocation, shared by `Coordinator.once` and `coord.aio`.
 
 A lock prevents a job's runs from overlapping. The start and the end of a run are recorded in transactions that require
 the hold, so a worker that was paused beyond its lease cannot record anything. `coord.api.job_rules` decides what is
@@ -49,7 +49,7 @@ _TRANSIENT = (Unavailable, OutcomeUnknown, QueueFull, QuotaExceeded)
 
 
 class Run:
-    """One call of a job.
+    """A single invocation of a job.
 
     The steps are `is_done`, acquiring the lock `lock_name`, `enter`, `begin`, the job's function, and `finish`. The
     caller acquires the lock and calls the function on its own thread or task, because these steps may take arbitrarily
@@ -63,7 +63,7 @@ class Run:
     _jobs: Jobs
 
     def __init__(self, caller: Caller, period: job_rules.Period, history: KeyHistory | None = None) -> None:
-        """Create a run. `history` belongs to the key function that has just returned the period key."""
+        """Create a run. `history` holds the earlier results of the key function that produced this period key."""
         self.key = period.key
         self.lock_name = LOCK + period.name
         #: The value for `JobRun.outcome`, given the steps so far.
@@ -92,8 +92,10 @@ class Run:
         return check.done
 
     def obstacle(self) -> str | None:
-        """Return DONE, RESTING or GIVEN_UP if `begin` would end with that outcome, or None. Takes no lock and writes
-        nothing, so many workers can poll it."""
+        """Return the reason why `begin` would not start the run (DONE, RESTING or GIVEN_UP), or None.
+
+        This method takes no lock and writes nothing, so many workers can poll it.
+        """
         stored = self._read(self._period.path, False)
         if not isinstance(record := stored[0], dict):
             return None
@@ -105,7 +107,7 @@ class Run:
         return reason
 
     def grace(self) -> float:
-        """Return how many seconds to keep waiting after the lock was refused, or 0 if the lock is in use.
+        """Return how many more seconds to wait after the lock was refused, or 0 if another worker is using the lock.
 
         A new group briefly refuses even free locks.
         """
@@ -121,15 +123,16 @@ class Run:
             raise Unavailable(f"Job {self._period.name!r} was not started. {notice}")
 
     def check_not_inside(self, owner: object, timeout: float | None) -> None:
-        """Raise AlreadyHeld if the thread or task `owner` runs this job, and would wait forever for its lock."""
+        """Raise AlreadyHeld if `owner`, a thread or task, is already running this job and would deadlock on its
+        lock."""
         if timeout == -1 and (self.lock_name, owner) in self._caller.jobs.executing:
             raise AlreadyHeld(
                 f"Job {self._period.name!r} was called from its own function, and would wait for itself. A job runs "
-                "one period at a time. Call it for the other period after this run."
+                "one period at a time. Run the other period after this run has finished."
             )
 
     def enter(self, hold: Hold, owner: object) -> None:
-        """Take over `hold`, and make `stop` wait for this run. Raises ClosedError if the coordinator is stopping.
+        """Take ownership of `hold`, and make `stop` wait for this run. Raises ClosedError during shutdown.
 
         Never blocks. Call `finish` or `abandon` afterwards, even after an exception. `owner` is the thread or task that
         runs the function.
@@ -143,8 +146,11 @@ class Run:
             self._jobs.executing.add((self.lock_name, owner))
 
     def move_to(self, thread: int | None) -> None:
-        """Record that the run now depends on `thread`, so that a `stop` on that thread does not wait for itself, and
-        one on any other thread waits. With None, `stop` no longer waits for the run. Never blocks."""
+        """Assign the run to `thread`, or pass None so that `stop` no longer waits for the run. Never blocks.
+
+        A `stop` call on any other thread waits for the run. A `stop` call on `thread` does not, because it would
+        deadlock.
+        """
         with self._jobs.condition:
             if self._thread is None:
                 return
@@ -178,7 +184,7 @@ class Run:
                     return True
 
     def finish(self, error: BaseException | None) -> None:
-        """Record the end of the run if it has begun, and release the lock. `error` is the exception that ended it.
+        """Record the end of the run if it has started, and release the lock. `error` is the run's exception, if any.
 
         A failure gets one attempt to be recorded, and nothing is raised, because the caller is about to raise `error`.
         A success is retried until the hold is lost, and then LockLost is raised.
@@ -201,7 +207,7 @@ class Run:
                 self._release()
 
     def abandon(self) -> None:
-        """Release the lock in the background. The record stays "running", as after a crash. Never blocks."""
+        """Release the lock in the background, and leave the record in the "running" state, as after a crash."""
         self.move_to(None)
         give_up(self._hold)
 
@@ -217,7 +223,12 @@ class Run:
             try:
                 self._commit(check.renewal, None)
             except CoordError as error:
-                _log.info("Job %r, %r: its record is still set to expire: %s", self._period.name, self.key, error)
+                _log.info(
+                    "Could not renew the record of job %r for period %r, so it is still set to expire: %s",
+                    self._period.name,
+                    self.key,
+                    error,
+                )
 
     def _count_run(self, *, failed: bool) -> None:
         if failed:
@@ -232,7 +243,12 @@ class Run:
                 self._record_end(record, None, now)
                 return
             except _TRANSIENT as problem:
-                _log.warning("Job %r, %r: its success is not recorded yet: %s", self._period.name, self.key, problem)
+                _log.warning(
+                    "Job %r succeeded for period %r, but its success is not recorded yet: %s",
+                    self._period.name,
+                    self.key,
+                    problem,
+                )
             except LockLost:
                 # A lease that has run out becomes valid again if the session survives.
                 if end_of(self._hold):
@@ -242,15 +258,20 @@ class Run:
     def _record_failure(self, record: dict[str, Any], error: BaseException | None) -> None:
         if isinstance(error, SystemExit) and error.code in (0, None):
             _log.warning(
-                "Job %r, %r: its function called sys.exit(0). The run counts as failed, because SIGTERM handlers exit "
-                "in the same way. Return from the function instead; call a click command with standalone_mode=False.",
+                "Job %r called sys.exit(0) in period %r. The run counts as failed, because SIGTERM handlers exit in "
+                "the same way. Return from the function instead. For a click command, pass standalone_mode=False.",
                 self._period.name,
                 self.key,
             )
         try:
             self._record_end(record, repr(error), self._now())
         except CoordError as problem:
-            _log.warning("Job %r, %r: its failure could not be recorded: %s", self._period.name, self.key, problem)
+            _log.warning(
+                "Job %r failed for period %r, and the failure could not be recorded: %s",
+                self._period.name,
+                self.key,
+                problem,
+            )
 
     def _record_end(self, record: dict[str, Any], error: str | None, now: float) -> None:
         self._hold.check()
@@ -260,7 +281,7 @@ class Run:
         try:
             self._hold.release()
         except CoordError as error:
-            _log.info("Job %r: the release of its lock is not confirmed: %s", self._period.name, error)
+            _log.info("Could not confirm that the lock of job %r was released: %s", self._period.name, error)
             give_up(self._hold)
 
     def _read(self, path: str, linearizable: bool) -> tuple[Any, int]:
@@ -296,7 +317,7 @@ def declare(caller: Caller, name: str) -> None:
 
 
 def count(caller: Caller, outcome: str) -> None:
-    """Count a call of a job in the metrics."""
+    """Count a job invocation in the metrics."""
     loop = caller.loop
     if loop is not None:
         loop.engine.counters.job_called(outcome)

@@ -84,7 +84,7 @@ class Leadership(Hold):
         give_up: Callable[[], None],
         **arguments: Any,
     ) -> None:
-        """Create a leadership that has not been requested yet. `ended` is called on the loop's thread if it is lost."""
+        """Create a `Leadership` before its lock is requested. If it is lost, the background loop calls `ended`."""
         super().__init__(coordinator, loop, notify, **arguments)
         self._election_name = election
         self._on_end = ended
@@ -117,8 +117,8 @@ class Leadership(Hold):
         answer = self._ask("update", lambda request, done: requests.set_value(request, data, done))
         if answer is None:
             raise OutcomeUnknown(
-                f"no response within {self._caller.default_timeout:g} s to the value update of leadership "
-                f"{self.name!r}. The new value may or may not have been published."
+                f"The group did not confirm the new value of leadership {self.name!r} within "
+                f"{self._caller.default_timeout:g} s. The value may or may not have been published."
             )
         if answer[0] != replies.OK:
             raise LeadershipLost(f"leadership {self.name!r} was lost before its value was changed")
@@ -128,7 +128,7 @@ class Leadership(Hold):
         """Resign, like `Election.resign()`."""
         self._check_process()
         if self.stopping.is_set():
-            raise NotHeld(f"leadership {self.name!r} cannot be resigned: it is already ending or has ended")
+            raise NotHeld(f"Cannot resign leadership {self.name!r}, because the term is already ending or has ended.")
         self._on_release()
 
     def downgrade(self) -> int:
@@ -175,7 +175,10 @@ class Observation:
         callback: Callable[[Leader | None], object] | None,
         caller: Caller | None = None,
     ) -> None:
-        """Use `Election.observe`. With a `caller`, the observation continues in that caller's forked children."""
+        """Create an observation. Applications should call `Election.observe` instead.
+
+        If `caller` is set, the observation continues in forked children.
+        """
         if callback is not None:
             check_sync(callback, "observe(callback=...)")
         self._caller, self._lock, self._callback = caller, lock, callback
@@ -257,7 +260,7 @@ class Observation:
             self._feed = None
         if self._calling == threading.get_ident():
             # Otherwise the callback would fork again in this child, and in each of its children.
-            self._end(ForkedError("An observation does not continue in a child that its own callback has forked."))
+            self._end(ForkedError("This observation cannot continue in a child process that its callback forked."))
             return
         if self._notified or self._news:
             # The reader has not finished handling the last update, so report the current leader again.
@@ -305,7 +308,7 @@ class Observation:
             except KeyboardInterrupt:
                 raise
             except BaseException:
-                _log.exception("a callback for a change of leader raised an exception. It stays registered.")
+                _log.exception("A leader change callback raised an exception. The callback stays registered.")
             finally:
                 self._calling = 0
 
@@ -360,11 +363,13 @@ def _end_feed(loop: Loop, feed: _Feed) -> None:
 
 
 def encode(value: Any) -> bytes:
-    """Encode a candidate's value. Raises ConfigurationError if it is too large, or ValueError if it is unstorable."""
+    """Encode a candidate's value. Raises ConfigurationError if it is too large, or ValueError if it cannot be
+    stored."""
     data = encode_value(value)
     if len(data) > LOCK_VALUE_BYTES_MAX:
         raise ConfigurationError(
-            f"value has {len(data)} bytes, more than {LOCK_VALUE_BYTES_MAX}. Publish a reference to the data instead."
+            f"The value has {len(data)} bytes, but the limit is {LOCK_VALUE_BYTES_MAX}. Publish a reference to the "
+            "data instead."
         )
     return data
 

@@ -31,10 +31,10 @@ _RETRY_MAX = 30.0
 
 
 class Runs(Protocol):
-    """The backend, which carries out each run."""
+    """The part of a backend that starts and stops each run of a coordinator."""
 
     def begin_run(self, timeout: float) -> None:
-        """Start, and call `Caller.started`. On an error, leave nothing running."""
+        """Start a run, and call `Caller.started`. If startup fails, leave nothing running."""
 
     def end_run(self, timeout: float) -> None:
         """Stop the current run, if there is one. Idempotent."""
@@ -47,8 +47,11 @@ class Lifecycle:
     """Decides when a coordinator runs. Implements `coord.api.caller.Starter`."""
 
     def __init__(self, caller: Caller, runs: Runs, *, lazy: bool, attach: bool) -> None:
-        """Set up the lifecycle. `lazy` starts on first use. `attach` makes a running coordinator continue after a
-        fork."""
+        """Set up the lifecycle.
+
+        lazy: start the coordinator on first use.
+        attach: keep a running coordinator running in forked children.
+        """
         self._caller, self._runs, self._attaches = caller, runs, attach
         #: `stop` was called, and `start` has not been called since.
         self._stopped = False
@@ -68,7 +71,7 @@ class Lifecycle:
 
     @contextmanager
     def _only_starter(self, timeout: float) -> Iterator[float]:
-        """Wait for starts on other threads, and keep new ones out. Yields the deadline that `timeout` sets."""
+        """Take the startup lock, so that only this thread can start the coordinator. Yields the timeout's deadline."""
         deadline, lock = clock() + timeout, self._locks.setdefault("start", threading.RLock())
         if not lock.acquire(timeout=min(max(0.0, timeout), threading.TIMEOUT_MAX)):
             raise self._busy("starting", timeout)
@@ -99,7 +102,7 @@ class Lifecycle:
             raise ClosedError(f"{caller.name!r} has been stopped. Call start(), or use it in a with statement.")
 
     def stop(self, timeout: float) -> None:
-        """Stop the coordinator. If it is being started, return immediately: the starting thread stops it."""
+        """Stop the coordinator. If another thread is starting it, return immediately and let that thread stop it."""
         forks.catch_up()
         caller = self._caller
         if os.getpid() != caller.pid:
@@ -118,7 +121,7 @@ class Lifecycle:
             self._stop_ended.ring()
 
     def _begin(self, deadline: float, *, again: bool = False) -> None:
-        """Start a run. If that fails, return to the previous state, with the registrations still waiting."""
+        """Start a run. If startup fails, restore the previous state and keep the registrations pending."""
         caller = self._caller
         waited, was_stopped = caller.waits, self._stopped
         self._starting = caller.waits = True
@@ -176,8 +179,8 @@ class Lifecycle:
         elif not self._starting:
             # Such a child usually does a task for its parent. It should not become a leader or run the member unasked.
             _log.warning(
-                "%s: paused until this multiprocessing child uses its coord.open handle: %s. "
-                "Call start() in the child to resume them, or stop() if the child does not need them.",
+                "%s: background work is paused until this multiprocessing child uses its coord.open handle: %s. "
+                "Call start() in the child to resume the work, or stop() if the child does not need it.",
                 self._caller.name,
                 ", ".join(activities),
             )

@@ -51,14 +51,14 @@ _MANY, _PRESENT_TRIES = 2000, 3
 
 
 class _OnceCurrent:
-    """Stands in for `LocalView.config` until the first read has waited for the group. The copy then replaces it."""
+    """A placeholder for `LocalView.config` that makes the first read wait for the group. The local copy replaces it."""
 
     def __get__(self, view: LocalView, kind: type[LocalView]) -> Reader:
         return view._first_copy(view._caller.deadline(view._loop, None))
 
 
 class LocalView:
-    """Implements `View` with this member's own copy."""
+    """Implements `View` by reading this member's local copy of the state."""
 
     def __init__(self, caller: Caller, loop: Loop) -> None:
         """Create the view. It must not be used before the loop is running."""
@@ -86,7 +86,8 @@ class LocalView:
                 lambda: machine.applied_index >= min_revision or None, deadline
             ):
                 raise Unavailable(
-                    f"revision {min_revision} had not arrived in time; the local copy is at {machine.applied_index}"
+                    f"Timed out waiting for revision {min_revision}. The local copy is at revision "
+                    f"{machine.applied_index}."
                 )
         if max_age is not None and not linearizable and self.age() > max_age:
             self._await_data(deadline)
@@ -115,7 +116,7 @@ class LocalView:
         return self._replica.status.lacks_majority()
 
     def _first_copy(self, deadline: float) -> Reader:
-        """Return the local copy. It is stale or empty at startup, so first wait for the group if possible."""
+        """Return the local copy, after waiting for the group if possible. At startup the copy is stale or empty."""
         replica, loop = self._replica, self._loop
         store = replica.machine.store
         self._await_data(deadline)
@@ -126,12 +127,12 @@ class LocalView:
                 return store
             with suppress(CoordError):
                 if not loop.when(lambda: self.is_ready() or None, min(deadline, loop.clock() + FIRST_COPY_SECONDS)):
-                    _log.warning("%s: no majority has answered since startup, so reads may be stale", loop.name)
+                    _log.warning("%s: no majority has been reachable since startup, so reads may be stale", loop.name)
         self.__dict__["config"] = store
         return store
 
     def _await_data(self, deadline: float | None = None) -> None:
-        """Wait while this member loads its initial data from the group.
+        """Block until this member has loaded its initial data from the group.
 
         Raises Unavailable at `deadline`, which defaults to `default_timeout` from now.
         """
@@ -150,7 +151,7 @@ class LocalView:
             )
         if replica.freshness.is_blank and not self._warned:
             self._warned = True
-            _log.warning("%s: no majority has answered since startup, so reads see an empty copy", loop.name)
+            _log.warning("%s: no majority has been reachable since startup, so reads see an empty copy", loop.name)
 
     def age(self) -> float:
         return self._replica.status.age(self._loop.clock())
@@ -282,12 +283,12 @@ class LocalView:
         problem = loop.call(lambda: replica.transfer(to), deadline - loop.clock())
         if problem:
             raise Unavailable(
-                f"leadership was not handed over: {problem}; the leader is {replica.core.leader}",
+                f"leadership was not handed over: {problem}. The current leader is {replica.core.leader}.",
                 leader=replica.core.leader,
             )
         failure = loop.when(replica.handed_over, deadline)
         if failure is None:
-            failure = "it took longer than the timeout"
+            failure = "the transfer timed out"
         if failure:
             raise Unavailable(f"leadership was not handed over: {failure}", leader=replica.core.leader)
 
@@ -316,7 +317,7 @@ class LocalView:
         if leader is None:
             why = f"member {name!r} has no known leader; {_absent(replica)}"
         elif leader == name:
-            why = f"{name!r} leads, but no majority of its group has answered"
+            why = f"{name!r} is the leader, but no majority of its group has responded"
         else:
             why = f"leader {leader!r} has not answered"
         return late(unsent, seconds, why, leader)
@@ -344,11 +345,11 @@ class LocalView:
 
 
 def _absent(replica: Replica) -> str:
-    """Explain why no leader is known, listing unresponsive members and any connection failures or rejections."""
+    """Explain why there is no known leader, listing unresponsive members and any connection failures or rejections."""
     if why := replica.seeking.why():
         return why
     silent, refusals = replica.status.silent_members(), replica.refusals
-    why = f"nothing heard from {', '.join(silent)}" if silent else "an election is in progress"
+    why = f"there is no response from {', '.join(silent)}" if silent else "an election is in progress"
     denied = [f"cannot connect to {peer}: {reason}" for peer, reason in refusals.denied.items()]
     return "; ".join([why, *denied[:1], *list(refusals.elsewhere.values())[:1]])
 
@@ -357,7 +358,9 @@ def _unanswered(wish: Wish, leader: str | None) -> CoordError:
     """Return the exception for a membership change that timed out, based on how far the change got."""
     what = f"to {wish.kind} {wish.name!r}"
     if not wish.sent and not wish.reason:
-        return Unavailable(f"no leader could be reached in time {what}; nothing was changed. It is safe to retry.")
+        return Unavailable(
+            f"The request {what} could not reach a leader in time, so nothing was changed. It is safe to retry."
+        )
     if wish.answered and not wish.begun:
         return MembershipError(f"unable {what} before the timeout: {wish.reason}; nothing was changed")
     return OutcomeUnknown(
@@ -404,7 +407,7 @@ class _LocalFollowing:
 
 
 def _begin_with(replica: Replica, watch: Watch, present: Present) -> bool:
-    """Start a watch like `begin_watch`, with prepared initial keys. Return False if they must be prepared again."""
+    """Start a watch like `begin_watch`, using precomputed initial keys. Return False if they must be recomputed."""
     changes = present.settle()
     if changes is None:
         return False
@@ -421,8 +424,8 @@ def begin_watch(replica: Replica, watch: Watch, from_revision: int | None, initi
         changes = machine.changes_since(from_revision - 1)
         if changes is None:
             raise Compacted(
-                f"changes since revision {from_revision} are no longer kept, only those after {machine.compacted}; "
-                "read the current state, then watch from its revision",
+                f"Changes since revision {from_revision} are no longer available, because the history is compacted up "
+                f"to revision {machine.compacted}. Read the current state, then watch from its revision.",
                 revision=machine.compacted,
             )
         watch.put([change for change in changes if change.key.startswith(prefix)])

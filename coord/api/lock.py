@@ -69,7 +69,7 @@ class Holder:
 
 @dataclass(slots=True, frozen=True)
 class WaiterInfo:
-    """A request that waits for a lock."""
+    """A request that is waiting for a lock."""
 
     #: The name of the member or client.
     owner: str
@@ -126,10 +126,12 @@ class Lock:
         timeout: float | None = -1,
         ttl: float | None = None,
     ) -> None:
-        """See `Coordinator.lock`."""
+        """Create a lock handle. See `Coordinator.lock` for the arguments."""
         name = check_name(name, "lock", commands.LOCK_NAME_BYTES_MAX)
         if name.startswith(ELECTION):
-            raise ConfigurationError(f"lock name {name!r}: the prefix {ELECTION!r} is reserved for elections")
+            raise ConfigurationError(
+                f"The lock name {name!r} is invalid. The prefix {ELECTION!r} is reserved for elections."
+            )
         check_number("permits", permits, 1, commands.PERMITS_MAX)
         check_number("priority", priority, -commands.PRIORITY_MAX, commands.PRIORITY_MAX)
         if shared and permits != 1:
@@ -191,9 +193,10 @@ class Lock:
         hold.release()
 
     def locked(self) -> bool:
-        """Return whether this handle would have to wait for a release, according to this member's copy of the state.
+        """Return whether this handle would have to wait for another holder to release the lock.
 
-        May block for one iteration of the background loop or, on a client, until a member responds.
+        The result comes from this member's copy of the state. The call may block for one iteration of the background
+        loop or, on a client, until a member responds.
         """
         self._caller.running_loop().check()
         info = _describe(self._caller.view.lock(self.name), self)
@@ -202,7 +205,7 @@ class Lock:
         return len(info.holders) >= self.permits
 
     def describe(self) -> LockInfo:
-        """Return the lock's holders and waiters, and why this handle could not acquire it now.
+        """Return the lock's holders and waiters, and the reason why this handle cannot acquire it now, if any.
 
         The result comes from this member's copy of the state. The call may block for one iteration of the background
         loop or, on a client, until a member responds. Raises Unavailable after `default_timeout`.
@@ -271,7 +274,7 @@ class Lock:
         return loop, waits, seconds if waits else self._caller.default_timeout
 
     def _new_hold(self, loop: Loop, notify: Callable[[Any], None], wait: bool) -> Hold:
-        """Create a hold that has not been requested yet."""
+        """Create the `Hold` for a new request, without sending the request."""
         return Hold(
             self._caller,
             loop,
@@ -287,13 +290,15 @@ class Lock:
         )
 
     def _used_here(self) -> Hold | None:
-        """Return the hold of the `with` block on this handle that the caller is in, or else the newest hold."""
+        """Return the `Hold` of the enclosing `with` block on this handle. Outside a block, return the latest `Hold`."""
         block = blocks.innermost([block for block in self._active_blocks() if block.handle is self and block.hold])
         return self._hold if block is None else block.hold
 
     def _settle_unmatched(self, more: int) -> None:
-        """Count `more` unmatched exits. Any open block may still be running, so release their holds only once all of
-        them have exited."""
+        """Add `more` to the number of `__exit__` calls that could not be matched to a block.
+
+        Any open block may still be running, so the locks are released only after all blocks have exited.
+        """
         with self._mutex:
             self._unmatched_exits += more
             remaining = [block for block in blocks.of_handle(self) if block.pid == os.getpid()]
@@ -304,7 +309,7 @@ class Lock:
                     give_up(block.hold)
 
     def _occupy(self, hold: Hold, user: ref[Any] | None, in_block: bool) -> None:
-        """Mark this handle as busy until `hold` has ended. Raises AlreadyHeld if it is busy with another hold.
+        """Mark this handle as busy until `hold` has ended. Raises AlreadyHeld if the handle is already busy.
 
         A `with` block queues for the lock instead if the other hold belongs to another block, live thread or task.
         """
@@ -321,11 +326,11 @@ class Lock:
     def _busy(self, hold: Hold | None) -> AlreadyHeld:
         what = "already holds the lock" if hold and request_of(hold).told else "is being acquired by another thread"
         return AlreadyHeld(
-            f"this handle on lock {self.name!r} {what}; locks are not re-entrant. Use one handle per holder"
+            f"This handle on lock {self.name!r} {what}, and locks are not re-entrant. Use one handle per holder."
         )
 
     def _keep(self, hold: Hold, user: ref[Any] | None) -> bool:
-        """Make `hold` this handle's latest hold and return True. Return False if the handle is busy with another."""
+        """Store `hold` as this handle's latest `Hold` and return True, or return False if the handle is busy."""
         with self._mutex:
             other = self._hold
             if other is not None and other is not hold and not end_of(other):
@@ -334,13 +339,15 @@ class Lock:
             return True
 
     def _active_blocks(self) -> list[blocks.Block]:
-        """Return the blocks of this lock, on any handle, that hold it or wait for it."""
+        """Return the `with` blocks, across all handles, that are holding or waiting for this lock."""
         found = blocks.of_lock((self._caller, self.name))
         return [block for block in found if block.hold is None or not end_of(block.hold)]
 
     def _check_not_reentered(self) -> None:
-        """Raise AlreadyHeld if the caller is inside a `with` block on this handle. If the lock admits several holders,
-        one task may keep several blocks open side by side, in generators or `ExitStack`s."""
+        """Raise AlreadyHeld if the caller is inside a `with` block on this handle.
+
+        If the lock admits several holders, one task may keep several blocks open at once in generators or `ExitStack`s.
+        """
         exclusive = self.permits == 1 and not self.shared
         for block in self._active_blocks():
             scope = block.scope
@@ -355,8 +362,8 @@ class Lock:
             rivals = [block for block in rivals if block.handle is self]
         if rivals and sum(block.scope.needs_this_thread() for block in rivals) >= self.permits:
             raise AlreadyHeld(
-                f"this thread is inside a `with` of lock {self.name!r} and would wait for itself. Locks are not "
-                "re-entrant, and a shared lock cannot be upgraded. Exit the block first, or use a timeout."
+                f"This thread is inside a `with` block that holds lock {self.name!r}, and would wait for itself. Locks "
+                "are not re-entrant, and a shared lock cannot be upgraded. Exit the block first, or use a timeout."
             )
 
     def _check_event_loop(self) -> None:
@@ -364,7 +371,7 @@ class Lock:
         holds = blocks.held_on_this_event_loop((self._caller, self.name))
         if sum(not end_of(hold) and not (self.shared and hold.shared) for hold in holds) >= self.permits:
             raise AlreadyHeld(
-                f"A task of this thread's event loop holds lock {self.name!r}, and cannot release it while this call "
+                f"A task on this thread's event loop holds lock {self.name!r}, and cannot release it while this call "
                 "blocks the loop. Use coord.aio, or make the call on another thread."
             )
 
@@ -375,7 +382,7 @@ class Acquisition:
     def __init__(
         self, lock: Lock, blocking: bool, timeout: float | None, user: ref[Any] | None, *, in_block: bool = False
     ) -> None:
-        """Prepare an acquisition. See `Lock.acquire` for the arguments and for the errors of all methods.
+        """Prepare an acquisition. See `Lock.acquire` for the arguments and errors.
 
         user: a weak reference to the requesting thread or task, or None if the caller has ruled out re-entry.
         in_block: true for a `with` statement, which waits while another block uses the handle.
@@ -435,7 +442,7 @@ class Acquisition:
 
 
 def _is_known(loop: Loop, hold: Hold, deadline: float) -> bool:
-    """Block until the lease of a granted hold is known to be either valid or ended. Return False on timeout."""
+    """Block until the lease of a granted lock is either valid again or has ended. Return False on timeout."""
     lease = lease_of(hold)
     return loop.when(lambda: bool(lease.ended or lease.stands(loop.clock())) or None, deadline) is not None
 
@@ -447,9 +454,9 @@ def _is_known(loop: Loop, hold: Hold, deadline: float) -> bool:
 def locked(
     caller: Caller, name: Name, *, timeout: float | None = -1, on_busy: str = "wait", **options: Any
 ) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
-    """See `Coordinator.locked`."""
+    """Implement `Coordinator.locked`."""
     if on_busy not in ("wait", "skip", "raise"):
-        raise ConfigurationError(f'on_busy={on_busy!r}: expected "wait", "skip" or "raise"')
+        raise ConfigurationError(f'on_busy={on_busy!r} is invalid. Pass "wait", "skip" or "raise".')
     patience(timeout, 0.0)
     # Checks the options now, and not at the first call.
     Lock(caller, "unnamed" if callable(name) else name, **options)
@@ -479,7 +486,7 @@ _SEQUENCER = re.compile(
 
 
 def check_sequencer(caller: Caller, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
-    """See `Coordinator.check_sequencer`."""
+    """Implement `Coordinator.check_sequencer`."""
     found = _SEQUENCER.fullmatch(text)
     if found is None:
         raise ValueError(f"{text!r} is not a sequencer. Pass the value of Hold.sequencer, which starts with 'v1:'.")
@@ -498,11 +505,11 @@ def timed_out(lock: Lock, function: str = "") -> LockTimeout:
     failure = f"lock {lock.name!r} was not granted in time" + (f", so {function} was not called" if function else "")
     if notice := gate_notice(lock._caller):
         return LockTimeout(f"{failure}. {notice}")
-    return LockTimeout(failure if function else f"{failure}; lock.describe() shows the current holder")
+    return LockTimeout(failure if function else f"{failure}. Call lock.describe() to see the current holder.")
 
 
 def gate_notice(caller: Caller) -> str:
-    """Return why the group grants no locks, according to its latest reply to `caller`; otherwise "". Never blocks."""
+    """Return the reason why the group is not granting locks yet, or "" if its latest reply gave none. Never blocks."""
     loop = caller.loop
     return "" if loop is None else loop.engine.requests.gate.text(loop.clock())
 
@@ -516,7 +523,8 @@ def check_delay(lock_delay: object) -> None:
         or not 0 <= lock_delay <= DELAY_SECONDS_MAX
     ):
         raise ConfigurationError(
-            f"lock_delay={lock_delay!r}: expected seconds from 0 to {DELAY_SECONDS_MAX:g}, or None for session_ttl"
+            f"lock_delay={lock_delay!r} is invalid. Pass a number of seconds from 0 to {DELAY_SECONDS_MAX:g}, or None "
+            "to use session_ttl."
         )
 
 
@@ -542,7 +550,7 @@ def _describe(facts: LockFacts, lock: Lock, pins: Sequence[tuple[str, int, bool]
     delay = min(left.values(), default=0.0)
     pinned = {slot: id for id, slot, shared in pins if slot not in taken and not (shared and lock.shared)}
     if not facts.ready:
-        why = "the group is new or was just recovered, and grants no locks yet"
+        why = "the group is new or was just recovered, and is not granting locks yet"
     elif permits not in (0, lock.permits):
         why = f"it is in use with permits={permits}, and this handle has permits={lock.permits}"
     elif pinned and (lock.permits == 1 or len(taken | pinned.keys()) >= lock.permits):
@@ -560,7 +568,7 @@ def _why(lock: Lock, holders: tuple[Holder, ...], waiting: tuple[WaiterInfo, ...
         return f"{len(waiting)} request(s) already waiting"
     free = lock.permits - len(holders)
     if not joins and len(left) >= free:
-        return f"in lock-delay for {min(left.values()):.1f} s more: a holder was lost"
+        return f"in lock-delay for another {min(left.values()):.1f} s, because a holder was lost"
     return ""
 
 

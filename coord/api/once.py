@@ -52,8 +52,11 @@ class Job(Protocol[T_co]):
     """A function decorated with `Coordinator.once`."""
 
     def __call__(self, *arguments: Any, **keywords: Any) -> T_co | None:
-        """Run the job unless it is done. Return the function's result, or None if this call did not run it. Pass
-        `key="..."` for a period other than the current one."""
+        """Run the job unless it has already completed for the current period.
+
+        Returns the function's result, or None if this call did not run the function. Pass `key="..."` to run a
+        different period.
+        """
         ...
 
     #: Like a call, but returns a `JobRun`.
@@ -81,13 +84,15 @@ class JobSettings:
     ) -> None:
         self.name = name if callable(name) else check_name(name, "job", NAME_BYTES_MAX)
         if on_busy not in ("skip", "wait"):
-            raise ConfigurationError(f'on_busy={on_busy!r}: expected "skip" or "wait"')
+            raise ConfigurationError(f'on_busy={on_busy!r} is invalid. Pass "skip" or "wait".')
         patience(timeout, 0.0)
         if attempts is not None:
             check_number("attempts", attempts, 1, _ATTEMPTS_MAX)
         for what, seconds in (("retry", retry), ("keep", keep)):
             if not isinstance(seconds, int | float) or isinstance(seconds, bool) or not 0 <= seconds < 1e9:
-                raise ConfigurationError(f"{what}={seconds!r}: expected seconds, 0 or more and less than a billion")
+                raise ConfigurationError(
+                    f"{what}={seconds!r} is invalid. Pass a non-negative number of seconds that is less than a billion."
+                )
         self.caller = caller
         self.key = key if callable(key) else check_key(key)
         self.waits = on_busy == "wait"
@@ -107,14 +112,14 @@ class JobSettings:
         return Run(self.caller, period, self._history if is_own_key else None)
 
     def report(self, run: Run | None, result: Any = None) -> JobRun:
-        """Count the call, and return its `JobRun`. `run` is None if there was no period key."""
+        """Count the call in the metrics, and return its `JobRun`. `run` is None if there was no period key."""
         report = JobRun(NOT_NOW, None) if run is None else JobRun(run.outcome, run.key, result)
         count(self.caller, report.outcome)
         return report
 
 
 def once(caller: Caller, name: Name, **options: Any) -> Callable[[Callable[..., T]], Job[T]]:
-    """See `Coordinator.once`."""
+    """Implement `Coordinator.once`."""
     job = JobSettings(caller, name, **options)
     if callable(job.key):
         check_sync(job.key, "once(key=...)")
@@ -149,7 +154,7 @@ def _run(
 def execute(
     job: JobSettings, run: Run, call: Callable[[Hold], Any], allowed: Callable[[], bool] = lambda: True
 ) -> JobRun:
-    """Take the job's lock, and record a run of `call`. `allowed` is checked once the lock is held."""
+    """Take the job's lock, run `call`, and record the run. The run is skipped if `allowed()` is false after locking."""
     run.check_not_inside(threading.get_ident(), job.timeout)
     lock = Lock(job.caller, run.lock_name)
     hold = lock.acquire(timeout=job.timeout)

@@ -72,7 +72,7 @@ class Register:
         self._call = partial(_call, caller, REGISTER + name)
 
     def get(self, default: Any = None, *, timeout: float | None = None) -> Any:
-        """Return the register's value, or `default` if it has none."""
+        """Return the register's value, or `default` if the register is empty."""
         entry = self.entry(timeout=timeout)
         return default if entry is None else entry.value
 
@@ -100,12 +100,14 @@ class Register:
         return int(self._call(INCREMENT, b"", _checked("amount", amount, -SIGNED_MAX), timeout, self._number_in))
 
     def delete(self, *, version: int | None = None, timeout: float | None = None) -> bool:
-        """Delete the value and return whether there was one. Raises Conflict if `version` is set and does not match."""
+        """Delete the value, and return whether it existed. Raises Conflict if `version` is set and does not match."""
         expected = ANY if version is None else _checked("version", version, 0)
         return bool(self._call(SET, b"", expected, timeout, lambda answer: bool(self._number_in(answer))))
 
     def update(self, fn: Callable[[Any], Value], *, default: Any = None, timeout: float | None = None) -> Any:
-        """Atomically set the register to `fn(value)` and return the new value. `fn` gets `default` if it is empty.
+        """Atomically set the register to `fn(value)`, and return the new value.
+
+        `fn` receives `default` if the register is empty.
 
         `fn` is called again after a concurrent write, so it must have no side effects. Raises Unavailable if conflicts
         continue until the timeout.
@@ -157,7 +159,7 @@ def names(caller: Caller, prefix: str, decisions: bool, timeout: float | None) -
 
 
 class Decisions:
-    """Write-once decisions, stored in registers that are set only while empty. Decisions without a TTL are cached."""
+    """Write-once decisions, each stored in a register that is only set if empty. Decisions without a TTL are cached."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
@@ -225,7 +227,7 @@ class Decisions:
 
 def check_frames(caller: Caller, what: str) -> None:
     if caller.options.max_frame_bytes < FRAME_BYTES_MAX:
-        raise ConfigurationError(f"{what} need max_frame_bytes={FRAME_BYTES_MAX} or more, on all members")
+        raise ConfigurationError(f"{what} require max_frame_bytes={FRAME_BYTES_MAX} or more on all members")
 
 
 def _call(
@@ -261,13 +263,15 @@ def _call(
 def _read(caller: Caller, key: str, answer: Answered, read: Callable[[Answered], Any]) -> Any:
     if answer[0] == UNSENT:
         raise Unavailable(
-            f"no majority of the voters responded for {key[1:]!r} in time. The call had no effect and can be "
-            "retried. The first use of registers also needs a leader and protocol version 2, and a decision with a "
-            "ttl needs version 3."
+            f"The request for {key[1:]!r} timed out, because no majority of the voters responded. The call had no "
+            "effect and can be retried. The first use of registers also requires a leader and protocol version 2. A "
+            "decision with a ttl requires protocol version 3."
         )
     if answer[0] == operations.FULL:
         limit = "max_state_bytes" if answer[1] & NO_BYTES else "max_registers"
-        raise QuotaExceeded(f"registers and decisions have reached {limit}; nothing was changed. Delete unused ones.")
+        raise QuotaExceeded(
+            f"The {limit} limit has been reached, so nothing was changed. Delete unused registers or decisions."
+        )
     return read(answer)
 
 
@@ -282,12 +286,14 @@ def _unknown(caller: Caller, key: str, later: Later, read: Callable[[Answered], 
             if answer is not None:
                 # This completes or overwrites any write that a dead member left on a minority of the voters.
                 _call(caller, key, SETTLE, b"", ANY, max(0.0, deadline - loop.clock()), tuple)
-                raise OutcomeUnknown(f"the outcome of the write to {key[1:]!r} can no longer be determined. Read it.")
+                raise OutcomeUnknown(
+                    f"The outcome of the write to {key[1:]!r} can no longer be determined. Read the current value."
+                )
         raise _unknown(caller, key, later, read)
 
     return RegisterUnknown(
-        f"the write to {key[1:]!r} got no response. It may have taken effect or may still, at most once. Call "
-        "resolve() on this error before you retry.",
+        f"The write to {key[1:]!r} got no response. It may have taken effect already or may take effect later, but "
+        "never twice. Call resolve() on this error before you retry.",
         resolve=resolve,
     )
 
@@ -301,5 +307,5 @@ def _encoded(value: Value) -> bytes:
 
 def _checked(name: str, number: int, least: int) -> int:
     if type(number) is not int or not least <= number <= SIGNED_MAX:
-        raise ValueError(f"{name}={number!r}: expected a whole number from {least} to {SIGNED_MAX}")
+        raise ValueError(f"{name}={number!r} is invalid. Pass an integer from {least} to {SIGNED_MAX}.")
     return number

@@ -78,7 +78,7 @@ class Position(NamedTuple):
 
 
 class RemoteView:
-    """Implements `coord.engine.view.View`."""
+    """Implements `coord.engine.view.View` for a client, by querying the attached member."""
 
     def __init__(self, caller: Caller, loop: Loop, caches: Sequence[str]) -> None:
         """Create the view. It must not be used before the loop is running."""
@@ -129,8 +129,8 @@ class RemoteView:
             deadline = caller.deadline(loop, timeout)
         if remote.queries.full:
             raise QueueFull(
-                f"The request was refused and had no effect. {len(remote.queries)} queries of this process are "
-                f"pending, and the limit is max_pending={caller.options.max_pending}. Retry later."
+                f"The request was refused and had no effect. This process has {len(remote.queries)} pending queries, "
+                f"and the limit is max_pending={caller.options.max_pending}. Retry later."
             )
         waiter = loop.waiter()
         asked = Query(
@@ -158,8 +158,8 @@ class RemoteView:
             raise not_allowed(answer.value)
         if answer.status not in (OK, COMPACTED, NOT_LEADER, REFUSED) and not optional:
             raise CoordError(
-                f"the member {remote.connection.home_name!r} cannot answer {question!r}: {answer.status}; its software "
-                "is older than this client's"
+                f"Member {remote.connection.home_name!r} cannot answer the {question!r} query (status: "
+                f"{answer.status}), because it runs an older release than this client."
             )
         return answer
 
@@ -252,7 +252,7 @@ class RemoteView:
             raise fresh(waiter.answer)
 
     def detach(self, watch: Watch) -> Position | None:
-        """In a forked child, take `watch` out of the parent's client. Return None if it has no subscription."""
+        """Detach `watch` from the parent's client in a forked child. Return its position, or None if it has none."""
         stream = self.remote.subscriptions.detach(self._numbers.pop(watch, 0))
         return None if stream is None else Position(self.remote.identity.cluster_id, stream)
 
@@ -261,7 +261,7 @@ class RemoteView:
 
         def begin() -> None:
             if position.cluster_id != self.remote.identity.cluster_id:
-                watch.end(IdentityError("The group was created again after the fork. Open a new watch."))
+                watch.end(IdentityError("The group has been recreated since this process forked. Open a new watch."))
             else:
                 self._subscribe(watch, position.stream.place, False, None, position.stream)
 
@@ -426,15 +426,19 @@ class RemoteView:
             if unsent and self.is_hopeless:
                 return IdentityError(
                     f"client {name!r} expects group {group!r}, but every member that responds belongs to another group "
-                    f"or to a new group with that name: {connection.selector.report()}; check group= and the addresses"
+                    f"or to a new group with that name: {connection.selector.report()}. Check group= and the addresses."
                 )
             why = f"no member of group {group!r} can be reached: {connection.selector.report()}"
         elif leader is None:
-            why = f"member {connection.home_name!r} has no known leader; an election is running or there is no quorum"
+            why = (
+                f"member {connection.home_name!r} has no known leader; an election is in progress or there is no quorum"
+            )
         else:
             why = f"member {connection.home_name!r} has not answered"
             if self.remote.shed_reason:
-                why += f", and last refused a request ({LIMITS.get(self.remote.shed_reason, self.remote.shed_reason)})"
+                why += (
+                    f", and refused an earlier request ({LIMITS.get(self.remote.shed_reason, self.remote.shed_reason)})"
+                )
         return late(unsent, seconds, why, leader)
 
     def transfer(self, to: str | None, timeout: float | None) -> None:
@@ -502,7 +506,7 @@ class RemoteReader:
         return [key for key, _ in self._range(prefix, values=False)[1]]
 
     def _shown(self, found: T, mirror: Mirror) -> T:
-        """Return `found`, which was just read from `mirror`, and keep later reads of other copies monotonic."""
+        """Return `found`, and record the revision of `mirror` so that later reads from other caches stay monotonic."""
         self._view.caches.saw(mirror.changed_at)
         return found
 
@@ -552,7 +556,7 @@ class RemoteReader:
 
 
 class _RemoteFollowing:
-    """The copy of the keys that a recipe's `Keeper` watches. Used only on the loop's thread."""
+    """A client's cached copy of the keys that a recipe watches. Used only on the loop's thread."""
 
     def __init__(
         self, remote: Remote, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]
@@ -574,7 +578,7 @@ class _RemoteFollowing:
 
 
 def is_possible(text: str) -> bool:
-    """Return whether `text` can be a key, a lock name or a prefix of one: valid UTF-8 and not too long."""
+    """Return whether `text` is valid UTF-8 and short enough to be a key, a lock name or a prefix."""
     try:
         return isinstance(text, str) and len(text) <= KEY_BYTES_MAX and len(text.encode()) <= KEY_BYTES_MAX
     except UnicodeEncodeError:
@@ -582,8 +586,7 @@ def is_possible(text: str) -> bool:
 
 
 def _check_arguments(arguments: Sequence[Any]) -> None:
-    """Validate query arguments on the caller's thread, because the loop and the member could not raise to the
-    caller."""
+    """Validate query arguments on the caller's thread, where an error can still be raised to the caller."""
     for argument in arguments:
         if isinstance(argument, str) and not is_possible(argument):
             raise ValueError(f"{argument!r:.100} is longer than {KEY_BYTES_MAX} bytes in UTF-8 or is invalid Unicode")

@@ -1,4 +1,4 @@
-"""`coordinator.schedule(...)`: `once` with its own timer.
+"""The `coordinator.schedule(...)` decorator, which runs a `once` job from a built-in timer.
 
 `coord.api.schedule_timer` starts the runs, and `coord.api.schedule_rules` decides when.
 """
@@ -30,7 +30,7 @@ INJECTED = "due", "hold"
 
 
 def schedule(caller: Caller, name: str, when: str | float, **options: Any) -> Callable[[Callable[..., T]], Job[T]]:
-    """See `Coordinator.schedule`."""
+    """Implement `Coordinator.schedule`."""
     declared = Schedule(caller, name, when, **options)
 
     def decorate(fn: Callable[..., T]) -> Job[T]:
@@ -63,8 +63,8 @@ def declare(declared: Schedule, function: Decorated, job: object) -> None:
         function.prepare((), {})
     except TypeError as error:
         raise TypeError(
-            f"{function.label} cannot be scheduled, because the timer passes only `due` and `hold`. Give its other "
-            "parameters defaults, or pass a functools.partial or a bound method."
+            f"{function.label} cannot be scheduled, because the timer passes only `due` and `hold`. Add default values "
+            "for its other parameters, or pass a functools.partial or a bound method."
         ) from error
     schedules = declared.caller.schedules
     other = schedules.get(declared.name)
@@ -77,8 +77,8 @@ def declare(declared: Schedule, function: Decorated, job: object) -> None:
     if inner := vars(job).get("_schedule_name"):
         # The inner job would find its own due time done, and the outer one would record a success without any work.
         raise TypeError(
-            f"{function.label} cannot be scheduled, because it is already the job of schedule {inner!r}. For a second "
-            "timetable, pass the undecorated function to `schedule`, with another name."
+            f"{function.label} cannot be scheduled, because it is already the job of schedule {inner!r}. To add a "
+            "second schedule, pass the undecorated function to `schedule` under another name."
         )
     vars(job)["_schedule_name"] = declared.name
     declared.function, schedules[declared.name] = function, declared
@@ -89,5 +89,7 @@ def declare(declared: Schedule, function: Decorated, job: object) -> None:
     if other is None:
         declared.caller.at_each_start(begin, "schedules")
     else:
-        _log.warning("Schedule %r is declared again. The new %s replaces the old one.", declared.name, function.label)
+        _log.warning(
+            "Schedule %r was declared again. The new function %s replaces the old one.", declared.name, function.label
+        )
         declared.caller.when_started(begin, "schedules")

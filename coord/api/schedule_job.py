@@ -1,4 +1,4 @@
-"""A scheduled job: its settings, its runs, and its timetable's key in the config map."""
+"""The settings and runs of a scheduled job, and the config key that stores its timetable."""
 
 from __future__ import annotations
 
@@ -49,7 +49,9 @@ class Schedule:
         self.name = check_name(name, "job", NAME_BYTES_MAX)
         self.timetable = Timetable(when, tz)
         if grace is not None and (not isinstance(grace, int | float) or isinstance(grace, bool) or not 0 < grace < 1e9):
-            raise ConfigurationError(f"grace={grace!r}: expected seconds, more than 0 and less than a billion, or None")
+            raise ConfigurationError(
+                f"grace={grace!r} is invalid. Pass None, or a positive number of seconds that is less than a billion."
+            )
         self.caller, self.grace, self.path = caller, grace, self.timetable.path(self.name)
         keep = rules.keep_seconds(self.timetable)
         self.job = JobSettings(caller, self.name, key="unused", attempts=attempts, retry=retry, keep=keep)
@@ -59,7 +61,7 @@ class Schedule:
         return True
 
     def call(self, due: float, hold: Hold) -> object:
-        """Call the function for the timer, and return when it has finished."""
+        """Call the scheduled function on behalf of the timer, and block until it has finished."""
         return self.function.call((), {}, due=self.timetable.moment(due), hold=hold)
 
     def new_run(self, due: float, *, explicit: bool = False) -> Run:
@@ -77,7 +79,8 @@ class Schedule:
         self.function.prepare(arguments, keywords)
 
     def run_by_hand(self, moment: object) -> tuple[float, Run]:
-        """Validate the `due` of a manual call, and return it with its `Run`. None means the latest due time."""
+        """Validate the due time of a manual call, and return it along with its `Run`. None means the latest due
+        time."""
         if moment is not None and not isinstance(moment, datetime):
             raise TypeError(f"due={moment!r:.100} is not a datetime. Pass a due time of schedule {self.name!r}.")
         if moment is not None and moment.utcoffset() is None:
@@ -88,12 +91,12 @@ class Schedule:
             raise ValueError(f"due={moment} is in the future, and the timer would skip it. Pass a past due time.")
         due = self.timetable.latest(asked) if asked >= 0 else None
         if due is None or (moment is not None and due != asked):
-            advice = "Pass a later time." if due is None else f"The one before it is {self.timetable.moment(due)}."
+            advice = "Pass a later time." if due is None else f"The previous due time is {self.timetable.moment(due)}."
             raise ValueError(f"{moment or 'Now'} is not a due time of schedule {self.name!r}. {advice}")
         return due, self.new_run(due, explicit=due != self.timetable.latest(now))
 
     def report_by_hand(self, due: float, report: JobRun) -> JobRun:
-        """Clear the overdue alert for a due time that a manual call completed, as the timers may have abandoned it."""
+        """Clear the overdue alert after a manual call has completed a run, which the timers may have abandoned."""
         if report.outcome in (RAN, DONE):
             try:
                 self.complete(due, ran=False)
@@ -102,7 +105,10 @@ class Schedule:
         return report
 
     def complete(self, due: float, *, ran: bool) -> None:
-        """Record in the timetable's key that the run at `due` is done. `ran` is true if this process's timer ran it."""
+        """Record in the timetable's config key that the run at `due` has completed.
+
+        `ran` is true if this process's timer performed the run.
+        """
         clock = self.caller.running_loop().wall_clock
         self.update_key(lambda stored: rules.completed(self.timetable, stored, due, clock(), ran=ran))
 
@@ -115,7 +121,8 @@ class Schedule:
         return rules.is_replaced(stored, others, due, now) and record_path(self.name, period_key(due)) not in config
 
     def update_key(self, change: Callable[[rules.Stored | None], T]) -> T:
-        """Apply `change` to the value of the timetable's key, and return the result. Writes only if that differs."""
+        """Apply `change` to the stored timetable, and return the result. The key is written only if its value
+        changes."""
         config, loop = ConfigMap(self.caller), self.caller.running_loop()
         entry = config.entry(self.path)
         while True:

@@ -1,4 +1,4 @@
-"""The rules of `schedule`: which due time may run, what the timetable's key holds, and when to check again.
+"""The rules of `schedule`: which run may start, what is stored about the timetable, and when to check again.
 
 This module does no I/O and reads no clock. All times are Unix timestamps from this process's wall clock.
 """
@@ -34,7 +34,9 @@ def keep_seconds(timetable: Timetable) -> float:
 
 
 def key_ttl(stored: Stored, now: float) -> float:
-    """Return the TTL of the timetable's key: two days, or until a day after the next due time if that is later.
+    """Return the TTL of the timetable's config key.
+
+    The key lasts for two days or until one day after the next due time, whichever is later.
 
     The key of a monthly job must outlast its workers. Otherwise the alert would not fire and a missed run would be
     lost.
@@ -43,7 +45,7 @@ def key_ttl(stored: Stored, now: float) -> float:
 
 
 def parse(value: object) -> Stored | None:
-    """Return the value of a timetable's key, or None if it is absent or malformed."""
+    """Return `value` if it is a valid stored timetable, or None if it is absent or malformed."""
     if not isinstance(value, dict) or "next" not in value:
         return None
     times = value.get("since"), value.get("renewed"), 0 if value["next"] is None else value["next"]
@@ -51,12 +53,16 @@ def parse(value: object) -> Stored | None:
 
 
 def next_fields(timetable: Timetable, due: float | None) -> Stored:
-    """Return `due` as the key's `next`, and the due time after it, so that readers need no time zone database."""
+    """Return the `next` and `following` fields for `due`. Both are stored so that readers need no time zone
+    database."""
     return {"next": due, "following": None if due is None else timetable.after(due)}
 
 
 def completed(timetable: Timetable, stored: Stored | None, due: float, now: float, *, ran: bool) -> Stored | None:
-    """Return the value of the timetable's key after the run at `due`. `ran` is true if this process's timer ran it."""
+    """Return the stored timetable as updated after the run at `due`.
+
+    `ran` is true if this process's timer performed the run.
+    """
     if stored is None or stored["next"] is None:
         return stored
     # Only a host whose clock is ahead writes a `next` beyond the first due time from now. It would silence the alert.
@@ -67,7 +73,7 @@ def completed(timetable: Timetable, stored: Stored | None, due: float, now: floa
 
 
 def is_replaced(stored: Stored, others: Iterable[Stored | None], due: float, now: float) -> bool:
-    """Return whether one of the timetables in `others` took over from `stored` before `due`, and is not overdue."""
+    """Return whether a timetable in `others` replaced `stored` before `due` and is not overdue."""
     return any(
         other["renewed"] > stored["renewed"] and other["since"] < due and now < (other["next"] or 0)
         for other in filter(None, others)
@@ -75,7 +81,7 @@ def is_replaced(stored: Stored, others: Iterable[Stored | None], due: float, now
 
 
 class Plan:
-    """The state of one schedule in one process, from a start of the coordinator to its stop.
+    """The state of one schedule in one process, while the coordinator is running.
 
     When `is_waiting` is false, the timer runs a check. It calls `start`, then `refreshed` and `accept` for the
     timetable's key, then `pending`, optionally runs the job and calls `finish`, and finally calls `wait`.
@@ -98,7 +104,7 @@ class Plan:
         self._renewed: float | None = None
 
     def is_waiting(self, now: float) -> bool:
-        """Return whether there is nothing to do. False if the clock has been set back to before the last check."""
+        """Return whether the next check is not due yet. Returns False if the clock was set back past the last check."""
         return self._now <= now < self.wake_at
 
     def start(self, now: float) -> None:
@@ -110,7 +116,7 @@ class Plan:
             self._following = math.inf if following is None else following
 
     def refreshed(self, stored: Stored | None, was_replaced: Callable[[Stored, float, float], bool]) -> Stored:
-        """Return the value that the timetable's key should have, given its current value.
+        """Return the value that the timetable's config key should have, given its current value.
 
         `was_replaced(stored, due, now)` returns whether `due` was skipped because another timetable applied instead.
         """
@@ -130,7 +136,7 @@ class Plan:
         return stored
 
     def accept(self, stored: Stored) -> None:
-        """Record that the timetable's key has the value that `refreshed` returned."""
+        """Record that the value returned by `refreshed` is now stored in the config map."""
         self._since, self._stored_since = self._since_for(stored), stored["since"]
         if self._is_renewal_due():
             self._renewed = self._now
@@ -139,7 +145,7 @@ class Plan:
             self.finish()
 
     def pending(self) -> float | None:
-        """Return the due time that this process should run, unless another one does."""
+        """Return the due time that this process should run unless another process runs it first, or None."""
         return None if self._due == self._finished else self._due
 
     def may_start(self, now: float) -> bool:
@@ -147,15 +153,19 @@ class Plan:
         return self._due <= now < self._following and (self._grace is None or now <= self._due + self._grace)
 
     def is_missed(self) -> bool:
-        """Return whether `grace` had passed for the pending due time when this check started."""
+        """Return whether the grace period of the pending run was already over when this check started."""
         return not self.may_start(self._now)
 
     def finish(self) -> None:
-        """Record that the pending due time needs nothing more from this process."""
+        """Record that this process has nothing more to do for the pending due time."""
         self._finished = self._due
 
     def wait(self, now: float, seconds: float | None = None) -> None:
-        """End the check, and schedule the next for the next due time, or earlier for a renewal or after `seconds`."""
+        """End the current check, and schedule the next check.
+
+        The next check happens at the next due time. It happens earlier if `seconds` elapse first or, without `seconds`,
+        if the timetable's key must be renewed first.
+        """
         other = (self._renewed or now) + RENEW_SECONDS if seconds is None else now + seconds
         longest = min(JITTER_SECONDS, (self._grace or math.inf) / 4)
         jitter = random.Random(f"{self._seed} {self._following}").uniform(0, longest)
@@ -165,7 +175,7 @@ class Plan:
         return self._renewed is None or not self._renewed <= self._now < self._renewed + RENEW_SECONDS
 
     def _since_for(self, stored: Stored | None) -> float:
-        """Return the time up to which no due time runs in this process.
+        """Return the cutoff time. This process skips all runs that are due at or before the cutoff.
 
         A `since` in the future comes from a clock that is ahead, and must not block this process. But this clock may be
         the wrong one, so `refreshed` corrects the key only once a due time is affected.

@@ -1,4 +1,4 @@
-"""Runs the schedules of a coordinator, as `coord.api.schedule_rules` decides.
+"""Runs the schedules of a coordinator according to `coord.api.schedule_rules`.
 
 The loop's thread compares the wall clock with each plan. The timer thread starts a thread for each check that is due,
 because the loop's thread must not wait for that. A check that gets the job's lock also runs the job. All threads and
@@ -55,7 +55,7 @@ def start(schedule: Schedule, loop: Loop) -> None:
 
 
 class Timer:
-    """The timer of one coordinator, from its start to its stop."""
+    """The timer that starts a coordinator's scheduled jobs. Each run of the coordinator has its own timer."""
 
     def __init__(self, caller: Caller, loop: Loop) -> None:
         # A restart replaces the caller's `Jobs`, while a run of this timer may still be in progress.
@@ -95,7 +95,7 @@ class Timer:
         self._tick_in(self._idle_until - now)
 
     def _tick_in(self, seconds: float) -> None:
-        """Compare the plans with the wall clock in `seconds` at the latest."""
+        """Make sure that the schedules are checked against the wall clock within `seconds`."""
         seconds = min(max(seconds, _TICK_SECONDS_MIN), _TICK_SECONDS_MAX)
         if (at := self._loop.clock() + seconds) < self._tick_at and not self._stopping:
             self._tick_at = at
@@ -116,7 +116,7 @@ class Timer:
         self._report_long_runs(now)
 
     def _report_long_runs(self, now: float) -> None:
-        """Log the runs that may hang, because the alert does not identify the process to restart."""
+        """Log runs that may be hanging, because the overdue alert does not identify the process to restart."""
         for name, following in self._running.items():
             if now > following + _REPORT_SECONDS and self._is_unreported((name, "long run")):
                 _log.warning(
@@ -154,20 +154,22 @@ class Timer:
                 seconds = None if plan.pending() is None else _POLL_SECONDS
         except _TRANSIENT as error:
             if self._is_unreported(type(error)):
-                _log.warning("Schedules cannot run now, and are checked again every second: %s", error)
+                _log.warning("Schedules cannot run now, and will be retried every second: %s", error)
         except Exception as error:
             seconds = _REFUSED_SECONDS
             if self._is_unreported((schedule.name, type(error))):
                 report = _log.error if isinstance(error, CoordError) else _log.exception
-                report("Schedule %r cannot run, and is checked again every %g s: %s", schedule.name, seconds, error)
+                report("Schedule %r cannot run, and will be retried every %g s: %s", schedule.name, seconds, error)
         finally:
             plan.wait(self._loop.wall_clock(), seconds)
             self._loop.post(partial(self._on_end, schedule.name))
             thread.close()
 
     def _check(self, schedule: Schedule, plan: Plan) -> None:
-        """Refresh the timetable's key, and run the pending due time if possible. Waiting for another worker or for a
-        retry takes only reads."""
+        """Refresh the stored timetable, and start the pending run if possible.
+
+        While waiting for another worker or for a retry delay, a check performs only reads.
+        """
         plan.start(self._loop.wall_clock())
         plan.accept(schedule.update_key(lambda stored: plan.refreshed(stored, schedule.was_replaced)))
         if (due := plan.pending()) is None:
@@ -181,7 +183,7 @@ class Timer:
         elif lock.holders or lock.delay:
             return
         elif obstacle == GIVEN_UP or plan.is_missed():
-            reason = "its attempts are used up" if obstacle == GIVEN_UP else "its grace period has passed"
+            reason = "it has no attempts left" if obstacle == GIVEN_UP else "its grace period has passed"
             _log.warning("Schedule %r: the run for %s was abandoned, because %s.", schedule.name, run.key, reason)
             plan.finish()
         elif obstacle is None and schedule.can_run():

@@ -54,8 +54,10 @@ class Session:
         return self._lease().state(loop.clock())
 
     def remaining(self) -> float:
-        """Return for how many seconds this session's locks cannot pass to another process, or 0 if that is
-        uncertain."""
+        """Return the number of seconds during which no other process can acquire this session's locks.
+
+        Returns 0 if there is no such guarantee.
+        """
         loop = self._caller.running_loop()
         return self._lease().remaining(loop.clock())
 
@@ -76,7 +78,7 @@ class Session:
         return fn
 
     def beat(self, within: float | None = None) -> None:
-        """Send an application heartbeat, and promise the next one within `within` seconds. Never blocks.
+        """Send an application heartbeat. The next heartbeat must follow within `within` seconds. Never blocks.
 
         After the first call, the session is renewed only while heartbeats arrive on time. A program that hangs
         therefore loses its locks, as if it had crashed.
@@ -84,7 +86,9 @@ class Session:
         within: None reuses the previous value, or `session_ttl` on the first call. Infinity turns the requirement off.
         """
         if within is not None and not (isinstance(within, int | float) and within > 0):
-            raise ValueError(f"within={within!r}: expected seconds, more than 0, or None to reuse the previous value")
+            raise ValueError(
+                f"within={within!r} is invalid. Pass a positive number of seconds, or None to reuse the previous value."
+            )
         loop = self._caller.running_loop()
         loop.check()
         replica = loop.engine

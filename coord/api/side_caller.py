@@ -20,7 +20,10 @@ PATIENCE = 0.1
 
 
 def side_write(loop: Loop, proposal: Proposal, deadline: float) -> Any:
-    """Send a new write inline and return the reply. Return None if the loop has taken over and will call its `done`."""
+    """Send a new write from the caller's thread, and return the reply.
+
+    Returns None if the background loop has taken over the write, in which case the loop calls `proposal.done`.
+    """
     remote: Any = loop.engine
     reply = side_call(loop, proposal, deadline)
     if reply is None and side_calls.needs_sending(remote, proposal):
@@ -31,7 +34,9 @@ def side_write(loop: Loop, proposal: Proposal, deadline: float) -> Any:
 
 
 def side_call(loop: Loop, call: Proposal | Query, deadline: float) -> Any:
-    """Send a write or query inline and return the response. Blocks for at most `PATIENCE`, and never until `deadline`.
+    """Send a write or query from the caller's thread, and return the response.
+
+    Blocks for at most `PATIENCE` seconds, and always returns before `deadline`.
 
     Returns None if the call must take the general path, possibly after it was already sent.
     """

@@ -36,7 +36,7 @@ W = TypeVar("W", bound=Told)
 
 @dataclass(slots=True, eq=False, repr=False)
 class Step(Generic[W]):
-    """An instruction to wait until `told` has its answer, for at most `seconds`."""
+    """An instruction to wait up to `seconds` for a waiter to receive its response."""
 
     told: W
     seconds: float

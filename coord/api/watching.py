@@ -104,7 +104,7 @@ class _Source:
                     self._delivering = event, thread
             except CoordError as error:
                 if not isinstance(error, ClosedError):
-                    _log.warning("the watch of %r has ended: %s", watch.prefix, error)
+                    _log.warning("The watch on prefix %r has ended: %s", watch.prefix, error)
                 watch.close()
                 return
             try:
@@ -112,7 +112,7 @@ class _Source:
             except KeyboardInterrupt:
                 raise
             except BaseException:
-                _log.exception("the callback of the watch of %r raised an error. The watch continues.", watch.prefix)
+                _log.exception("The watch callback for prefix %r raised an error. The watch continues.", watch.prefix)
             finally:
                 self._delivering = None
         self.deliver_soon(watch)
@@ -143,13 +143,13 @@ class _Source:
                 self._end(watch, ClosedError(f"{self._caller.name!r} has been stopped."))
             return
         if self._loop is not None:
-            assert isinstance(self._view, RemoteView), "only coord.open continues in a child"
+            assert isinstance(self._view, RemoteView), "only a coord.open handle can continue in a forked child"
             self._loop, self._position = None, self._view.detach(watch)
         if self._delivering is not None and self._delivering[1] == threading.get_ident():
             # Otherwise the callback would fork again in this child, and in each of its children.
-            self._position = ForkedError("A watch does not continue in a child that its own callback has forked.")
+            self._position = ForkedError("This watch cannot continue in a child process that its callback forked.")
         resumes = self._callback is not None and not isinstance(self._position, CoordError)
-        self._caller.when_started(partial(self._resume, watch), f"the watch of {watch.prefix!r}" if resumes else "")
+        self._caller.when_started(partial(self._resume, watch), f"the watch on {watch.prefix!r}" if resumes else "")
 
     def _resume(self, watch: Watch, loop: Loop) -> None:
         view = self._caller.view
@@ -171,11 +171,11 @@ class _Source:
 
 def _check_arguments(prefix: object, from_revision: object, timeout: object) -> None:
     if not isinstance(prefix, str):
-        raise TypeError(f"prefix={prefix!r}: expected a str")
+        raise TypeError(f"prefix={prefix!r} is invalid. Pass a str.")
     if from_revision is not None and (type(from_revision) is not int or not 1 <= from_revision <= commands.SIGNED_MAX):
-        raise ValueError(f"from_revision={from_revision!r}: expected a revision, 1 or more and below 2**63")
+        raise ValueError(f"from_revision={from_revision!r} is invalid. Pass a revision from 1 to 2**63 - 1.")
     if timeout is not None and (not isinstance(timeout, Real) or math.isnan(timeout)):
-        raise ValueError(f"timeout={timeout!r}: expected seconds, or None for no limit")
+        raise ValueError(f"timeout={timeout!r} is invalid. Pass a number of seconds, or None for no limit.")
 
 
 def open_watch(
@@ -188,7 +188,7 @@ def open_watch(
     notify: Callable[[Watch], None] | None,
     exact: bool = False,
 ) -> Watch:
-    """Open a watch whose reader calls `Watch.take`.
+    """Open a watch that the caller polls with `Watch.take`.
 
     notify: called on any thread when events are available, and not again until all are taken. It must not block.
     """

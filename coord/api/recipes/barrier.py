@@ -34,8 +34,10 @@ class Barrier:
     """A barrier that blocks processes until it is removed. It persists even if the process that created it exits."""
 
     def __init__(self, coordinator: HandleMaker | Caller, name: str) -> None:
-        """Create a handle without sending a request. Raises ConfigurationError unless `name` has 1 to 200 UTF-8
-        bytes."""
+        """Create a handle without sending a request.
+
+        Raises ConfigurationError unless `name` is 1 to 200 bytes in UTF-8.
+        """
         name = check_name(name, "barrier", NAME_BYTES_MAX)
         self.name = name
         self._caller = caller_of(coordinator)
@@ -58,7 +60,7 @@ class Barrier:
         return self._config.delete(self._key, timeout=timeout)
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until the barrier is removed, even if it is then created again, and return True.
+        """Block until the barrier is removed, and return True. A removal counts even if the barrier is then recreated.
 
         Returns True immediately if the barrier does not exist. Returns False after `timeout` seconds if it still exists
         or the group is unreachable. A timeout of -1 waits forever.
@@ -86,8 +88,9 @@ _Seats = dict[str, tuple[int, int]]
 
 
 class DoubleBarrier(Keeper):
-    """Makes `count` participants start and finish together. Each has its own handle, which it can reuse for later
-    rounds.
+    """A barrier that makes `count` participants start and finish together.
+
+    Each participant has its own handle, which it can reuse for later rounds.
 
     A round starts when `count` live participants are waiting, and includes exactly those participants. Any others wait
     for the next round, which starts only after all participants have left the current one.
@@ -95,7 +98,6 @@ class DoubleBarrier(Keeper):
     A participant that dies or loses its session before the round starts does not count, and another may take its place.
     If its handle is still waiting, it re-enters automatically. A participant that dies or loses its session during a
     round is treated as having left.
-    take it for one that has left.
 
     The barrier's keys are deleted when all participants of the round have left. If one died or lost its session
     instead, they expire after a day.
@@ -115,7 +117,7 @@ class DoubleBarrier(Keeper):
         """
         name = check_name(name, "double barrier", NAME_BYTES_MAX)
         if not isinstance(count, int) or isinstance(count, bool) or not 1 <= count <= COUNT_MAX:
-            raise ConfigurationError(f"count={count!r}: expected a whole number from 1 to {COUNT_MAX}")
+            raise ConfigurationError(f"count={count!r} is invalid. Pass an integer from 1 to {COUNT_MAX}.")
         caller = caller_of(coordinator)
         super().__init__(caller, f"coord/double-barrier/{name}/")
         self.name = name
@@ -164,7 +166,10 @@ class DoubleBarrier(Keeper):
             if self._refusal is not None:
                 raise fresh(self._refusal)
             if not known:
-                text = f"entry into double barrier {self.name!r} is unconfirmed. If this handle entered, it has left."
+                text = (
+                    f"The group did not confirm whether this handle entered double barrier {self.name!r}. If the "
+                    "handle did enter, it counts as having left."
+                )
                 raise OutcomeUnknown(text, leader=self._caller.view.leader())
             return False
         except BaseException as error:
@@ -200,7 +205,10 @@ class DoubleBarrier(Keeper):
     def _come(self, loop: Loop) -> None:
         with self._condition:
             if self._mode not in (_OUT, _LEAVING):
-                raise AlreadyHeld(f"this handle on double barrier {self.name!r} is {self._mode} already. Use another.")
+                raise AlreadyHeld(
+                    f"This handle is already in use (state: {self._mode}) on double barrier {self.name!r}. Use another "
+                    "handle."
+                )
             self._mode, self._round, self._refusal = _ENTERING, set(), None
             self._written.clear()
         self._wake(loop)
@@ -208,7 +216,9 @@ class DoubleBarrier(Keeper):
     def _go(self, loop: Loop) -> None:
         with self._condition:
             if self._mode != _INSIDE:
-                raise NotHeld(f"this handle on double barrier {self.name!r} is {self._mode}, not inside")
+                raise NotHeld(
+                    f"Cannot leave double barrier {self.name!r}. This handle is not inside (state: {self._mode})."
+                )
             self._mode = _LEAVING
         self._wake(loop)
 
@@ -219,7 +229,7 @@ class DoubleBarrier(Keeper):
         self._wake(loop)
 
     def _renew(self, loop: Loop) -> None:
-        """Renew the gate if this participant is still inside. Runs on the loop's thread."""
+        """Renew the TTL of the round's key if this participant is still inside. Runs on the loop's thread."""
         self._renewal_due = True
         self._advance(loop)
 
@@ -251,7 +261,7 @@ class DoubleBarrier(Keeper):
         return cleanup
 
     def _plan_exit(self, revision: int, gate: int, passed: set[tuple[str, int]], receipts: dict[str, int]) -> Command:
-        """Give up the seat that was taken at `revision`."""
+        """Return the command that deletes this participant's key, which was written at `revision`."""
         operations = [commands.delete_operation(self._prefix + self._seat)]
         # Receipts of an earlier round that did not end cleanly.
         stale = receipts.keys() - {self._receipt(seat_revision) for _, seat_revision in passed}
@@ -264,7 +274,7 @@ class DoubleBarrier(Keeper):
         return commands.transaction, (unless, tuple(operations))
 
     def _plan_cleanup(self, gate: int, passed: set[tuple[str, int]], receipts: dict[str, int]) -> Command | None:
-        """Delete the gate and its receipts, if every participant of the round has written one."""
+        """Return the command that deletes the round's keys, or None until every participant has recorded its exit."""
         keys = sorted(self._receipt(revision) for _, revision in passed)
         if not keys or not all(key in receipts for key in keys):
             return None
@@ -272,7 +282,7 @@ class DoubleBarrier(Keeper):
         return commands.transaction, ((self._gate_is(gate),), operations)
 
     def _plan_renewal(self, gate: int, passed: set[tuple[str, int]]) -> Command | None:
-        """Keep the gate from expiring during a long round."""
+        """Return the command that keeps the round's key from expiring during a long round, if a renewal is due."""
         _schedule_renewal(self._caller, self)
         due, self._renewal_due = self._renewal_due, False
         if not due or not passed:
@@ -280,7 +290,10 @@ class DoubleBarrier(Keeper):
         return commands.transaction, ((self._gate_is(gate),), (self._put_gate(sorted(passed)),))
 
     def _plan_gate(self, seats: _Seats, gate: int, passed: set[tuple[str, int]]) -> Command | None:
-        """Open the gate if no round is active and this participant is among the first `count` that are waiting."""
+        """Return the command that starts a round, or None.
+
+        A round starts if no round is active and this participant is among the first `count` waiting participants.
+        """
         mine = seats[self._seat][0]
         other = [count for revision, count in seats.values() if revision < mine and count != self.count]
         if other:
@@ -306,7 +319,10 @@ class DoubleBarrier(Keeper):
         return f"{self._prefix}{_RECEIPT}{seat_revision}"
 
     def _look(self, store: Reader) -> tuple[_Seats, int, set[tuple[str, int]], dict[str, int]]:
-        """Return the seats, the gate's revision, the seats of the latest round, and each receipt's revision by key."""
+        """Read the barrier's state from `store`.
+
+        Returns the seats, the gate's revision, the seats of the latest round, and each receipt's revision by key.
+        """
         seats: _Seats = {}
         receipts: dict[str, int] = {}
         gate, passed = commands.ABSENT, set()
@@ -324,7 +340,7 @@ class DoubleBarrier(Keeper):
 
 
 def _schedule_renewal(caller: Caller, barrier: DoubleBarrier) -> None:
-    """Schedule `barrier` to renew its gate within `_RENEWAL_SECONDS`. Runs on the loop's thread.
+    """Schedule `barrier` to renew its round's key within `_RENEWAL_SECONDS`. Runs on the loop's thread.
 
     Timers cannot be cancelled, so all barriers of a coordinator share one, which does not keep them alive.
     """

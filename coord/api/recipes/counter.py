@@ -22,7 +22,7 @@ class Counter:
         """
         name = check_name(name, "counter", NAME_BYTES_MAX)
         if type(default) is not int or not INTEGER_MIN <= default <= INTEGER_MAX:
-            raise ConfigurationError(f"default={default!r}: expected a signed 64-bit integer")
+            raise ConfigurationError(f"default={default!r} is invalid. Pass a signed 64-bit integer.")
         self.name = name
         self.default = default
         self._caller = caller_of(coordinator)
@@ -31,7 +31,7 @@ class Counter:
 
     @property
     def value(self) -> int:
-        """The counter's value from a plain read, which includes this coordinator's increments but may lag others.
+        """The counter's value. It includes this coordinator's increments, but may miss recent ones by other processes.
 
         A member reads its local copy without blocking. A client queries a member.
         """
@@ -68,7 +68,9 @@ class Counter:
     def _sum(self, value: Any, n: int) -> int:
         total = self._checked(value) + n
         if not INTEGER_MIN <= total <= INTEGER_MAX:
-            raise OverflowError(f"counter {self.name!r} would be {total}, which exceeds 64 bits. Nothing was added.")
+            raise OverflowError(
+                f"Counter {self.name!r} would reach {total}, which does not fit in 64 bits. Nothing was added."
+            )
         return total
 
     def _checked(self, value: Any) -> int:

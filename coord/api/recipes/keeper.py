@@ -48,7 +48,7 @@ class Keeper:
         self._reset()
 
     def _reset(self) -> None:
-        """Set the state that belongs to one run of the coordinator."""
+        """Initialize the state that is valid for only one run of the coordinator."""
         #: The group's latest rejection, and the error that stopped this coordinator.
         self._refusal: CoordError | None = None
         self._ended: CoordError | None = None
@@ -162,7 +162,7 @@ class Keeper:
 
 
 def deadline_of(caller: Caller, loop: Loop, timeout: float | None) -> float:
-    """Return the deadline by the loop's clock, or infinity for a timeout of -1."""
+    """Return the deadline on the loop's clock, or infinity for a timeout of -1."""
     return float("inf") if timeout == -1 else caller.deadline(loop, timeout)
 
 

@@ -24,8 +24,10 @@ if TYPE_CHECKING:
 
 
 class _Membership(Keeper):
-    """This coordinator's membership in one party, shared by all its handles. It is in `Caller.memberships` until the
-    last handle has left and the key is gone."""
+    """This coordinator's membership in one party, which all its handles on that party share.
+
+    The membership stays in `Caller.memberships` until the last handle has left and the key has been deleted.
+    """
 
     def __init__(self, caller: Caller, key: str) -> None:
         super().__init__(caller, key)
@@ -39,7 +41,7 @@ class _Membership(Keeper):
         caller.register(self)
 
     def inherit(self, party: Party, value: bytes) -> None:
-        """Join with a handle that had joined in the parent of this forked child, once the child has attached."""
+        """Rejoin the party in a forked child on behalf of a handle that had joined in the parent."""
         self.claims[party], self._inherited = value, True
         self._caller.when_started(self._wake, f"party {party.name!r}")
 
@@ -50,7 +52,7 @@ class _Membership(Keeper):
                 party._get_membership().inherit(party, value)
 
     def join(self, loop: Loop, party: Party, value: bytes, deadline: float) -> bool | None:
-        """Join with the handle `party`. On timeout, withdraw the attempt and return False.
+        """Join on behalf of the handle `party`. On timeout, withdraw the attempt and return False.
 
         Returns None if this membership has just ended, in which case the caller needs a new one.
         """
@@ -80,7 +82,7 @@ class _Membership(Keeper):
                 self._drop(loop, party)
 
     def leave(self, loop: Loop, party: Party, deadline: float) -> bool:
-        """Leave with the handle `party`. On timeout, return False and continue in the background."""
+        """Leave on behalf of the handle `party`. On timeout, return False and finish leaving in the background."""
         self._drop(loop, party)
         return self._wait(loop, lambda: self._settled or bool(self.claims), deadline)
 
@@ -142,7 +144,7 @@ class Party:
         """
         name = check_name(name, "party", NAME_BYTES_MAX)
         if member is not None:
-            member = check_name(member, "member of a party", NAME_BYTES_MAX)
+            member = check_name(member, "party member", NAME_BYTES_MAX)
         self.name = name
         self._member = member
         self._caller = caller_of(coordinator)
@@ -151,7 +153,9 @@ class Party:
         self._value = encode_value(value)
 
     def join(self, timeout: float | None = None) -> None:
-        """Join the party. On return, this coordinator is listed in its member's copy and in all copies that are as
+        """Join the party, and block until this coordinator is listed.
+
+        On return, the coordinator is listed in its member's copy of the state and in every copy that is at least as
         recent.
 
         Raises OutcomeUnknown on timeout. The attempt is then withdrawn, but others may see this coordinator until the
@@ -163,8 +167,9 @@ class Party:
         loop.check()
         if (size := len(self._key().encode())) > commands.KEY_BYTES_MAX:
             raise ConfigurationError(
-                f"The names of party {self.name!r} and its member are too long. With the member's name percent-encoded "
-                f"their key has {size} bytes, and the limit is {commands.KEY_BYTES_MAX}. Pass a shorter `member=`."
+                f"The names of party {self.name!r} and its member are too long. After percent-encoding the member's "
+                f"name, the config key has {size} bytes, but the limit is {commands.KEY_BYTES_MAX}. Pass a shorter "
+                "`member=`."
             )
         deadline = self._caller.deadline(loop, timeout)
         self._caller.require_time(timeout)
@@ -173,7 +178,9 @@ class Party:
         while joined is None:
             joined = self._get_membership().join(loop, self, self._value, deadline)
         if not joined:
-            raise self._late("joined in time. The attempt is being withdrawn, but others may see it until then.")
+            raise self._late(
+                "joined in time. The attempt is being withdrawn, but other processes may briefly see this member."
+            )
 
     def leave(self, timeout: float | None = None) -> None:
         """Leave the party, unless another handle of this coordinator has also joined.
@@ -190,7 +197,7 @@ class Party:
             # The coordinator has stopped, so it leaves the party with its session.
             return
         if not left:
-            raise self._late("left in time. It will leave as soon as the group is reachable.")
+            raise self._late("left in time. The member will leave as soon as the group is reachable.")
 
     @property
     def joined(self) -> bool:
@@ -258,7 +265,7 @@ class Party:
                 raise
 
     def _late(self, what: str) -> OutcomeUnknown:
-        text = f"party {self.name!r}: {self._member or self._caller.name!r} has not {what}"
+        text = f"Member {self._member or self._caller.name!r} of party {self.name!r} has not {what}"
         return OutcomeUnknown(text, leader=self._caller.view.leader())
 
     def _key(self) -> str:

@@ -93,7 +93,7 @@ def test_a_cache_that_is_behind_renews_the_right_revision_later(revision, end):
 def test_too_many_keys_are_not_deleted():
     most = commands.PREFIX_KEYS_MAX
     machine = machine_after(*(commands.put(7, n + 2, n, f"p/{n}" if n else "p", b"v") for n in range(most + 1)))
-    with pytest.raises(QuotaExceeded, match="longer prefixes"):
+    with pytest.raises(QuotaExceeded, match="Use a longer prefix"):
         outcome(apply(machine, commands.delete_prefix(7, most + 3, most, "p")), machine.store)
     assert apply(machine, commands.delete_prefix(7, most + 4, most, "p/"))[2] == most
 

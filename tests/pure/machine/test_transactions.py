@@ -67,7 +67,7 @@ def test_no_command_leaves_a_state_that_cannot_be_read_back(number):
 def test_too_many_unfinished_transactions(monkeypatch):
     monkeypatch.setattr("coord.machine.transaction_commands.RECORDS_MAX", 0)
     machine = machine_after()
-    with pytest.raises(QuotaExceeded, match=r"unfinished transactions; nothing was changed; see coord txn ls"):
+    with pytest.raises(QuotaExceeded, match=r"unfinished transactions; nothing was changed\. Run `coord txn ls`"):
         outcome(apply(machine, COMMANDS[0]), machine.store)
     assert not machine.transactions.records
 

@@ -375,4 +375,4 @@ def test_a_callback_without_an_event_loop_warns_once(caplog):
         pump.wake()
     Log("coord.host").warning("last")
     until(lambda: "last" in caplog.messages, "all records")
-    assert caplog.text.count("waits for an event loop") == 1
+    assert caplog.text.count("cannot run until the coordinator is used from an event loop") == 1

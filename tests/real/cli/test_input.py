@@ -64,7 +64,7 @@ def test_output_does_not_depend_on_the_locale(node: coord.Node, at: tuple[str, s
         (("put", "key", '{"$bytes": "?"}', "--json"), '"$bytes" must be a base64 string'),
         (("put", "key", "[" * 100_000, "--json"), "nested too deeply"),
         (("put", "key", f"[{2**64}]", "--json"), "value[0]: int does not fit in 64 bits"),
-        (("once", "run", "job", "\udcff", "true"), "It must be valid Unicode"),
+        (("once", "run", "job", "\udcff", "true"), "The string must be valid Unicode"),
     ],
     ids=["base64", "depth", "integer", "encoding"],
 )

@@ -316,7 +316,7 @@ def test_the_drill(folder: Path, start_node: StartNode) -> None:
     revision = int(output("put", "service", "again", *group.at("c")))
     assert revision > newest + (1 << 29), "a revision that clients have seen could come a second time"
     refused = complaint(FAILED, "watch", "--from-revision", str(newest + 1), *group.at("c"))
-    assert "read the current state, then watch from its revision" in refused
+    assert "Read the current state, then watch from its revision" in refused
 
     # What comes back of the old group finds nobody: its name and place are right, its group is not.
     group.start("b", directory=str(folder / "old-b"))

@@ -379,7 +379,7 @@ def test_a_new_group_of_three(folder: Path, start_node: StartNode) -> None:
     # Who followed the old group is told that it has missed something, not kept waiting.
     for revision in (5, newest, newest + 1000):
         said = complaint(FAILED, "watch", "--from-revision", str(revision), *new.at("b"))
-        assert "are no longer kept" in said
+        assert "are no longer available" in said
     groups = {json.loads(output("status", "-o", "json", *new.at(name)))["cluster_id"] for name in ("a", "b", "c")}
     assert len(groups) == 1
     assert groups.pop() != parsed("snapshot", "inspect", saved)["cluster_id"]

@@ -59,7 +59,9 @@ def test_on_busy_skips_raises_or_waits(here, other, name):
     for on_busy in ("skip", "raise"):
         assert here.locked(name, on_busy=on_busy)(work)() == "done"
     assert len(calls) == 3
-    with pytest.raises(coord.ConfigurationError, match='on_busy=\'ignore\': expected "wait", "skip" or "raise"'):
+    with pytest.raises(
+        coord.ConfigurationError, match=r"""on_busy='ignore' is invalid\. Pass "wait", "skip" or "raise"\."""
+    ):
         here.locked(name, on_busy="ignore")
 
 
@@ -219,7 +221,7 @@ def test_functions_that_cannot_be_run_are_rejected(here, name, decorators, entry
         with pytest.raises(TypeError, match="3"):
             accept(3)
     for function in (lambda hold, /: None, lambda *hold: None):
-        with pytest.raises(TypeError, match="cannot be passed by keyword"):
+        with pytest.raises(TypeError, match="cannot be passed to it by keyword"):
             here.locked(name)(function)
 
 

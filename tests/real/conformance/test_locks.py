@@ -452,7 +452,7 @@ def test_stop_ends_holds_and_waits(here, name):
     with pytest.raises((coord.ClosedError, coord.NotHeld)):
         lock.release()
     for release in (hold.release, hold.downgrade):
-        with pytest.raises(coord.NotHeld, match="was lost: its member was stopped"):
+        with pytest.raises(coord.NotHeld, match="was lost, because its member was stopped"):
             release()
     with pytest.raises(coord.LockLost, match="its member was stopped"):
         hold.check()

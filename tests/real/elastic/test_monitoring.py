@@ -54,7 +54,7 @@ def test_a_worker_is_ready_and_says_why_its_lock_waits(waiting, caplog):
     worker.config["key"] = 1
     until(lambda: not worker.health().ready(), "it is ready")
     assert worker.lock("billing").acquire(blocking=False) is None
-    assert "grants no locks yet" in worker.lock("billing").describe().why
+    assert "is not granting locks yet" in worker.lock("billing").describe().why
     with pytest.raises(coord.LockTimeout, match=NOTICE), worker.lock("billing", timeout=0.1):
         pass
     with pytest.raises(coord.QuotaExceeded, match="Use ttl=300 or less"):

@@ -418,7 +418,7 @@ def test_nobody_comes_between_check_and_commit_in_sqlite(tmp_path: Path) -> None
         other.execute("PRAGMA busy_timeout = 0")
         with connection:
             FenceGuard.sqlite(connection).check("r", 7)
-            with pytest.raises(coord.Unavailable, match="roll back"):
+            with pytest.raises(coord.Unavailable, match="Roll back"):
                 FenceGuard.sqlite(other).check("r", 9)
         with other:
             FenceGuard.sqlite(other).check("r", 9)
@@ -644,7 +644,7 @@ def test_an_error_of_the_body_is_not_taken_for_a_lock(tmp_path: Path) -> None:
 def test_writing_belongs_to_whoever_owns_the_transaction(make_driver: Callable[..., Driver]) -> None:
     with closing(sqlite3.connect(":memory:")) as connection:
         for guard in (FenceGuard.sqlite(connection), FenceGuard.sql(make_driver(), paramstyle="qmark")):
-            with pytest.raises(TypeError, match="not available for a guard with a connection"):
+            with pytest.raises(TypeError, match="not available for a guard that was created from a connection"):
                 guard.writing("r", 7)
 
 
@@ -745,7 +745,7 @@ def test_a_transaction_that_has_read_is_told_to_begin_again(tmp_path: Path) -> N
         assert guard.newest("r") == 0
         connection.execute("SELECT count(*) FROM sqlite_master").fetchall()
         assert FenceGuard.sqlite(path).accept("r", 9)
-        with pytest.raises(coord.Unavailable, match="the check before any read"):
+        with pytest.raises(coord.Unavailable, match=r"check\(\) before any read"):
             guard.check("r", 7)
         connection.execute("ROLLBACK")
         connection.execute("BEGIN")

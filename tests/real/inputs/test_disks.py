@@ -152,7 +152,7 @@ def test_two_with_one_name(nodes: Nodes) -> None:
 def test_a_member_with_other_peers_than_the_group_was_founded_with(nodes: Nodes) -> None:
     """It can found nothing with them; and once the group that names it has found it, it is what that says it is."""
     odd = nodes.make("c", peers={**nodes.peers, "x": "tcp://127.0.0.1:9", "y": "tcp://127.0.0.1:19"}).start()
-    with pytest.raises(coord.Unavailable, match="nothing heard from a, b"):
+    with pytest.raises(coord.Unavailable, match="there is no response from a, b"):
         odd.config.put("k", 2, timeout=1.0)
     a, b = nodes.start("a", "b")
     a.config.put("k", 1, timeout=MAX_WAIT)

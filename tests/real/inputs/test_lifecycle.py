@@ -197,7 +197,7 @@ def test_stop_ends_calls_that_wait(nodes: Nodes) -> None:
 
 def test_a_write_without_a_majority_certainly_never_happens(nodes: Nodes) -> None:
     (alone,) = nodes.start("a")
-    with pytest.raises(coord.Unavailable, match="nothing heard from b, c"):
+    with pytest.raises(coord.Unavailable, match="there is no response from b, c"):
         alone.config.put("k", "never", timeout=0.2)
     with pytest.raises(coord.Unavailable):
         alone.config.put_async("k", "never", timeout=0.2).result(MAX_WAIT)

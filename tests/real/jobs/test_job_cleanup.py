@@ -74,7 +74,7 @@ def test_the_command_reports_a_key_that_recurs(directory: str, monkeypatch: pyte
 
     with coord.Node(data_dir=directory, registry=None) as node:
         assert [call(key, step * 0.6) for step, key in enumerate(["am", "pm", "am", "pm"])] == [""] * 4
-        assert "'am' has come back" in call("am", 2.4)
+        assert "'am' was reused" in call("am", 2.4)
         assert node.config.entry("coord/once/report/am").expires is not None
 
 

@@ -200,7 +200,7 @@ def test_without_a_quorum_reads_are_local_and_writes_say_unavailable(three: Grou
     ]
     for call in cases:
         started = clock()
-        with pytest.raises(coord.Unavailable, match="nothing heard from") as caught:
+        with pytest.raises(coord.Unavailable, match="there is no response from") as caught:
             call()
         assert clock() - started > 0.15
         assert isinstance(caught.value, TimeoutError)
@@ -329,7 +329,7 @@ def test_writes_are_exactly_once_and_in_order_while_leadership_moves(three: Grou
 def test_one_deadline_for_all_a_call_does(three: Group, leader: LabNode) -> None:
     reader = three.followers()[0]
     started = clock()
-    with pytest.raises(coord.Unavailable, match="had not arrived"):
+    with pytest.raises(coord.Unavailable, match="Timed out waiting for revision"):
         reader.config.get("k", linearizable=True, min_revision=10**9, timeout=0.3)
     assert clock() - started > 0.25
 

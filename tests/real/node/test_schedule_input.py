@@ -108,7 +108,7 @@ def test_a_call_runs_the_newest_or_the_given_due_time_once(here):
     [
         (TODAY.replace(tzinfo=None), ValueError, "no time zone"),
         (TODAY + timedelta(days=1), ValueError, "in the future"),
-        (TODAY + timedelta(microseconds=1), ValueError, "The one before it is 2026-06-10 02:00:00"),
+        (TODAY + timedelta(microseconds=1), ValueError, "The previous due time is 2026-06-10 02:00:00"),
         (datetime.min.replace(tzinfo=timezone.utc), ValueError, "not a due time"),
         (date(2026, 6, 10), TypeError, "not a datetime"),
         (TODAY.isoformat(), TypeError, "not a datetime"),

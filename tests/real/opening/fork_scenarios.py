@@ -232,7 +232,7 @@ def a_multiprocessing_child_warns_and_attaches_only_when_used() -> None:
     here.config.watch("k", callback=lambda event: values.put(event.value))
 
     def check() -> None:
-        until(lambda: "the watch of 'k'" in records.get(timeout=MAX_WAIT).getMessage(), "it warns")
+        until(lambda: "the watch on 'k'" in records.get(timeout=MAX_WAIT).getMessage(), "it warns")
         assert here._caller.loop is None
         here.config["k"] = 1
         assert take(values, 1) == [1]

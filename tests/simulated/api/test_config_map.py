@@ -19,6 +19,6 @@ def test_an_update_that_is_always_beaten_ends_at_its_deadline() -> None:
             return -1
 
         config["k"] = 0
-        with pytest.raises(coord.Unavailable, match="changed by others"):
+        with pytest.raises(coord.Unavailable, match="other writers kept changing it"):
             config.update("k", beaten, timeout=5.0)
         assert config["k"] == 4

@@ -120,7 +120,7 @@ def test_only_the_leader_works_on_expiring_decisions(group, monkeypatch):
 
 def test_a_ttl_is_refused_until_the_protocol_version_allows_it(group, monkeypatch):
     monkeypatch.setitem(version.features, "decision ttl", version.NEWEST + 1)
-    with pytest.raises(coord.Unavailable, match="ttl needs version 3"):
+    with pytest.raises(coord.Unavailable, match="ttl requires protocol version 3"):
         group["a"].decide("job", 1, ttl=5, timeout=0.5)
     assert group["b"].decided("job") is None
 

@@ -42,14 +42,14 @@ def test_a_lock_says_why_it_waits(group, node, caplog):
     start = group.now
     node.config["key"] = 1
     assert node.lock("a").acquire(blocking=False) is None
-    assert "grants no locks yet" in node.lock("a").describe().why
+    assert "is not granting locks yet" in node.lock("a").describe().why
     with pytest.raises(coord.LockTimeout, match=NOTICE), node.lock("a", timeout=1):
         pass
     with pytest.raises(coord.LockTimeout, match=f"was not called.*{NOTICE}"):
         node.locked("a", on_busy="raise")(lambda: None)()
     with node.lock("a"):
         assert WAIT - 2 < group.now - start < WAIT + 1
-        with pytest.raises(coord.LockTimeout, match="shows the current holder"), node.lock("a", timeout=1):
+        with pytest.raises(coord.LockTimeout, match="to see the current holder"), node.lock("a", timeout=1):
             pass
     logs.flush(60)
     assert caplog.text.count("cannot be granted yet") == 1

@@ -98,7 +98,7 @@ def test_a_key_that_comes_back_is_reported_once_and_expires(start, warnings):
         group.run(1.0)
     assert outcomes[:19] == ["done"] * 19 and outcomes.count("ran") == 1
     (warning,) = warnings()
-    assert "'first' has come back" in warning
+    assert "'first' was reused" in warning
 
 
 def test_a_recurring_key_runs_again_although_each_call_is_the_first_of_its_process(start, warnings):

@@ -763,7 +763,7 @@ def test_who_is_cut_off_may_have_been_let_through_and_is_told_that_nobody_knows(
     group.after(1.0, group.partition, [node])
     group.after(1.5, well.comes)
     began = group.now
-    with pytest.raises(coord.OutcomeUnknown, match="is unconfirmed"):
+    with pytest.raises(coord.OutcomeUnknown, match="did not confirm whether this handle entered"):
         lone.barrier.enter(timeout=3)
     limit = 3 + node.default_timeout
     assert group.now - began == pytest.approx(limit, abs=0.1)

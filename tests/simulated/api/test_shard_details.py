@@ -246,7 +246,7 @@ def test_a_new_layout_waits_for_the_lock_delay_of_the_old(group: Group, caplog: 
     group.partition([dying], [other for other in group.running if other is not dying])
     group.run(35)
     assert not new.seen
-    assert logged(caplog, "It has prefix='t/', but the plan has count=1") == 1
+    assert logged(caplog, "it uses prefix='t/' while the current plan uses count=1") == 1
     group.wait_until(lambda: new.held == {"t/1"}, 15)
 
 

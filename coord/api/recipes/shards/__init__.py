@@ -1,1 +1,1 @@
-"""Shards: items that are divided among the live workers."""
+"""The shards recipe, which distributes items among the live workers."""

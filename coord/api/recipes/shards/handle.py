@@ -1,4 +1,4 @@
-"""`coordinator.shards(...)`: the handle, which checks the arguments and starts a worker in each run."""
+"""The handle that `coordinator.shards(...)` returns. It validates the arguments and starts this process's worker."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ Function = TypeVar("Function", bound=Callable[[Shard], object])
 
 
 class Shards:
-    """Items that are divided evenly among the live workers. Each item has at most one owner at a time. Usable by any
-    thread.
+    """A thread-safe handle that distributes items evenly among the live workers. Each item has at most one owner.
 
     A process becomes a worker by calling `on_assigned`. Forked children of a `coord.open` handle continue as workers
-    under their own names. Their parent then hands its items over, and works again only after 60 s without such a child.
-    A `multiprocessing` child becomes a worker only if it uses the coordinator, and its parent remains a worker.
+    under their own names. The parent then hands its items over, and becomes a worker again only after it has had no
+    such child for 60 s. A `multiprocessing` child becomes a worker only if it uses the coordinator, and its parent
+    remains a worker.
     """
 
     def __init__(
@@ -48,10 +48,10 @@ class Shards:
         on_stuck: Literal["log", "abort"] | Callable[[Shard], object] = "log",
         lock_delay: float | None = None,
     ) -> None:
-        """See `Coordinator.shards`."""
-        self.name = check_name(name, "set of shards", keys.NAME_BYTES_MAX)
+        """Create a handle. See `Coordinator.shards` for the arguments."""
+        self.name = check_name(name, "shard set", keys.NAME_BYTES_MAX)
         if "/" in self.name:
-            raise ConfigurationError(f"The name of shards cannot contain '/', but it is {name!r}. Use '-' or '.'.")
+            raise ConfigurationError(f"The shard set name {name!r} cannot contain '/'. Use '-' or '.' instead.")
         check_stopping(stop_timeout, on_stuck)
         check_delay(lock_delay)
         self._settings = Settings(self.name, _check_layout(count, prefix), float(stop_timeout), on_stuck, lock_delay)
@@ -59,29 +59,30 @@ class Shards:
         self._function: Callable[[Shard], object] | None = None
         self._worker: Worker | None = None
         self._closed = False
-        #: Identify this process across its restarts, and the process that forked it.
+        #: The id of this process, which survives restarts of the coordinator, and the id of the process that forked it.
         self._process = self._parent = ""
 
     def on_assigned(self, fn: Function) -> Function:
-        """Make this process a worker, and call `fn(shard)` on a thread of its own for each item that it owns. Returns
-        `fn`. Does not block; takes effect when the coordinator has started, and again after each restart.
+        """Make this process a worker, and call `fn(shard)` on a separate thread for each item assigned to it.
 
-        `fn` should return soon after `shard.stopping` is set: the item moves only then. If `fn` returns or raises
-        earlier, the item stays here and `fn` is called again after 1 s. The delay doubles up to 60 s, and is reset by a
-        call that lasts 60 s. Exceptions are logged.
+        Returns `fn` without blocking. The worker starts when the coordinator does, and again after each restart.
 
-        ConfigurationError if this coordinator already has a function for shards of this name. ClosedError after
-        `close`. TypeError for a coroutine or generator function.
+        `fn` should return soon after `shard.stopping` is set, because the item cannot move until then. If `fn` returns
+        or raises earlier, this worker keeps the item and calls `fn` again after 1 s. The delay doubles up to 60 s, and
+        is reset by a call that lasts 60 s. Exceptions are logged.
+
+        Raises ConfigurationError if this coordinator already has a function for a shard set of this name, ClosedError
+        after `close`, and TypeError for a coroutine or generator function.
         """
         check_sync(fn, "on_assigned")
         caller = self._caller
         if caller.loop is not None:
             caller.running_loop().check()
         if self._closed:
-            raise ClosedError(f"Shards {self.name!r} has been closed. Create another handle with `shards()`.")
+            raise ClosedError(f"Shard set {self.name!r} has been closed. Create another handle with `shards()`.")
         if self._function is not None or caller.shards.setdefault(self.name, self) is not self:
             raise ConfigurationError(
-                f"Shards {self.name!r} already has a function in this process. Do all work for an item in one "
+                f"Shard set {self.name!r} already has a function in this process. Do all the work for an item in one "
                 "function, or use another name."
             )
         self._function, self._process = fn, caller.owner
@@ -90,13 +91,13 @@ class Shards:
         return fn
 
     def owners(self, *, timeout: float | None = None) -> dict[Any, str | None]:
-        """Return the name of each item's owner, or None for an item without one, in the order of the items.
+        """Return a dict that maps each item to its owner's name, or to None if it has no owner. Items are in order.
 
-        These are plain reads: a worker that died is listed until its session has ended. While the workers use another
-        `count` or `prefix` than this handle, no item has an owner.
+        The result may be slightly stale, and a worker that died is listed until its session has ended. If the workers
+        use a different `count` or `prefix` from this handle, no item has an owner.
 
-        timeout: seconds for the whole call, by default `default_timeout`; then Unavailable. A client makes one query
-            for each item, so many items on a slow network need more.
+        timeout: the limit for the whole call in seconds, after which it raises Unavailable. None uses
+            `default_timeout`. A client makes one query per item, so allow more time for many items on a slow network.
         """
         caller, layout = self._caller, self._settings.layout
         loop = caller.running_loop()
@@ -111,7 +112,9 @@ class Shards:
         return owners
 
     def close(self) -> bool:
-        """Hand all items over, and stop being a worker permanently. Idempotent. `owners` still works.
+        """Hand all items over to other workers, and permanently stop being a worker.
+
+        This method is idempotent, and `owners` still works afterwards.
 
         Blocks until all functions have returned and their locks are released, and then returns True. Returns False
         after `stop_timeout` seconds, or if one of the functions is the caller. Each remaining lock is then released
@@ -158,10 +161,11 @@ def _check_layout(count: int | None, prefix: str | None) -> Layout:
         return int(count)
     if count is not None or prefix is None:
         given = "neither" if prefix is None else "both"
-        raise ConfigurationError(f"Shards need exactly one of `count` and `prefix`, but got {given}.")
+        raise ConfigurationError(f"shards() requires exactly one of `count` and `prefix`, but got {given}.")
     prefix = check_name(prefix, "prefix", KEY_BYTES_MAX)
     if keys.KEYS.startswith(prefix) or prefix.startswith(keys.KEYS):
         raise ConfigurationError(
-            f"prefix={prefix!r} overlaps {keys.KEYS!r}, where coord stores the plans. Use a prefix such as 'tenants/'."
+            f"prefix={prefix!r} overlaps {keys.KEYS!r}, where coord stores shard assignments. Use a prefix such as "
+            "'tenants/'."
         )
     return prefix

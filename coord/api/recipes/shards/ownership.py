@@ -1,4 +1,4 @@
-"""The ownership of one item: an election's `Candidate` that campaigns while the plan assigns the item to its worker."""
+"""Ownership of a single item. A worker campaigns for the item's lock while the plan assigns the item to that worker."""
 
 from __future__ import annotations
 
@@ -29,10 +29,11 @@ _RETRY_SECONDS_MIN, _RETRY_SECONDS_MAX = 1.0, 60.0
 
 
 class Shard(Leadership):
-    """The ownership of one item: a `Leadership` with the attribute `item`. Its `name` is that of the item's lock.
+    """A worker's ownership of one item. It extends `Leadership` with `item`, and its `name` is the item's lock name.
 
-    `stopping` is set when the item moves to another worker, its key is deleted, the worker closes, or the lock is lost.
-    `release()` sets it too; if the plan still names this worker, it requests the item again after `session_ttl`.
+    `stopping` is set when the item moves to another worker, the item's key is deleted, the worker closes, or the lock
+    is lost. `release()` also sets `stopping`. If the item is still assigned to this worker after a release, the worker
+    requests it again after `session_ttl`.
     """
 
     _kind = "shard"
@@ -42,7 +43,7 @@ class Shard(Leadership):
 
 @dataclass(frozen=True)
 class Settings:
-    """The checked arguments of `Coordinator.shards`."""
+    """The validated arguments of `Coordinator.shards`."""
 
     name: str
     layout: Layout
@@ -52,7 +53,7 @@ class Settings:
 
 
 class Owner(Protocol):
-    """The part of a `Worker` that its items use."""
+    """The part of a `Worker` that `ItemCandidate` uses."""
 
     settings: Settings
     function: Callable[[Shard], object]
@@ -72,7 +73,7 @@ class _Handle:
 
 
 class WorkerCandidate(Candidate):
-    """A candidate that a worker controls from the loop's thread, for one run. It is not in `Caller.elections`."""
+    """A candidate that a worker controls from the loop's thread. It is not listed in `Caller.elections`."""
 
     def __init__(self, caller: Caller, loop: Loop, name: str, settings: Settings, lock_delay: float | None) -> None:
         stopping: dict[str, Any] = {"stop_timeout": settings.stop_timeout, "on_stuck": settings.on_stuck}
@@ -80,17 +81,20 @@ class WorkerCandidate(Candidate):
         self._loop = loop
 
     def set_wanted(self, wanted: bool) -> None:
-        """On the loop's thread: request the lock, or stop the work and then release the lock."""
+        """Request the lock if `wanted` is true. Otherwise stop the work and release the lock.
+
+        Runs on the loop's thread.
+        """
         if wanted != self.wanted:
             self.wanted = wanted
             self._decide(self._withdraw, None if wanted else self.term, RESIGNED, "")
 
     def _unregister(self) -> None:
-        """Do nothing: no list contains this candidate, and it keeps no threads."""
+        """Do nothing, because this candidate is not registered anywhere and owns no threads."""
 
 
 class ItemCandidate(WorkerCandidate):
-    """Holds an item's lock, and calls the worker's function again and again until the term ends."""
+    """Holds an item's lock, and calls the worker's function repeatedly until the ownership ends."""
 
     _start_verb = _end_verb = "owns"
     _noun = "shard"
@@ -101,7 +105,7 @@ class ItemCandidate(WorkerCandidate):
         self._worker, self._item = worker, item
 
     def is_unanswered(self) -> bool:
-        """Return whether the group has yet to grant or queue the request for the lock."""
+        """Return whether the lock request is still waiting for the group to grant or queue it."""
         return self.term is not None and request_of(self.term.leadership).state in (NEW, ASKED)
 
     def _new_leadership(self, *arguments: Any, **keywords: Any) -> Shard:
@@ -121,7 +125,8 @@ class ItemCandidate(WorkerCandidate):
         self._start_call(term, _RETRY_SECONDS_MIN)
 
     def _start_call(self, term: Term, delay: float) -> None:
-        """Call the function on a new thread. delay: seconds from the end of this call to the next call."""
+        """Call the worker's function on a new thread. After the call ends, wait `delay` seconds before the next
+        call."""
         loop = self._the_loop
         if term.ending:
             return
@@ -136,7 +141,7 @@ class ItemCandidate(WorkerCandidate):
         self._worker.starter.run(partial(thread.run, partial(self._work, term, partial(self._call, thread, delay))))
 
     def _call(self, thread: Dispatcher, delay: float, term: Term) -> None:
-        """On the item's thread."""
+        """Call the worker's function once, and schedule the next call. Runs on the item's thread."""
         loop, shard = self._the_loop, term.leadership
         assert isinstance(shard, Shard)
         started = loop.clock()
@@ -146,7 +151,7 @@ class ItemCandidate(WorkerCandidate):
         except BaseException as error:
             if shard.held() or not isinstance(error, LeadershipLost):
                 loop.engine.counters.hook_failed()
-                _log.exception("%s: the function for %r raised an exception.", loop.name, self.name)
+                _log.exception("%s: the on_assigned function for %r raised an exception.", loop.name, self.name)
         if loop.clock() - started >= _RETRY_SECONDS_MAX:
             delay = _RETRY_SECONDS_MIN
         if not term.ending:
@@ -162,5 +167,5 @@ class ItemCandidate(WorkerCandidate):
 
     def _report_slow_stop(self, term: Term) -> None:
         if not term.finished and not term.over:
-            what = f"still runs {self._stop_timeout:g} s after it was asked to stop, so the item cannot move"
+            what = f"is still running {self._stop_timeout:g} s after it was asked to stop, so the item cannot move"
             self._say_stuck(term, what, self._the_loop.name)

@@ -1,4 +1,4 @@
-"""Computes which worker should own each item. Pure and deterministic."""
+"""Computes which worker should own each item. The computation is pure and deterministic."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ from coord.wire.shard_layout import Item
 def plan(
     items: Sequence[Item], workers: Iterable[str], previous: Mapping[Item, str], *, rebalance: bool = True
 ) -> dict[Item, str]:
-    """Return the worker of each item. The workers' numbers of items differ by at most one, and as few items as possible
-    have another worker than in `previous`. The result is empty if there are no workers.
+    """Assign the items evenly to the workers, moving as few items as possible from their `previous` workers.
 
-    rebalance: False assigns only the items that have no worker in `workers`, so the result may be uneven.
+    The item counts of any two workers differ by at most one. The result is empty if there are no workers.
+
+    rebalance: if false, only items without a live worker are assigned, so the result may be uneven.
     """
     owned: dict[str, list[Item]] = {worker: [] for worker in sorted(workers)}
     if not owned:

@@ -1,4 +1,5 @@
-"""The planner: the elected worker, which writes the plan. Runs on the loop's thread, except for `_check_locks`."""
+"""The planner, an elected worker that assigns items to workers. All code but `_check_locks` runs on the loop's
+thread."""
 
 from __future__ import annotations
 
@@ -25,18 +26,22 @@ if TYPE_CHECKING:
 
 _log = Log("coord.shards")
 
-#: Items leave a live worker once the workers are unchanged for the first time, or at the second after the first change.
+#: Rebalancing starts once the set of workers has been stable for the first duration, or at the latest the second
+#: duration after the first change.
 _CALM_SECONDS, _CALM_SECONDS_MAX = 3.0, 30.0
 #: Seconds between two checks for locks of an earlier plan, and before a failed watch is opened again.
 _POLL_SECONDS, RETRY_SECONDS = 1.0, 10.0
 
 
 class Planner(WorkerCandidate):
-    """Every worker has a planner, which tracks the workers even while another planner leads. So a change of leader does
-    not restart the wait for calm."""
+    """Writes the assignment of items to workers while it is the elected planner.
+
+    Every worker has a planner, which tracks the workers even while another planner leads. A leader change therefore
+    does not restart the wait for a stable set of workers.
+    """
 
     def __init__(self, caller: Caller, loop: Loop, settings: Settings, wake: Callable[[], None]) -> None:
-        """wake: makes the worker call `next_command` again."""
+        """Create a planner. Calling `wake` makes the worker call `next_command` again."""
         # No lock-delay, because each write requires the leadership.
         super().__init__(caller, loop, keys.PLANNER + settings.name, settings, 0.0)
         self._shards, self._wake = settings.name, wake
@@ -94,15 +99,18 @@ class Planner(WorkerCandidate):
             return None
         if wanted.excess and not (stored and stored.excess):
             _log.error(
-                "Shards %r cannot assign all keys. %s has %d keys, and the limit is %d. Current owners continue, and "
-                "the other keys wait. Delete keys, or hash them into `count` items.",
+                "Shard set %r cannot assign all keys, because %s has %d keys and the limit is %d. Assigned keys keep "
+                "their owners, and the other keys stay unassigned. Delete some keys, or hash them into `count` items.",
                 *(self._shards, keys.describe(layout), len(items), ITEMS_MAX),
             )
         return self._write(store, keys.encode_plan(self._shards, wanted))
 
     def _write(self, store: Reader, values: dict[str, bytes], *compares: commands.Command) -> Command | None:
-        """Return a transaction that replaces the plan's keys with `values`. Chunks that do not fit into it are left for
-        the next transaction, which is safe because only the locks decide who owns an item."""
+        """Return a transaction that replaces the plan's keys with `values`.
+
+        Chunks that do not fit are left for the next transaction. This is safe because only the locks decide who owns an
+        item.
+        """
         header, leadership = keys.plan_key(self._shards), self.leadership()
         try:
             if leadership is None:
@@ -139,7 +147,9 @@ class Planner(WorkerCandidate):
 
     def _source_failed(self, error: CoordError) -> None:
         if self._the_loop.engine.failure is None and self.wanted:
-            _log.error("Shards %r cannot read its items, and retries in %g s: %s", self._shards, RETRY_SECONDS, error)
+            _log.error(
+                "Shard set %r cannot read its items, and will retry in %g s: %s", self._shards, RETRY_SECONDS, error
+            )
             self._the_loop.later(RETRY_SECONDS, self._reload)
 
     def _reload(self) -> None:
@@ -147,7 +157,10 @@ class Planner(WorkerCandidate):
         self._wake()
 
     def _locks_are_free(self) -> bool:
-        """Return whether no lock of an earlier plan is held or in its lock-delay. Start a check if that is unknown."""
+        """Return whether all locks from an earlier plan are free and past their lock-delay.
+
+        Starts a background check if the answer is not known yet.
+        """
         if self._free_in is not self.term and not self._checking:
             self._checking = True
             thread = self._the_loop.executor(self.name)
@@ -155,14 +168,14 @@ class Planner(WorkerCandidate):
         return self._free_in is self.term
 
     def _check_locks(self, term: Term | None, close: Callable[[], None]) -> None:
-        """On a thread of its own, because the queries block."""
+        """Check whether all item locks are free. Runs on a separate thread, because the queries block."""
         loop, view, free = self._the_loop, self._caller.view, False
         try:
             locks = map(view.lock, view.lock_names(keys.lock_prefix(self._shards)))
             free = not any(lock.holders or lock.delays_left(False) for lock in locks)
         except CoordError as error:
             if loop.engine.failure is None and self.wanted:
-                _log.warning("Shards %r cannot check its locks before the first plan: %s", self._shards, error)
+                _log.warning("Shard set %r cannot check its locks before assigning items: %s", self._shards, error)
         finally:
             loop.later(0.0 if free else _POLL_SECONDS, partial(self._checked, term if free else None))
             close()

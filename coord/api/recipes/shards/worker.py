@@ -1,4 +1,4 @@
-"""A worker: it registers itself, follows the plan, and requests the locks of its items. One for each run."""
+"""The shard worker, which registers itself, follows the plan, and requests the locks of its items."""
 
 from __future__ import annotations
 
@@ -32,12 +32,17 @@ _UNANSWERED_MAX, _BATCH_SECONDS = 16, 0.05
 
 
 class Worker(Keeper):
-    """Is in `Caller.shard_workers` until it has closed and holds nothing. Private methods run on the loop's thread."""
+    """This process's worker in one shard set. Each run of the coordinator creates a new worker.
+
+    The worker stays in `Caller.shard_workers` until it has closed and holds no locks. Its private methods run on the
+    loop's thread.
+    """
 
     def __init__(
         self, caller: Caller, loop: Loop, settings: Settings, fn: Callable[[Shard], object], process: str, parent: str
     ) -> None:
-        """process, parent: identify this process, and the process that forked it as a worker, if there is one."""
+        """Create a worker. `process` identifies this process, and `parent` identifies the worker that forked it, if
+        any."""
         super().__init__(caller, keys.key_prefix(settings.name))
         self.settings, self.function = settings, fn
         self.starter = loop.executor(f"shards {settings.name}")
@@ -59,18 +64,21 @@ class Worker(Keeper):
         self._wake(loop)
 
     def may_work(self, session: int) -> bool:
-        """Return whether a lock granted in `session` may be used. After a pause, requests are repeated in a new
-        session, possibly under another layout. The layout cannot change while this worker is registered."""
+        """Return whether a lock that was granted in `session` may be used.
+
+        After a process pause, lock requests are resent in a new session, and the layout may have changed by then. The
+        layout cannot change while this worker is registered.
+        """
         return session == self._admitted and not self._closed
 
     def discard(self, item: Item, candidate: ItemCandidate) -> None:
-        """On the loop's thread: forget a candidate that neither holds nor wants its lock."""
+        """Remove a candidate that neither holds nor wants its lock. Runs on the loop's thread."""
         if self._candidates.get(item) is candidate:
             del self._candidates[item]
             self._finish_if_done()
 
     def begin_close(self) -> None:
-        """Leave, and ask all functions to stop. Idempotent. Does not block."""
+        """Deregister the worker, and signal all item functions to stop. Idempotent, and does not block."""
         self._closed = True
         # First, so that the next owners are already waiting when the locks are released.
         self._wake(self._loop)
@@ -78,7 +86,10 @@ class Worker(Keeper):
             candidate.renounce_all(CLOSED, "")
 
     def wait_stopped(self, deadline: float) -> bool:
-        """After `begin_close`, wait for the functions. Return False at `deadline`, or if one of them is the caller."""
+        """Wait for the item functions to stop after `begin_close`.
+
+        Returns False at `deadline`, or if the caller is one of those functions.
+        """
         stopped, started = True, self._loop.clock()
         for candidate in self._candidates.copy().values():
             now = self._loop.clock()
@@ -129,13 +140,16 @@ class Worker(Keeper):
         before, self._stored, own = self._stored, stored, self.settings.layout
         if stored is not None and stored.layout != own and (before is None or before.layout != stored.layout):
             _log.warning(
-                "%s owns no items of shards %r yet. It has %s, but the plan has %s. It starts when all workers with "
-                "that layout have left and their locks are free.",
+                "%s owns no items of shard set %r yet, because it uses %s while the current plan uses %s. It will get "
+                "items once all workers with the other layout have left and their locks are free.",
                 *(self._loop.name, self.settings.name, keys.describe(own), keys.describe(stored.layout)),
             )
 
     def _assign(self, session: int | None) -> None:
-        """Request the locks that the plan names, and withdraw from the others. session: None unless registered."""
+        """Request the locks of the items assigned to this worker, and give up all other locks.
+
+        `session` is None if the worker is not registered.
+        """
         stored, items = self._stored, {}
         self._admitted = None
         if session is not None and stored is not None and stored.layout == self.settings.layout:
@@ -148,7 +162,7 @@ class Worker(Keeper):
             candidate.set_wanted(item in items)
 
     def _next_batch(self, new: list[Item]) -> list[Item]:
-        """Return the items to request now. On etcd, the application's writes would queue behind all the requests."""
+        """Return the items to request now. On etcd, requests are batched so that they do not delay other writes."""
         if not new or not self._caller.writes_serially:
             return new
         room = max(0, _UNANSWERED_MAX - sum(candidate.is_unanswered() for candidate in self._candidates.values()))
@@ -164,7 +178,7 @@ class Worker(Keeper):
     def _is_parent(self, has_children: bool) -> bool:
         """Return whether this process leaves the items to workers that it has forked, as a gunicorn master must."""
         if has_children and self._parent_until == -math.inf:
-            _log.info("%s leaves shards %r to the workers that it has forked.", self._loop.name, self.settings.name)
+            _log.info("%s is leaving shard set %r to its forked workers.", self._loop.name, self.settings.name)
         if has_children:
             self._parent_until = math.inf
         elif self._parent_until == math.inf:
@@ -190,7 +204,7 @@ class Worker(Keeper):
     def _end(self, error: CoordError) -> None:
         if self._loop.engine.failure is None and not self._closed:
             name = self.settings.name
-            _log.error("Shards %r cannot read its plan, and retries in %g s: %s", name, RETRY_SECONDS, error)
+            _log.error("Shard set %r cannot read its plan, and will retry in %g s: %s", name, RETRY_SECONDS, error)
             self._loop.later(RETRY_SECONDS, self._reload)
 
     def _reload(self) -> None:
